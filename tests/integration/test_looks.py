@@ -26,22 +26,22 @@ PATHS = (pod_path(), sandbox_path())
 
 
 class NotingClient(Client):
-    """A client that notes how many objects each list has brought, and when all of PATHS were asked for."""
+    """A client that notes which objects each list has brought, and when all of PATHS were asked for."""
 
     def __init__(self, access: ClusterAccess) -> None:
         super().__init__(access)
-        self.brought: dict[str, list[int]] = {}
+        self.brought: dict[str, list[Any]] = {}
         self.asked_all = asyncio.Event()
 
     async def list(self, path: str, *args: Any, **options: Any) -> bytes:
         content = await super().list(path, *args, **options)
-        self.brought.setdefault(path, []).append(len(json.loads(content)["items"]))
+        self.brought.setdefault(path, []).append(json.loads(content)["items"])
         if self.brought.keys() >= {*PATHS}:
             self.asked_all.set()
         return content
 
 
-async def test_a_look_at_what_the_streams_follow_brings_one_object_however_many_there_are(
+async def test_a_resync_reads_one_pod_and_only_the_metadata_of_sandboxes(
     cluster: LocalCluster, operator: OperatorProgram, objects: Objects, home: str
 ) -> None:
     boxes = Boxes(objects, home)
@@ -55,4 +55,5 @@ async def test_a_look_at_what_the_streams_follow_brings_one_object_however_many_
         await asyncio.wait_for(client.asked_all.wait(), 20)
         looking.cancel()
 
-    assert {many for path in PATHS for many in client.brought[path]} == {1}
+    assert {len(items) for items in client.brought[pod_path()]} == {1}
+    assert {item["kind"] for items in client.brought[sandbox_path()] for item in items} == {"PartialObjectMetadata"}

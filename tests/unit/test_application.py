@@ -34,12 +34,28 @@ async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
         yield Operator(Settings(), server.access, client, leadership=leadership, lease_client=client)
 
 
-@pytest.mark.parametrize("stream", ["sandboxes", "pods"])
+async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(server, operator):
+    healing, operator._is_synced = operator.healing, True
+    answers = []
+    for now_s, answer in (
+        (0, b"no list"),
+        (20, b"no list"),
+        (31, b"no list"),
+        (32, {"metadata": {"resourceVersion": "1"}}),
+    ):
+        healing.access._now_s = lambda now_s=now_s: now_s
+        server.answer(answer)
+        await healing._look_at(healing._streams[-1], is_round=True)
+        answers.append((operator._what_is_missing() or "ready").partition(":")[0])
+
+    assert answers == ["ready", "ready", "sandboxes cannot be read", "ready"]
+
+
 async def test_an_operator_that_gets_no_list_any_more_is_not_ready(
-    server: ScriptedServer, operator: Operator, monkeypatch: pytest.MonkeyPatch, stream: str
+    server: ScriptedServer, operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = 1000.0
-    informer: Any = getattr(operator, stream)
+    informer: Any = operator.pods
     informer._clock = lambda: now_s
     operator._is_synced = True
     server.answer({"metadata": {"resourceVersion": "10"}})

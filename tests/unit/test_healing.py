@@ -59,7 +59,7 @@ async def test_what_vanished_unseen_is_gone_after_everything_was_read(
         state.streams.observe_node(a_node(name, version))
     server.answer(a_list(a_node("stays", 5), version=30, more="next"))
     server.answer(a_list(a_node("new", 20), version=30))
-    server.answer(a_list(version=30))
+    server.answer(a_list(version=30)).answer(a_list(version=30))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
     await healing.read_all()
@@ -73,7 +73,7 @@ async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
     state.streams.observe_node(a_node("gone", 5))
     server.answer(a_list(a_node("gone", 5), version=30, more="next"))
     server.answer(status(410, "Expired"), status=410)
-    server.answer(a_list(version=50)).answer(a_list(version=50))
+    server.answer(a_list(version=50)).answer(a_list(version=50)).answer(a_list(version=50))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
     await healing.read_all()
@@ -104,7 +104,7 @@ async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, 
 
     assert "nodes cannot be read" in healing.obstacle
 
-    for _ in range(2):
+    for _ in range(3):
         server.answer(a_list(version=30))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     await asyncio.wait_for(reading, 60)
@@ -116,6 +116,7 @@ async def test_an_answer_that_is_no_list_is_waited_out(
     server: ScriptedServer, state: State, healing: Healing, garbage: Any
 ) -> None:
     server.answer(garbage).answer(a_list(a_node("one", 5), version=30)).answer(garbage).answer(a_list(version=30))
+    server.answer(a_list(version=30))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
     await asyncio.wait_for(healing.read_all(), 60)

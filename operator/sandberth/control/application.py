@@ -11,6 +11,7 @@ from random import Random
 from prometheus_client import generate_latest
 
 from sandberth.control import nodemetrics, shell
+from sandberth.control.access import BLIND_SECONDS
 from sandberth.control.api import Api
 from sandberth.control.backoff import pause_seconds
 from sandberth.control.capacities import VIEW_INTERVAL_SECONDS, Capacities
@@ -33,7 +34,7 @@ from sandberth.control.settings import Settings
 from sandberth.control.standing import Standing
 from sandberth.control.state import State
 from sandberth.control.status import utc
-from sandberth.control.streams import NEW, SandboxSeen, decode_sandbox, lived_seconds
+from sandberth.control.streams import NEW, SandboxSeen, lived_seconds
 from sandberth.control.turns import Burst, Turns
 from sandberth.core.errors import SandberthError
 from sandberth.core.fleet import Node as FleetNode
@@ -43,13 +44,12 @@ from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.names import Phase, PlacedReason
 from sandberth.kube.nodecapacity import NodeCapacity
 from sandberth.kube.nodes import Node
-from sandberth.kube.paths import pod_path, sandbox_path
+from sandberth.kube.paths import pod_path
 from sandberth.kube.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _CAPACITY_WORKERS = 8
 _SILENCE_LIMIT_SECONDS = 300.0
-_BLIND_SECONDS = 30.0  # while an API server starts, it answers with all kinds of errors
 _MISSED_LIMIT = 3
 _VIEWS_AT_ONCE = 8
 _VIEW_TURN_SECONDS = 1.0
@@ -58,7 +58,7 @@ _MANY_NEW = 16
 _EVENTS_SECONDS = 1.0
 _CLOCK_LOOK_SECONDS = 1.0
 _KOPF_STEADY_SECONDS = 60.0
-_LONGEST_KOPF_PAUSE_SECONDS = 10.0
+_LONGEST_KOPF_PAUSE_SECONDS = 2.0
 _FINISH_SECONDS = 1.0
 _RELEASE_SECONDS = 1.0
 
@@ -98,9 +98,6 @@ class Operator:
         self.pods: Informer[PodFacts] = Informer(
             client, pod_path(), streams.pods, self._intake.decode_pod, idle_seconds=shell.IDLE_SECONDS
         )
-        self.sandboxes: Informer[SandboxSeen] = Informer(
-            client, sandbox_path(), streams.sandboxes, decode_sandbox, idle_seconds=shell.IDLE_SECONDS
-        )
         self._standing = Standing(self.state.now_s)
         streams.sandboxes.subscribe(self._standing.changed)
         metrics.registry.register(
@@ -111,7 +108,7 @@ class Operator:
                 leadership,
                 self.flags,
                 self._standing,
-                {"Pod": self.pods, "Sandbox": self.sandboxes},
+                self.pods,
             )
         )
         self.server = Server(alive=self._what_is_dead, ready=self._what_is_missing, exposition=self.exposition)
@@ -139,9 +136,7 @@ class Operator:
             async with asyncio.TaskGroup() as group:
                 if self.page is not None:
                     group.create_task(self.page.remember(), name="page")
-                group.create_task(self.sandboxes.run(), name="sandboxes")
                 await self.healing.read_all()
-                await self.sandboxes.synced()
                 group.create_task(self.pods.run(), name="pods")  # after the Sandboxes: see Intake.decode_pod
                 await self.pods.synced()
                 self._is_synced = True
@@ -185,11 +180,7 @@ class Operator:
         The leader before may have created and deleted what our streams have not brought yet.
         """
         began_s = self.state.now_s()
-        await asyncio.gather(
-            self.healing.patiently(self.pods.catch_up, "pods"),
-            self.healing.patiently(self.sandboxes.catch_up, "sandboxes"),
-        )
-        await self.healing.read_all()
+        await asyncio.gather(self.healing.patiently(self.pods.catch_up, "pods"), self.healing.read_all())
         self.state.metrics.takeover_seconds.set(self.state.now_s() - began_s)
 
     def _begin_work(self, group: asyncio.TaskGroup) -> None:
@@ -404,21 +395,17 @@ class Operator:
 
     def _what_is_missing(self) -> str | None:
         if not self._is_synced:
-            obstacles = (self.healing.obstacle, self.pods.obstacle, self.sandboxes.obstacle)
-            return next(filter(None, obstacles), "the first lists are not complete")
+            return self.healing.obstacle or self.pods.obstacle or "the first lists are not complete"
         if self.election is not None and self.election.trouble is not None:
             return self.election.trouble
-        for informer in (self.sandboxes, self.pods):
-            is_blind = informer.seconds_blind() > _BLIND_SECONDS and not informer.is_unanswered
-            if informer.is_unserved or is_blind:
-                return informer.obstacle
+        if self.pods.is_unserved or (self.pods.seconds_blind() > BLIND_SECONDS and not self.pods.is_unanswered):
+            return self.pods.obstacle
         return self.healing.unserved or self.healing.access.trouble()
 
     def _what_is_dead(self) -> str | None:
-        for informer in (self.pods, self.sandboxes) if self._is_synced else ():
-            silence = informer.seconds_since_activity()
-            if silence > _SILENCE_LIMIT_SECONDS:
-                return f"the stream of {informer.path} has been silent for {silence:.0f} s"
+        silence = self.pods.seconds_since_activity()
+        if self._is_synced and silence > _SILENCE_LIMIT_SECONDS:
+            return f"the stream of {self.pods.path} has been silent for {silence:.0f} s"
         if self.healing.missed_in_a_row() >= _MISSED_LIMIT:
             return "a stream of kopf has missed changes several times in a row"
         return None

@@ -1,6 +1,6 @@
 """What is read off the operator's state when somebody scrapes it: nothing of it is kept up to date in between."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +20,6 @@ from sandberth.core.report import Freshness
 from sandberth.core.views import View
 from sandberth.kube.informer import Informer
 from sandberth.kube.names import Phase, PlacedReason
-from sandberth.kube.store import Store
 
 _CAPACITY_LANE = "nodecapacities"
 
@@ -35,7 +34,7 @@ class Gauges(Collector):
     leadership: Leadership
     flags: FlagSource
     standing: Standing
-    informers: Mapping[str, Informer[Any]]  # by kind
+    pods: Informer[Any]
 
     def describe(self) -> Iterable[Metric]:
         """Return nothing: what there is to tell is known when it is asked for."""
@@ -153,12 +152,6 @@ class Gauges(Collector):
 
     def _troubles(self) -> Iterator[Metric]:
         streams = self.state.streams
-        stores: dict[str, Store[Any]] = {
-            "pods": streams.pods,
-            "sandboxes": streams.sandboxes,
-            "nodes": streams.nodes,
-            "nodecapacities": streams.capacities,
-        }
         yield _by(
             "sandberth_flag_values_wrong",
             "Keys of the flags' ConfigMap that are wrong now, by kind.",
@@ -169,7 +162,7 @@ class Gauges(Collector):
             "sandberth_listener_errors",
             "Changes that a part of the operator failed on.",
             "stream",
-            [(name, store.listener_errors) for name, store in stores.items()],
+            [(name, store.listener_errors) for name, store in streams.stores.items()],
         )
         yield _counts(
             "sandberth_work_errors",
@@ -180,8 +173,7 @@ class Gauges(Collector):
                 (_CAPACITY_LANE, self.capacities.queue.failures),
             ],
         )
-        unreadable = {"Node": 0, "NodeCapacity": 0, **streams.unreadable}
-        unreadable |= {kind: informer.undecodable for kind, informer in self.informers.items()}
+        unreadable = {"Node": 0, "NodeCapacity": 0, "Sandbox": 0, **streams.unreadable, "Pod": self.pods.undecodable}
         yield _counts(
             "sandberth_unreadable_objects",
             "Versions of objects that could not be read, or not whole; the log names them.",

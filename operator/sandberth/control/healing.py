@@ -1,7 +1,7 @@
 """Lists beside the streams: the whole first state, and from time to time a look for what a stream missed.
 
 kopf reports neither what vanished while a watch was broken nor that a watch has died. So every minute, and whenever
-kopf has listed anew, the metadata of all Nodes and NodeCapacities is listed (from the API server's cache) and held
+kopf has listed anew, the metadata of all Nodes, NodeCapacities and Sandboxes is listed and held
 against the stores: what is gone is dropped, what is newer is read. A stream that misses changes again and again and
 brings nothing at all is dead: see `missed_in_a_row`.
 """
@@ -23,44 +23,20 @@ from sandberth.kube import names
 from sandberth.kube.client import decoded
 from sandberth.kube.errors import ApiError
 from sandberth.kube.informer import WentBack
+from sandberth.kube.listing import pages, raw_key
 from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, sandbox_path
-from sandberth.kube.store import Key, Store, mapping_key
+from sandberth.kube.store import Key, Store
 
 LOG = logging.getLogger(__name__)
-_PAGE = 500
 _METADATA_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _GRACE_SECONDS = 5.0
 _SETTLING_SECONDS = 1.0
 _FLAGS = "configmaps"
 _REFUSED_INTERVAL_SECONDS = 10.0
-_FOLLOWED_ELSEWHERE = (("pods", pod_path()), ("sandboxes", sandbox_path()))  # by informers, which miss nothing
 
 
 class NotServed(SandberthError):  # noqa: N818 - what the server says about a whole kind
     """The API server does not know a kind of ours."""
-
-
-class _Metadata(msgspec.Struct, rename="camel"):
-    name: str
-    uid: str
-    namespace: str = ""
-    resource_version: str = "0"
-
-
-class _Item(msgspec.Struct):
-    metadata: _Metadata
-
-
-class _ListMetadata(msgspec.Struct, rename="camel"):
-    resource_version: str = "0"
-
-
-class _MetadataList(msgspec.Struct):
-    metadata: _ListMetadata
-    items: list[_Item] | None = None  # null where there is nothing
-
-
-_DECODER = msgspec.json.Decoder(_MetadataList)
 
 
 class _Stream(msgspec.Struct):
@@ -68,13 +44,13 @@ class _Stream(msgspec.Struct):
     path: str
     store: Store[Any]
     observe: Callable[[Mapping[str, Any]], None]
-    path_of: Callable[[str], str]
+    path_of: Callable[[Key], str]
     heard: int = 0  # how many events kopf had brought at the last look
     missed_in_a_row: int = 0
 
 
 class Healing:
-    """The lists of Nodes and NodeCapacities, and the read of the flags.
+    """The lists of Nodes, NodeCapacities and Sandboxes, and the read of the flags.
 
     `obstacle` says why a read that the operator cannot begin without has failed, None once it has succeeded.
     """
@@ -89,13 +65,20 @@ class Healing:
         self.unserved: str | None = None  # the obstacle, where it is that a kind is not defined
         streams = state.streams
         self._streams = [
-            _Stream("nodes", node_path(), streams.nodes, streams.observe_node, node_path),
+            _Stream("nodes", node_path(), streams.nodes, streams.observe_node, lambda key: node_path(key.name)),
             _Stream(
                 "nodecapacities",
                 capacity_path(),
                 streams.capacities,
                 streams.observe_capacity,
-                capacity_path,
+                lambda key: capacity_path(key.name),
+            ),
+            _Stream(
+                "sandboxes",
+                sandbox_path(),
+                streams.sandboxes,
+                streams.observe_sandbox,
+                lambda key: sandbox_path(key.namespace, key.name),
             ),
         ]
 
@@ -129,8 +112,7 @@ class Healing:
                 # kopf tells of no ConfigMap that vanished while its watch was broken
                 await self._try_to_read("the flags", self._read_flags)
             if is_round:
-                for name, path in _FOLLOWED_ELSEWHERE:
-                    await self._try_to_read(name, partial(self._peek, path))
+                await self._try_to_read("pods", partial(self._peek, pod_path()))
             for stream in self._streams:
                 if is_round or stream.name in wanted:
                     await self._look_at(stream, is_round=is_round)
@@ -172,12 +154,14 @@ class Healing:
                 raise
             except Exception as error:  # what answers in the place of the server may say anything
                 self.obstacle = f"{what} cannot be read: {error if _is_known(error) else repr(error)}"
+                self.access.failed(what, error)
                 self.unserved = self.obstacle if isinstance(error, NotServed) else None
                 LOG.warning("Cannot read %s yet: %s", what, error, exc_info=not _is_known(error))
                 await asyncio.sleep(pause * self._state.rng.uniform(0.8, 1.2))
                 pause = min(pause * 2, 5.0)
             else:
                 self.obstacle = self.unserved = None
+                self.access.answered(what)
                 return
 
     async def _try_to_read(self, what: str, read: Callable[[], Awaitable[None]]) -> None:
@@ -199,72 +183,58 @@ class Healing:
         await self._state.api.client.list(path, {"limit": 1})
 
     async def _list(self, stream: _Stream) -> None:
-        params: dict[str, str | int] = {"limit": _PAGE}
-        listed: set[str] = set()
-        while True:
-            try:
-                page = decoded(await self._state.api.client.list(stream.path, params))
-            except ApiError as error:
-                if error.not_found:
-                    raise NotServed(f"{stream.path} is not served: are the CRDs installed?") from error
-                if error.gone and "continue" in params:
-                    del params["continue"]
-                    listed.clear()
-                    continue
-                raise
-            for item in page.get("items") or ():
-                listed.add(mapping_key(item).uid)
-                stream.observe(item)
-            token = page["metadata"].get("continue")
-            if not token:
-                break
-            params["continue"] = token
-        version = int(page["metadata"]["resourceVersion"])
-        for known in stream.store:
-            key = stream.store.key_of(known)
-            if key.uid not in listed and key.resource_version <= version:
-                stream.store.observe(known, deleted=True, in_stream=False)
+        """Take in a whole list. Only versions that are not known yet are decoded."""
+        present: set[str] = set()
+        try:
+            async for page in pages(self._state.api.client, stream.path):
+                for raw in page.items or ():
+                    key = raw_key(raw)
+                    present.add(key.uid)
+                    if not stream.store.has_seen(key):
+                        stream.observe(decoded(bytes(raw)))
+        except ApiError as error:
+            if error.not_found:
+                raise NotServed(f"{stream.path} is not served: are the CRDs installed?") from error
+            raise
+        for key in _deleted(stream.store, present, int(page.metadata.resource_version)):
+            stream.store.end(key)
 
     async def _look(self, stream: _Stream) -> int:
         """Hold one list of metadata against the store; return how much the stream had missed."""
-        content = await self._state.api.client.list(stream.path, {"resourceVersion": "0"}, accept=_METADATA_LIST)
-        listed = _DECODER.decode(content)
-        suspects = self._differences(stream, listed)
-        if not suspects:
+        store, present, changed = stream.store, set[str](), list[Key]()
+        async for page in pages(self._state.api.client, stream.path, accept=_METADATA_LIST):
+            keys = [raw_key(raw) for raw in page.items or ()]
+            present.update(key.uid for key in keys)
+            changed += [key for key in keys if not store.has_seen(key)]
+        deleted = _deleted(store, present, int(page.metadata.resource_version))
+        if not changed and not deleted:
             return 0
         await asyncio.sleep(_GRACE_SECONDS)  # what is merely under way has arrived by then
-        missed = [item for item in self._differences(stream, listed) if item in suspects]
-        for key in missed:
-            body = await self._state.api.get(stream.path_of(key.name))
-            known = stream.store.get(key.uid)
-            if known is not None and (body is None or body["metadata"]["uid"] != key.uid):
-                stream.store.observe(known, deleted=True, in_stream=False)
-            if body is not None:
-                stream.observe(body)
-        return len(missed)
-
-    def _differences(self, stream: _Stream, listed: _MetadataList) -> list[Key]:
-        """Return what the list has newer than the store, and what the store has and the list, being newer, has not."""
-        version = int(listed.metadata.resource_version or 0)
-        present: set[str] = set()
-        different: list[Key] = []
-        for item in listed.items or ():
-            metadata = item.metadata
-            present.add(metadata.uid)
-            key = Key(metadata.uid, metadata.namespace, metadata.name, int(metadata.resource_version))
-            if not stream.store.has_seen(key):
-                different.append(key)
-        for known in stream.store:
-            key = stream.store.key_of(known)
-            if key.uid not in present and key.resource_version <= version:
-                different.append(key)
-        return different
+        deleted = [key for key in deleted if key.uid in store]
+        for key in deleted:
+            store.end(key)
+        missed = len(deleted)
+        for key in changed:
+            if not store.has_seen(key):
+                missed += 1
+                body = await self._state.api.get(stream.path_of(key))
+                if body is None:
+                    store.end(key)
+                else:
+                    stream.observe(body)
+        return missed
 
     async def _read_flags(self) -> None:
         version = self._flags.version
         body = await self._state.api.get(configmap_path(self._state.settings.namespace, names.FLAGS_CONFIGMAP))
         if body is not None or self._flags.version == version:  # else it was made while we asked
             self._flags.observe(body)
+
+
+def _deleted(store: Store[Any], present: set[str], version: int) -> list[Key]:
+    """Return the objects that a list of this version lacks although they are older, each with the list's version."""
+    absent = (key for key in map(store.key_of, store) if key.uid not in present)
+    return [key._replace(resource_version=version) for key in absent if key.resource_version <= version]
 
 
 def _is_known(error: Exception) -> bool:

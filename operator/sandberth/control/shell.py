@@ -1,8 +1,4 @@
-"""kopf as the shell: thin handlers that hand objects to their streams, and not one write.
-
-Only `on.event` handlers are used: they cost no annotation, no finalizer and no Event (measured by the audit log).
-Sandboxes and Pods, the hot streams, come through our own informer instead: kopf takes a millisecond for an event.
-"""
+"""Runs kopf with the handlers of `handlers.py`, set up so that it writes nothing and keeps nothing for an object."""
 
 import asyncio
 import logging
@@ -11,15 +7,17 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import kopf
+from kopf._core.reactor.inventory import ResourceMemories, ResourceMemory  # `spawn_tasks` takes it; it is not exported
 
-from sandberth import __version__
 from sandberth.control.flag_source import FlagSource
+from sandberth.control.handlers import registry_for
+from sandberth.control.kopfsession import session_for
 from sandberth.control.settings import Settings
 from sandberth.control.streams import Streams
 from sandberth.kube import names
 from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.listing import PAGE_SIZE
 
 # A watch that brings nothing for so long is taken for dead. The server sends a bookmark every minute or so.
 IDLE_SECONDS = 70.0
@@ -82,20 +80,28 @@ class _NoProgress(kopf.ProgressStorage):
         return essence
 
 
+class _NoMemories(ResourceMemories):
+    """Keeps nothing between two events of an object: kopf would keep it for ever after a missed delete."""
+
+    async def recall(self, raw_body: kopf.RawBody, **_: Any) -> ResourceMemory:  # noqa: ARG002
+        return ResourceMemory()
+
+
 def settings_for(settings: Settings) -> kopf.OperatorSettings:
     """Return kopf's settings: no writes, no peering, no scanning, and retries without end."""
     result = kopf.OperatorSettings()
     result.persistence.diffbase_storage = _NoDiffs()
     result.persistence.progress_storage = _NoProgress()
     result.persistence.consistency_timeout = 0
-    result.persistence.finalizer = f"{names.GROUP}/unused"
+    result.persistence.finalizer = "no finalizer"  # no object can carry this name, so kopf never tries to remove it
     result.posting.enabled = False
     result.scanning.disabled = True
     result.peering.standalone = True
     result.queueing.worker_limit = None
-    result.queueing.idle_timeout = 1
+    result.queueing.idle_timeout = 0.01  # an idle worker keeps its last object in memory
     result.queueing.exit_timeout = 1
     result.watching.inactivity_timeout = IDLE_SECONDS
+    result.watching.chunk_size = PAGE_SIZE
     result.watching.server_timeout = 300
     result.watching.connect_timeout = 10
     result.watching.field_selectors["", "v1", "configmaps"] = (
@@ -105,50 +111,6 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
     result.networking.error_backoffs = _Endless()
     result.process.ultimate_exiting_timeout = None  # kopf may end and begin again: nobody is to kill the process
     return result
-
-
-def registry_for(
-    streams: Streams, flags: FlagSource, access: ClusterAccess, listed: Callable[[str], None]
-) -> kopf.OperatorRegistry:
-    """Return the handlers, bound to one operator's streams; `listed` hears which resource kopf has listed anew."""
-    registry = kopf.OperatorRegistry()
-    lists = aiohttp.TraceConfig()
-
-    async def answered(_: object, __: object, ended: aiohttp.TraceRequestEndParams) -> None:
-        if ended.method == "GET" and "watch" not in ended.url.query and ended.response.status < 300:
-            listed(ended.url.name)
-
-    lists.on_request_end.append(answered)
-
-    @kopf.on.login(registry=registry)
-    async def login(**_: Any) -> kopf.AiohttpSession:
-        # kopf closes the session it is given and logs in again at a 401: the token is read anew each time.
-        token = access.tokens.reread()
-        headers = {"User-Agent": f"sandberth/{__version__} kopf"}
-        if token is not None:
-            headers["Authorization"] = f"Bearer {token}"
-        connector = aiohttp.TCPConnector(limit=0, ssl=access.tls if access.tls is not None else True)
-        session = aiohttp.ClientSession(connector=connector, headers=headers, trace_configs=[lists])
-        return kopf.AiohttpSession(server=access.server, aiohttp_session=session)
-
-    @kopf.on.event(names.GROUP, names.VERSION, names.NODECAPACITIES, registry=registry, id="nodecapacity")
-    async def capacity_changed(type: str | None, body: kopf.Body, **_: Any) -> None:  # noqa: A002
-        streams.heard["nodecapacities"] += 1
-        streams.observe_capacity(dict(body), deleted=type == "DELETED")
-
-    @kopf.on.event("", "v1", "nodes", registry=registry, id="node")
-    async def node_changed(type: str | None, body: kopf.Body, **_: Any) -> None:  # noqa: A002
-        streams.heard["nodes"] += 1
-        streams.observe_node(dict(body), deleted=type == "DELETED")
-
-    @kopf.on.event("", "v1", "configmaps", registry=registry, id="flags")
-    async def flags_changed(type: str | None, body: kopf.Body, **_: Any) -> None:  # noqa: A002
-        if type == "DELETED":
-            flags.deleted(body)
-        else:
-            flags.observe(body)
-
-    return registry
 
 
 async def run(
@@ -165,8 +127,18 @@ async def run(
     `started` is called once kopf has set its signal handlers, which are not wanted here.
     """
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
+    registry = registry_for(streams, flags)
+
+    @kopf.on.login(registry=registry)
+    async def login(**_: Any) -> kopf.AiohttpSession:
+        # kopf closes the session and logs in again after a 401.
+        token = await asyncio.to_thread(access.tokens.reread)
+        session = session_for(access, token, streams.stores, listed)
+        return kopf.AiohttpSession(server=access.server, aiohttp_session=session)
+
     tasks = await kopf.spawn_tasks(
-        registry=registry_for(streams, flags, access, listed),
+        registry=registry,
+        memories=_NoMemories(),
         settings=settings_for(settings),
         standalone=True,
         clusterwide=True,

@@ -1,6 +1,6 @@
 """The four streams that the operator lives on, each behind one `observe` port.
 
-Nodes and NodeCapacities come from kopf, Sandboxes and Pods, the hot ones, from our own informer; lists, own writes and
+Sandboxes, NodeCapacities and Nodes come from kopf, Pods from our own informer; lists, own writes and
 the healer enter through the same ports. The stores drop what is stale, so the sources need no order among themselves.
 """
 
@@ -124,16 +124,28 @@ class Streams:
         self.nodes: Store[Node] = Store(node_key)
         self.capacities: Store[NodeCapacity] = Store(_capacity_key)
         self.pods: Store[PodFacts] = Store()
+        self.stores: dict[str, Store[Any]] = {
+            "pods": self.pods,
+            "sandboxes": self.sandboxes,
+            "nodes": self.nodes,
+            "nodecapacities": self.capacities,
+        }
         self.heard: Counter[str] = Counter()  # events that kopf brought, by stream: a sign of life
         self.unreadable: Counter[str] = Counter()  # versions of objects that could not be read, or not whole, by stream
         self._told: dict[str, str] = {}  # UID of a Node or NodeCapacity -> what was said to be wrong with it
         self.unverified: set[str] = set()  # Sandboxes that are read again before acting on them
         self.sandboxes.subscribe(self._sandbox_changed)
 
-    def observe_sandbox(self, body: Mapping[str, Any]) -> None:
-        """Take in one state of a Sandbox that came beside its stream: a read, the answer to a write."""
-        if not self.sandboxes.has_seen(mapping_key(body)):
-            self.sandboxes.observe(sandbox_seen(body), in_stream=False)
+    def observe_sandbox(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
+        """Take in one state of a Sandbox."""
+        key = mapping_key(body)
+        if deleted:
+            self.sandboxes.end(key)
+        elif not self.sandboxes.has_seen(key):
+            seen = sandbox_seen(body)
+            if seen.problem:
+                self.unreadable["Sandbox"] += 1
+            self.sandboxes.observe(seen, in_stream=False)
 
     def doubt_sandboxes(self) -> None:
         """Have every Sandbox known now read again before anything is created or deleted for it."""

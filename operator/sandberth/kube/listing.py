@@ -1,40 +1,68 @@
 """Whole lists, page by page, each object undecoded."""
 
+from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
 
 from sandberth.kube.client import Client, Params, decoded
 from sandberth.kube.errors import Unreachable
+from sandberth.kube.paths import JSON
+from sandberth.kube.store import Key
 
-_PAGE_SIZE = 500
+PAGE_SIZE = 500
 
 
-class _Metadata(msgspec.Struct):
+class _ListMetadata(msgspec.Struct, rename="camel"):
+    resource_version: str = ""
     continue_token: str = msgspec.field(default="", name="continue")
 
 
-class _Page(msgspec.Struct):
-    metadata: _Metadata
+class Page(msgspec.Struct):
+    """One page of a list."""
+
+    metadata: _ListMetadata
     items: list[msgspec.Raw] | None = None
 
 
-_PAGES = msgspec.json.Decoder(_Page)
+class _Metadata(msgspec.Struct, rename="camel", gc=False):
+    uid: str
+    name: str
+    resource_version: int
+    namespace: str = ""
+
+
+class _Header(msgspec.Struct, gc=False):
+    metadata: _Metadata
+
+
+decode_page = msgspec.json.Decoder(Page).decode
+_decode_header = msgspec.json.Decoder(_Header, strict=False).decode
+
+
+def raw_key(content: msgspec.Raw) -> Key:
+    """Return the key of an object without decoding the rest of it. Raises msgspec.MsgspecError."""
+    metadata = _decode_header(content).metadata
+    return Key(metadata.uid, metadata.namespace, metadata.name, metadata.resource_version)
+
+
+async def pages(client: Client, path: str, params: Params | None = None, accept: str = JSON) -> AsyncIterator[Page]:
+    """Yield the pages of one consistent list. Raises ApiError or Unreachable."""
+    query: dict[str, str | int] = {**(params or {}), "limit": PAGE_SIZE}
+    while True:
+        try:
+            page = decode_page(await client.list(path, query, accept=accept))
+        except msgspec.MsgspecError as error:
+            raise Unreachable("GET", path, ValueError("the answer is no list")) from error
+        yield page
+        if not page.metadata.continue_token:
+            return
+        query["continue"] = page.metadata.continue_token
 
 
 async def list_all(client: Client, path: str, params: Params | None = None) -> list[bytes]:
     """Return the objects of a collection as JSON. Raises ApiError or Unreachable."""
-    found: list[bytes] = []
-    query: dict[str, str | int] = {**(params or {}), "limit": _PAGE_SIZE}
-    while True:
-        try:
-            page = _PAGES.decode(await client.list(path, query))
-        except msgspec.MsgspecError as error:
-            raise Unreachable("GET", path, ValueError("the answer is no list")) from error
-        found += [bytes(raw) for raw in page.items or ()]
-        if not page.metadata.continue_token:
-            return found
-        query["continue"] = page.metadata.continue_token
+    return [bytes(raw) async for page in pages(client, path, params) for raw in page.items or ()]
 
 
 async def list_objects(client: Client, path: str, params: Params | None = None) -> list[dict[str, Any]]:

@@ -1,0 +1,65 @@
+"""kopf against a real API server: what reaches the handlers, and which connection it uses."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from unittest.mock import Mock
+
+import aiohttp
+import pytest
+
+from sandberth.control import shell
+from sandberth.control.kopfsession import session_for
+from sandberth.control.settings import Settings
+from sandberth.control.streams import Streams
+from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
+from tests.integration.bed import wait_for
+from tests.integration.boxes import Boxes
+from tests.scripted_server import scripted_server
+
+pytestmark = pytest.mark.integration
+
+
+@asynccontextmanager
+async def running_kopf(access, streams):
+    task = asyncio.create_task(shell.run(streams, Mock(), access, Settings(), started=Mock(), listed=Mock()))
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_the_handler_gets_only_versions_that_the_operator_does_not_have(cluster, objects, home, no_operator):
+    boxes, streams = Boxes(objects, home), Streams()
+    boxes.apply("known")
+    for sandbox in objects.list("Sandbox"):
+        streams.observe_sandbox(sandbox)
+    listed = boxes.apply("listed")
+
+    async with running_kopf(cluster_access(cluster.kubeconfig), streams):
+        await asyncio.to_thread(wait_for, lambda: listed in streams.sandboxes)
+        # The event loop does not run between these two lines, so the answer comes before the event.
+        answer = objects.patch("Sandbox", "known", {"status": {"phase": "Pending"}}, home, status=True)
+        streams.observe_sandbox(answer)
+        added = boxes.apply("added")
+        boxes.delete("listed")
+        await asyncio.to_thread(wait_for, lambda: added in streams.sandboxes and listed not in streams.sandboxes)
+
+    assert streams.heard["sandboxes"] == 3
+
+
+async def test_kopf_verifies_the_server_name_of_the_kubeconfig(cluster):
+    access = replace(cluster_access(cluster.kubeconfig), server_hostname="other.test")
+
+    async with session_for(access, None, {}, Mock()) as session:
+        with pytest.raises(aiohttp.ClientConnectorCertificateError, match=r"other\.test"):
+            await session.get(f"{access.server}/version")
+
+
+async def test_kopf_uses_the_proxy_of_the_kubeconfig():
+    async with scripted_server() as proxy:
+        proxy.answer({"through": "proxy"})
+        access = ClusterAccess("http://127.0.0.1:1", proxy=proxy.url)
+        async with session_for(access, None, {}, Mock()) as session, session.get(f"{access.server}/version") as answer:
+            assert await answer.json() == {"through": "proxy"}
