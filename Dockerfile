@@ -11,9 +11,10 @@ COPY constraints-image.txt build/image-sit[e] /site/
 RUN test -d /site/kopf || python3 -m pip install --no-cache-dir --no-compile --no-deps --only-binary=:all: \
       --require-hashes --target=/site --requirement=/site/constraints-image.txt
 # Sources of compiled modules and scripts that nobody calls; then bytecode, which a read-only root cannot be given later.
-RUN rm -rf /site/bin /site/constraints-image.txt \
+# The asyncio client of `kubernetes` is not used, and its API classes and models are loaded only on demand.
+RUN rm -rf /site/bin /site/constraints-image.txt /site/kubernetes/aio \
  && find /site -type f \( -name '*.c' -o -name '*.h' -o -name '*.pyx' -o -name '*.pxd' -o -name '*.pyi' \) -delete \
- && python3 -m compileall -q --invalidation-mode unchecked-hash /site
+ && python3 -m compileall -q --invalidation-mode unchecked-hash -x '/kubernetes/client/(api|models)/[^_]' /site
 
 FROM ${BASE} AS sandberth
 COPY operator/sandberth /app/sandberth

@@ -51,3 +51,10 @@ def test_it_runs_in_the_cluster_without_root_and_without_a_place_to_write(bed: K
         answer = bed.kubectl("exec", "--namespace", names.NAMESPACE, name, "--", "sh", "-c", script, check=False)
         assert answer.stdout.split() == f"65532 CapEff: {NONE} CapBnd: {NONE} NoNewPrivs: 1 Seccomp: 2".split()
         assert answer.stderr.count("Read-only file system") == 2
+
+
+def test_it_reads_a_kubeconfig_with_a_read_only_root(bed):
+    code = "from sandberth.kube.kubeconfig import cluster_access; print(cluster_access('/config').server)"
+    options = ["--rm", "--read-only", "--network=none", "--user=0", f"--volume={bed.kubeconfig}:/config:ro"]
+
+    assert bed.docker.run("run", *options, "--entrypoint=python3", IMAGE, "-c", code).startswith("https://")

@@ -2,6 +2,7 @@
 
 import base64
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -285,3 +286,17 @@ async def test_a_certificate_for_another_host_is_refused_unless_that_is_switched
             found = await client.get("/api/v1/pods")
 
     assert found == {"kind": "Pod"}
+
+
+def test_no_key_is_left_in_a_file_also_after_loads_in_many_threads(tmp_path, pair, monkeypatch):
+    (tmp_path / "memory").mkdir()
+    monkeypatch.setattr(kubeconfig, "_IN_MEMORY", str(tmp_path / "memory"))
+    user = {"client-certificate-data": encoded(pair[0]), "client-key-data": encoded(pair[1]), "token": None}
+    cluster = {"server": "https://127.0.0.1:1", "certificate-authority-data": "", "certificate-authority": str(pair[0])}
+    file = a_kubeconfig(tmp_path, cluster=cluster, user=user)
+
+    with ThreadPoolExecutor(8) as threads:
+        accesses = list(threads.map(from_kubeconfig, [file] * 40))
+
+    assert {access.tls.cert_store_stats()["x509"] for access in accesses} == {1}
+    assert list((tmp_path / "memory").iterdir()) == []

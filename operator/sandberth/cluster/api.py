@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import ssl
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -10,13 +9,14 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 from sandberth.cluster.errors import BedApiError, BedUnreachableError
+from sandberth.kube.tls import client_context
 
 
 class BedApi:
     """One connection with the administrator's certificate, opened on first use; not for several threads."""
 
     def __init__(self, server: str, ca_file: Path, certificate: Path, key: Path, timeout_seconds: float = 30) -> None:
-        context = ssl.create_default_context(cafile=ca_file)
+        context = client_context(ca_file)
         context.load_cert_chain(certificate, key)
         address = urlsplit(server)
         self._connection = http.client.HTTPSConnection(

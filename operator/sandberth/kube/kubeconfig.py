@@ -1,15 +1,15 @@
 """Where the API server is and how to log in, from a kubeconfig or from the pod's service account.
 
-A user's `exec` is run (`loginplugin.py`): so a kubeconfig may run programs, here as with kubectl. Left out on purpose:
-`auth-provider`, passwords and impersonation. They end in an error that names the user entry, not in anonymous requests.
-$KUBECONFIG may name several files: together they are one, as for kubectl.
+The official client (`kubernetes.config`) loads the server, certificates, keys and token of a kubeconfig. Three things
+stay here. Several files are merged as by kubectl: the library takes the last current-context, kubectl the first. A token
+file is read again while the process runs. `loginplugin.py` runs `exec` programs: the library sets no time limit, and
+goes on without credentials when one fails. `auth-provider`, passwords and impersonation are rejected by name.
 """
 
-import base64
-import binascii
 import os
 import ssl
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -21,9 +21,13 @@ import yaml
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
+from sandberth.kube.tls import client_context
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _REREAD_SECONDS = 10.0
+_IN_MEMORY = "/dev/shm"  # noqa: S108 - keys stay off the disk, and it is writable under a read-only root
+_LOADING = threading.Lock()  # `kubernetes.config` shares its temporary files between threads
+_FILE_FIELDS = ("certificate-authority", "client-certificate", "client-key")
 _UNSUPPORTED = ("auth-provider", "username", "password", "as", "as-groups", "as-uid", "as-user-extra")
 
 
@@ -141,7 +145,7 @@ def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.e
     tokens = TokenFile(folder / "token")
     tokens.reread()
     try:
-        context = ssl.create_default_context(cafile=str(folder / "ca.crt"))
+        context = client_context(folder / "ca.crt")
     except (OSError, ssl.SSLError) as error:
         raise KubeconfigError(str(folder / "ca.crt"), f"the certificate cannot be used: {error}") from error
     namespace_file = folder / "namespace"
@@ -181,20 +185,10 @@ class _Entry:
     def get(self, field: str) -> Any:
         return self.fields.get(field)
 
-    def content(self, field: str) -> bytes | None:
-        """Return the field's inline data, else the file that it names, else None."""
-        if inline := self.get(f"{field}-data"):
-            try:
-                return base64.b64decode(inline, validate=True)
-            except (binascii.Error, TypeError, ValueError) as error:
-                raise self.error(f"{field}-data is not base64") from error
-        if not self.get(field):
-            return None
-        file = self.beside(self.get(field))
-        try:
-            return file.read_bytes()
-        except OSError as error:
-            raise self.error(f"{field} {file} cannot be read: {error.strerror}") from error
+    def static_fields(self) -> dict[str, Any]:
+        """Return the fields for `kubernetes.config`: none that is empty or changes later, and absolute paths."""
+        given = {key: value for key, value in self.fields.items() if value and key not in {"exec", "tokenFile"}}
+        return given | {key: str(self.beside(given[key]).resolve()) for key in _FILE_FIELDS if key in given}
 
     def beside(self, name: str) -> Path:
         return self.file.parent / name  # an absolute name stays as it is
@@ -223,14 +217,7 @@ class _Kubeconfig:
             raise cluster.error(
                 f"the server URL of cluster {cluster.name!r} holds a login; give the user a token instead"
             )
-        return ClusterAccess(
-            server=server,
-            tls=_tls(cluster, user) if server.startswith("https://") else None,
-            tokens=_tokens(user, cluster),
-            namespace=context.get("namespace") or "default",
-            server_hostname=cluster.get("tls-server-name"),
-            proxy=cluster.get("proxy-url") or _environment_proxy(server),
-        )
+        return _load(cluster, user, context.get("namespace") or "default")
 
     def _entry(self, kind: str, name: Any) -> _Entry:
         for file, document in self.documents.items():
@@ -273,7 +260,7 @@ def _refuse_unsupported(user: _Entry) -> None:
             )
 
 
-def _tokens(user: _Entry, cluster: _Entry) -> TokenSource:
+def _renewed_tokens(user: _Entry, cluster: _Entry) -> TokenSource | None:
     if user.get("exec"):
         try:
             return LoginToken(LoginCommand.from_kubeconfig(user.get("exec"), user.file.parent, cluster.fields))
@@ -283,31 +270,39 @@ def _tokens(user: _Entry, cluster: _Entry) -> TokenSource:
         tokens = TokenFile(user.beside(user.get("tokenFile")))
         tokens.reread()
         return tokens
-    return StaticToken(user.get("token") or None)
+    return None
 
 
-def _tls(cluster: _Entry, user: _Entry) -> ssl.SSLContext:
-    authority = cluster.content("certificate-authority")
-    try:
-        context = ssl.create_default_context(cadata=authority.decode() if authority else None)
-    except (ssl.SSLError, UnicodeDecodeError, ValueError) as error:
-        raise cluster.error(f"a certificate cannot be used: {error}") from error
-    if cluster.get("insecure-skip-tls-verify"):
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    certificate, key = user.content("client-certificate"), user.content("client-key")
-    if certificate and key:
+def _load(cluster: _Entry, user: _Entry, namespace: str) -> ClusterAccess:
+    """Return the access of one user to one cluster, as the official client loads it."""
+    from kubernetes.client import Configuration  # noqa: PLC0415 - 30 MB that a reporter in a Pod never needs
+    from kubernetes.config import ConfigException, load_kube_config_from_dict  # noqa: PLC0415
+
+    document = {
+        "contexts": [{"name": "chosen", "context": {"cluster": "chosen", "user": "chosen"}}],
+        "clusters": [{"name": "chosen", "cluster": cluster.static_fields()}],
+        "users": [{"name": "chosen", "user": user.static_fields()}],
+    }
+    loaded = Configuration()
+    with _LOADING, tempfile.TemporaryDirectory(dir=_IN_MEMORY if os.access(_IN_MEMORY, os.W_OK) else None) as folder:
         try:
-            _load_client_certificate(context, certificate, key)
-        except (ssl.SSLError, ValueError) as error:
-            raise user.error(f"a certificate or key cannot be used: {error}") from error
-    return context
-
-
-def _load_client_certificate(context: ssl.SSLContext, certificate: bytes, key: bytes) -> None:
-    """Load both from a private folder that exists only meanwhile: `ssl` takes file names alone."""
-    with tempfile.TemporaryDirectory() as folder:
-        files = Path(folder, "certificate.pem"), Path(folder, "key.pem")
-        for file, content in zip(files, (certificate, key), strict=True):
-            file.write_bytes(content)
-        context.load_cert_chain(*files)
+            load_kube_config_from_dict(document, "chosen", loaded, temp_file_path=folder)  # type: ignore[no-untyped-call]
+            tls = None
+            if loaded.host.startswith("https://"):
+                tls = client_context(loaded.ssl_ca_cert, verify=loaded.verify_ssl)
+                if loaded.cert_file and loaded.key_file:
+                    tls.load_cert_chain(loaded.cert_file, loaded.key_file)
+        except (ConfigException, OSError, TypeError, ValueError) as error:
+            whose = f"the client-certificate or client-key of user {user.name!r}"
+            raise cluster.error(
+                f"the certificate-authority of cluster {cluster.name!r} or {whose} cannot be used: {error}"
+            ) from error
+    token = loaded.api_key.get("BearerToken", "").removeprefix("Bearer ")
+    return ClusterAccess(
+        server=loaded.host,
+        tls=tls,
+        tokens=_renewed_tokens(user, cluster) or StaticToken(token or None),
+        namespace=namespace,
+        server_hostname=loaded.tls_server_name,
+        proxy=cluster.get("proxy-url") or _environment_proxy(loaded.host),
+    )

@@ -16,6 +16,7 @@ from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import SERVICE_ACCOUNT, ClusterAccess, TokenSource
 from sandberth.kube.podmodel import Pod
 from sandberth.kube.pods import PodFacts, pod_facts
+from sandberth.kube.tls import client_context
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.settings import KubeletSettings
 
@@ -194,13 +195,10 @@ def kubelet_access(settings: KubeletSettings, tokens: TokenSource) -> ClusterAcc
 def _tls(authority: str, *, is_verified: bool) -> ssl.SSLContext:
     if not is_verified:
         LOG.warning("The kubelet's certificate is not verified (--kubelet-insecure-tls).")
-        context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        return context
+        return client_context(None, verify=False)
     file = authority or str(SERVICE_ACCOUNT / "ca.crt")
     try:
-        return ssl.create_default_context(cafile=file)
+        return client_context(file)
     except (OSError, ssl.SSLError) as error:
         raise KubeletError("authority", f"the authority {file} cannot be used: {error}") from error
 

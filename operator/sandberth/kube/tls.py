@@ -1,0 +1,15 @@
+"""The TLS settings of every connection to an API server or a kubelet."""
+
+import ssl
+from pathlib import Path
+
+
+def client_context(authority: str | Path | None, *, verify: bool = True) -> ssl.SSLContext:
+    """Return a context that verifies chain, dates and names against a CA file, or the system's. Raises OSError."""
+    context = ssl.create_default_context(cafile=authority)
+    # Python 3.13 sets this flag. It rejects CAs without key identifiers, such as those of EKS, which kubectl accepts.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    if not verify:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
