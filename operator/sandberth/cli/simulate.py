@@ -30,6 +30,7 @@ class ScenarioName(StrEnum):
     """The scenarios that have a name."""
 
     ARTICLE = "article"
+    BENCHMARK = "BenchmarkPlacementDistribution"
     NO_REPORTS = "no-reports"
     STORM = "storm"
     CHURN = "churn"
@@ -45,7 +46,7 @@ def _option(panel: str, text: str, **limits: Any) -> Any:
 def simulate(
     *,
     scenario: Annotated[
-        ScenarioName, typer.Option(help="Where the defaults of all other options come from; see above.")
+        ScenarioName, typer.Option(metavar="NAME", help="Where the defaults of all other options come from; see above.")
     ] = ScenarioName.ARTICLE,
     duration: Annotated[float | None, _option(_WORK, "Seconds of a run. (article: 25)", min=0.1, max=86_400)] = None,
     rate: Annotated[str | None, _option(_WORK, "Sandboxes a second: 20, or 2/node. (article: 20)")] = None,
@@ -132,9 +133,9 @@ def simulate(
 ) -> None:
     """Run the production placement and ledger in virtual time: the same seed gives the same result on any machine.
 
-    Scenarios: article (500 sandboxes in 25 s on 10 nodes, reports at 20 s), no-reports, burst (500 within a second),
-    churn (they come and go), storm (churn with slow creates, late and lost reports), unequal (nodes of 48 to 192 CPUs),
-    chaos (two operators, failing nodes, everything at once).
+    Scenarios: article or BenchmarkPlacementDistribution (500 sandboxes in 25 s on 10 nodes, reports at 20 s),
+    no-reports, burst (500 within a second), churn (they come and go), storm (churn with slow creates, late and lost
+    reports), unequal (nodes of 48 to 192 CPUs), chaos (two operators, failing nodes, everything at once).
 
     Times are in seconds: X, A-B (uniform), exp:X (mean X) or lognormal:X,S (median X, sigma S).
 

@@ -76,7 +76,7 @@ class Account:
     retired_histories: set[str] = field(default_factory=set)
     sandboxes: int = 0
     starting: int = 0
-    in_progress: int = 0
+    in_progress: int = 0  # creates without an answer: the article's InProgress
     changes: int = 0  # grows whenever a holding leaves or changes: a Sandbox that this node refused waits for that
     held_cpu: int = 0
     held_memory: int = 0
@@ -228,7 +228,7 @@ class Account:
         if nominal == holding.nominal and requests == holding.requests:
             return
         if holding.counts_optimistically:
-            self._shift_delta(nominal - holding.nominal, 1)
+            self.optimistic_add(nominal - holding.nominal)
         self._count(holding, -1)
         holding.nominal, holding.requests = nominal, requests
         self._count(holding, 1)
@@ -265,7 +265,7 @@ class Account:
         """The create of a holding succeeded: no longer in progress, and added optimistically unless deleted already."""
         self._count_in_progress(holding, -1)
         if holding.counts_optimistically:
-            self._shift_delta(holding.nominal, 1)
+            self.optimistic_add(holding.nominal)
         self._pack()
 
     def set_reported_only(self, sandboxes: dict[str, Resources]) -> None:
@@ -275,10 +275,15 @@ class Account:
         self.reported_only_memory = sum(size.memory_bytes for size in sandboxes.values())
         self._pack()
 
-    def shift_delta(self, size: Resources, sign: int) -> None:
-        """Add (+1) or remove (-1) a size optimistically until the next report."""
-        self._shift_delta(size, sign)
+    def optimistic_add(self, size: Resources) -> None:
+        """Count a created sandbox until the next report: the article's OptimisticAdd."""
+        self.delta_cpu += size.cpu_millicores
+        self.delta_memory += size.memory_bytes
         self._pack()
+
+    def optimistic_remove(self, size: Resources) -> None:
+        """Stop counting a deleted sandbox before the next report: the article's OptimisticRemove."""
+        self.optimistic_add(ZERO - size)
 
     def bury(self, attempt_id: str, pod_uid: str | None) -> None:
         """Remember that an attempt ended, so that an older report cannot bring it back; the oldest go first."""
@@ -294,10 +299,6 @@ class Account:
         """A Pod or a reservation speaks for the attempt from here: forget what a report or a tombstone said."""
         self._drop_reported_only(attempt_id)
         self.tombstones.pop(attempt_id, None)
-
-    def _shift_delta(self, size: Resources, sign: int) -> None:
-        self.delta_cpu += sign * size.cpu_millicores
-        self.delta_memory += sign * size.memory_bytes
 
     def _drop_reported_only(self, attempt_id: str) -> None:
         size = self.reported_only.pop(attempt_id, None)

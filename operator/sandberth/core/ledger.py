@@ -99,7 +99,10 @@ class Ledger:
     # --- attempts ---
 
     def reserve(self, attempt_id: str, node_uid: str, nominal: Resources, requests: Requests) -> None:
-        """Hold room before the create is sent. Raises LedgerError where the attempt holds room elsewhere."""
+        """Count a sandbox as in progress before its create is sent: the article's StartPlacing.
+
+        Raises LedgerError where the attempt holds room elsewhere.
+        """
         account = self._accounts[node_uid]
         existing = self._attempts.get(attempt_id)
         if existing is not None:
@@ -294,12 +297,12 @@ class Ledger:
     def _move(self, holding: Holding, node_name: str) -> None:
         """Take a holding to another node, with what the optimistic sum has of it."""
         if (account := self._account_of(holding)) is not None and holding.counts_optimistically:
-            account.shift_delta(holding.nominal, -1)
+            account.optimistic_remove(holding.nominal)
         self._detach(holding)
         holding.node_name = node_name
         self._attach(holding)
         if (account := self._account_of(holding)) is not None and holding.counts_optimistically:
-            account.shift_delta(holding.nominal, 1)
+            account.optimistic_add(holding.nominal)
 
     def _attach(self, holding: Holding) -> None:
         account = self._account_of(holding)
@@ -323,7 +326,7 @@ class Ledger:
     def _remove_optimistically(self, holding: Holding) -> None:
         account = self._account_of(holding)
         if account is not None and holding.counts_optimistically:
-            account.shift_delta(holding.nominal, -1)
+            account.optimistic_remove(holding.nominal)
         holding.optimistically_removed = True
 
     def _end(self, holding: Holding) -> None:
@@ -343,7 +346,7 @@ class Ledger:
         if account is not None:
             account.settle(holding)
             if not ours and holding.counts_optimistically:
-                account.shift_delta(holding.nominal, -1)
+                account.optimistic_remove(holding.nominal)
 
     def _keep_reservation(self, holding: Holding) -> None:
         """Hold room where the create is aimed at, too: it is open, and a Pod of the attempt showed up elsewhere."""

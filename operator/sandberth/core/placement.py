@@ -234,6 +234,7 @@ def score(
 ) -> float:
     """Return (asked + accounted + alpha x used) / (R x allocatable), all in millicores; lower is emptier.
 
+    This is the article's score. R is `overcommit_percent` and alpha `alpha_percent`; K is `Parameters.sample_size`.
     Raises ZeroDivisionError for a node without CPU: such a node is never drawn.
     """
     load = 100 * (asked_cpu + accounted_cpu) + alpha_percent * used_cpu
