@@ -1,11 +1,22 @@
-"""The flags as a table, from the model that reads them."""
+"""The flags as a table, from the model that reads them and the ConfigMap that is installed."""
+
+from pathlib import Path
+
+import yaml
 
 from docs.site.tables import table
-from sandberth.flags import Flags
+from sandberth.flags import Flags, read_configmap
+
+_CONFIGMAP = Path(__file__).parents[2] / "manifests/base/configmaps.yaml"
+
+
+def installed() -> dict[str, str]:
+    """Return the value of every flag in a new installation."""
+    return read_configmap(yaml.safe_load(_CONFIGMAP.read_text())).flags.by_key()
 
 
 def flags() -> str:
-    """Return every key with its default and its meaning."""
-    defaults = Flags().by_key()
+    """Return every key with its value in a new installation and its meaning."""
+    values = installed()
     fields = ((field.alias or "", field.description or "") for field in Flags.model_fields.values())
-    return table(("key", "default", "meaning"), ((f"`{key}`", defaults[key], meaning) for key, meaning in fields))
+    return table(("key", "as installed", "meaning"), ((f"`{key}`", values[key], meaning) for key, meaning in fields))

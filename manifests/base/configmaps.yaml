@@ -6,8 +6,12 @@ metadata:
   name: sandberth-flags
   namespace: sandberth-system
   annotations:
+    # The values of this installation. A key under data wins.
+    sandberth.dev/installed-flags: |
+      sandbox-placement-optimistic-resource-accounting=true
+      best-of-k-projected-usage=true
     sandberth.dev/keys: |
-      What may stand under data, with the default that holds while it is missing:
+      What may stand under data, with the default that holds while it is neither there nor installed:
       sandbox-placement-optimistic-resource-accounting: "false"  # count what was created and deleted since the last report
       sandbox-placement-id-reconciliation: "false"  # count every sandbox once, by its ID; wins over the one above
       best-of-k-sample-size: "3"  # K: nodes that one placement compares; a number from 1, or all

@@ -1,12 +1,12 @@
 """The feature flags: one frozen set, read from the ConfigMap `sandberth-flags`, swapped as a whole.
 
-A key that is absent has its default. A value that cannot be read leaves its key at the last good value, whatever the
-other keys say: a typo must not change the behaviour of a running cluster.
+A key that is absent has its installed value (an annotation of the ConfigMap), else its default. A value that cannot be
+read leaves its key at the last good value: a typo must not change the behaviour of a running cluster.
 """
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
@@ -15,6 +15,8 @@ from sandberth.core.placement import Parameters
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
 
+INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"  # lines of KEY=VALUE
+_PROJECTED_USAGE = "best-of-k-projected-usage"
 _SHOWN_LIMIT = 200
 _STAYS = "; it stays at "
 
@@ -145,13 +147,15 @@ class Problem:
 class Reading:
     """What one version of the ConfigMap means: the flags in force, and what to tell the administrator.
 
-    `returned` names the keys that went back to their default because they are no longer there.
+    `returned` names the keys that went back to their default because they are no longer there, `installed` those
+    whose value comes from the annotation.
     """
 
     flags: Flags
     problems: tuple[Problem, ...] = ()
     unknown: tuple[str, ...] = ()
     returned: tuple[str, ...] = ()
+    installed: frozenset[str] = frozenset()
 
 
 def short(text: str | None) -> str:
@@ -160,19 +164,38 @@ def short(text: str | None) -> str:
     return text if len(text) <= _SHOWN_LIMIT else text[:_SHOWN_LIMIT] + "…"
 
 
-def read(data: Mapping[str, str] | None, last_good: Flags) -> Reading:
-    """Read the ConfigMap's data; None stands for a ConfigMap that does not exist."""
+def read_configmap(body: Mapping[str, Any] | None, last_good: Flags | None = None) -> Reading:
+    """Read the ConfigMap; None stands for one that does not exist. At first the installed values are the last good."""
+    body = body or {}
+    annotations = (body.get("metadata") or {}).get("annotations") or {}
+    installed, ignored = {}, []
+    for line in filter(str.strip, annotations.get(INSTALLED_ANNOTATION, "").splitlines()):
+        key, _, value = (part.strip() for part in line.partition("="))
+        if key in KEYS and not _bad_values({key: value}):
+            installed[key] = value
+        else:
+            ignored.append(f"{INSTALLED_ANNOTATION}: {line.strip()}")
+    ignored += sorted(f"binaryData.{key}" for key in body.get("binaryData") or {})
+    reading = read(body.get("data"), last_good or Flags.model_validate(installed), installed)
+    return replace(reading, unknown=(*reading.unknown, *ignored))
+
+
+def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[str, str] | None = None) -> Reading:
+    """Read the ConfigMap's data. `installed` has valid values for keys that are absent."""
     present = {key: value for key, value in (data or {}).items() if key in KEYS}
-    problems = [Problem(key, present[key], message) for key, message in _bad_values(present).items()]
-    bad = {problem.key for problem in problems}
+    problems = [Problem(key, present[key], message) for key, message in sorted(_bad_values(present).items())]
     kept = last_good.model_dump(by_alias=True)
-    values: dict[str, Any] = {key: value for key, value in present.items() if key not in bad}
-    values |= {key: kept[key] for key in bad}
-    flags = Flags.model_validate(values)
+    values = present | {problem.key: kept[problem.key] for problem in problems}
+    inherited = {key: value for key, value in (installed or {}).items() if key not in present}
+    if Flags.model_validate(inherited | values).view is View.METRICS:
+        # Projection also counts new sandboxes. One flag must be enough to return to placing by reports alone.
+        inherited.pop(_PROJECTED_USAGE, None)
+    flags = Flags.model_validate(inherited | values)
     in_force = flags.model_dump(by_alias=True)
-    returned = tuple(sorted(key for key in KEYS - present.keys() if kept[key] != in_force[key]))
+    absent = KEYS - present.keys() - set(installed or ())
+    returned = tuple(sorted(key for key in absent if kept[key] != in_force[key]))
     unknown = tuple(sorted(key for key in (data or {}) if key not in KEYS))
-    return Reading(flags, tuple(sorted(problems, key=lambda p: p.key)), unknown, returned)
+    return Reading(flags, tuple(problems), unknown, returned, frozenset(inherited))
 
 
 def _bad_values(values: Mapping[str, str]) -> dict[str, str]:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from docs.site.flags import installed
 from sandberth.cluster import services
 from sandberth.cluster.local import LocalCluster
-from sandberth.flags import Flags
 from sandberth.kube import names
 from tests.integration.applying import wait_for_policies
 from tests.integration.bed import AuditLog, Objects, OperatorProgram, operator_program, wait_for
@@ -118,7 +118,7 @@ def operator(cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) ->
 
 @pytest.fixture
 def flags(objects: Objects, operator: OperatorProgram) -> Iterator[Callable[..., None]]:
-    """Set flags by key (None removes one) and wait until the operator has them; afterwards all are at their default."""
+    """Set flags by key (None removes one) and wait until the operator has them; afterwards all are as installed."""
 
     def shown(key: str, value: str) -> bool:
         return f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' in operator.metrics()
@@ -131,7 +131,7 @@ def flags(objects: Objects, operator: OperatorProgram) -> Iterator[Callable[...,
                 wait_for(lambda key=key, value=value: shown(key, value), what=f"flag {key}={value}")
 
     yield put
-    put(**{key.replace("-", "_"): value for key, value in Flags().by_key().items()})
+    put(**{key.replace("-", "_"): value for key, value in installed().items()})
 
 
 @pytest.fixture(scope="module")

@@ -55,6 +55,6 @@ def test_it_runs_in_the_cluster_without_root_and_without_a_place_to_write(bed: K
 
 def test_it_reads_a_kubeconfig_with_a_read_only_root(bed):
     code = "from sandberth.kube.kubeconfig import cluster_access; print(cluster_access('/config').server)"
-    options = ["--rm", "--read-only", "--network=none", "--user=0", f"--volume={bed.kubeconfig}:/config:ro"]
+    options = ["--rm", "--read-only", "--network=none", "--user=0", f"--volume={bed.cluster.kubeconfig}:/config:ro"]
 
     assert bed.docker.run("run", *options, "--entrypoint=python3", IMAGE, "-c", code).startswith("https://")

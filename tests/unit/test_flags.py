@@ -4,11 +4,12 @@ import re
 from pathlib import Path
 
 import pytest
+import yaml
 
 from sandberth.core.placement import Parameters
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
-from sandberth.flags import KEYS, Flags, read
+from sandberth.flags import KEYS, Flags, read, read_configmap
 from tests.wrongflags import WRONG
 
 OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
@@ -244,3 +245,40 @@ def test_the_documented_table_names_every_key_with_its_default() -> None:
     rows = re.findall(r"^\| `([a-z-]+)` \| (\S+) \|", page, re.MULTILINE)
 
     assert rows == list(Flags().by_key().items())
+
+
+OPTIMISTIC, PROJECTED = "sandbox-placement-optimistic-resource-accounting", "best-of-k-projected-usage"
+SHIPPED = yaml.safe_load((Path(__file__).parents[2] / "manifests/base/configmaps.yaml").read_text())
+
+
+@pytest.mark.parametrize(
+    ("data", "view", "projected", "installed"),
+    [
+        ({}, "optimistic", True, {OPTIMISTIC, PROJECTED}),
+        ({OPTIMISTIC: "false"}, "metrics", False, set()),
+        ({OPTIMISTIC: "false", PROJECTED: "true"}, "metrics", True, set()),
+        ({OPTIMISTIC: "ture"}, "optimistic", True, {PROJECTED}),
+        ({PROJECTED: "false"}, "optimistic", False, {OPTIMISTIC}),
+        ({"sandbox-placement-id-reconciliation": "true"}, "reconciled", True, {OPTIMISTIC, PROJECTED}),
+    ],
+)
+def test_what_people_set_wins_over_what_is_installed(data, view, projected, installed):
+    reading = read_configmap(SHIPPED | {"data": data})
+
+    assert (reading.flags.view, reading.flags.best_of_k_projected_usage) == (view, projected)
+    assert (reading.installed, reading.returned, reading.unknown) == (installed, (), ())
+
+
+def test_losing_the_annotation_turns_the_accounting_off_and_is_reported():
+    reading = read_configmap({"metadata": {}}, read_configmap(SHIPPED).flags)
+
+    assert (reading.flags, reading.returned) == (Flags(), (PROJECTED, OPTIMISTIC))
+
+
+def test_a_wrong_line_of_the_annotation_is_named_and_the_others_count():
+    text = "best-of-k-alpha = 7\r\n\r\nbest-of-k-sampler=dice\r\n"
+
+    reading = read_configmap({"metadata": {"annotations": {"sandberth.dev/installed-flags": text}}})
+
+    assert reading.flags == Flags(best_of_k_alpha=7)
+    assert reading.unknown == ("sandberth.dev/installed-flags: best-of-k-sampler=dice",)

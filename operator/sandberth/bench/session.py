@@ -18,6 +18,7 @@ from sandberth.bench.target import Target, check_accepted, find_targets
 from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Display
 from sandberth.core.errors import SandberthError
+from sandberth.flags import read_configmap
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import ClusterAccess
@@ -132,7 +133,9 @@ async def _look_around(client: Client, access: ClusterAccess) -> Surroundings:
     except (Unreachable, ApiError) as error:
         raise BenchError(f"the cluster at {access.server} does not answer: {error}") from error
     try:
-        flags = (await client.get(configmap_path(NAMESPACE, FLAGS_CONFIGMAP))).get("data") or {}
+        body = await client.get(configmap_path(NAMESPACE, FLAGS_CONFIGMAP))
+        reading = read_configmap(body)
+        flags = {key: reading.flags.by_key()[key] for key in sorted(reading.installed)} | (body.get("data") or {})
     except SandberthError:
         flags = {}
     cpus = os.cpu_count() or 1

@@ -35,6 +35,7 @@ class Source(StrEnum):
     """Where a flag's value comes from."""
 
     DEFAULT = "default"
+    INSTALLED = "installed"
     CONFIGMAP = "ConfigMap"
     LAST_GOOD = "last good"
 
@@ -131,7 +132,7 @@ def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
     flags: list[dict[str, Any]] = []
     for field in Flags.model_fields.values():
         key = field.alias or ""
-        source = Source.CONFIGMAP if key in data else Source.DEFAULT
+        source = Source.CONFIGMAP if key in data else Source.INSTALLED if key in reading.installed else Source.DEFAULT
         flag: dict[str, Any] = {"key": key, "value": values[key], "default": defaults[key], "source": source.value}
         if problem := problems.get(key):
             flag |= {"value": _last_good(problem, state.told), "source": Source.LAST_GOOD.value}
@@ -148,9 +149,9 @@ def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
 
 
 def _reading(state: State) -> "Reading":
-    from sandberth.flags import Flags, read  # noqa: PLC0415
+    from sandberth.flags import read_configmap  # noqa: PLC0415
 
-    return read(state.data, Flags())
+    return read_configmap(state.body)
 
 
 def _last_good(problem: "Problem", told: tuple[str, ...]) -> str | None:
@@ -187,7 +188,7 @@ def unset_flags(
     context: Context = None,
     namespace: InstalledNamespace = names.NAMESPACE,
 ) -> None:
-    """Take keys out of the ConfigMap: a flag is at its default again, and a key that is no flag is gone.
+    """Take keys out of the ConfigMap: a flag has its installed value or default again; other keys are gone.
 
     Example: sandberth flags unset best-of-k-sample-size
     """
@@ -228,24 +229,24 @@ def _apply(
     """Write the changes and say each; None takes a key out."""
     before = ask(kubeconfig, context, lambda client: _written(client, namespace, changes, dry_run=dry_run))
     suffix = " (dry run, nothing was changed)" if dry_run else ""
-    for key, value in changes.items():
-        was, now = _told_value(key, before.get(key)), _told_value(key, value)
+    data = {key: value for key, value in (before.data | changes).items() if value is not None}
+    after = State({**(before.body or {}), "data": data})
+    for key in changes:
+        was, now = _told_value(key, before), _told_value(key, after)
         typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
 
 
-def _told_value(key: str, value: str | None) -> str:
-    from sandberth.flags import Flags  # noqa: PLC0415
+def _told_value(key: str, state: State) -> str:
+    if key in state.data:
+        return state.data[key]
+    reading = _reading(state)
+    value = reading.flags.by_key().get(key)
+    source = Source.INSTALLED if key in reading.installed else Source.DEFAULT
+    return "(not set)" if value is None else f"{value} ({source})"
 
-    if value is not None:
-        return value
-    default = Flags().by_key().get(key)
-    return "(not set)" if default is None else f"{default} (default)"
 
-
-async def _written(
-    client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool
-) -> dict[str, str]:
-    """Change these keys of the ConfigMap, which is made where there is none; return the data before that."""
+async def _written(client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool) -> State:
+    """Change these keys of the ConfigMap, which is made where there is none; return it as it was before."""
     from sandberth.kube.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.paths import configmap_path  # noqa: PLC0415
 
@@ -255,7 +256,7 @@ async def _written(
         state = State(await _configmap(client, namespace))
         data = {key: value for key, value in changes.items() if value != state.data.get(key)}
         if not data:
-            return state.data
+            return state
         metadata: dict[str, str] = {"name": names.FLAGS_CONFIGMAP, "namespace": namespace}
         try:
             if state.body is None:
@@ -272,7 +273,7 @@ async def _written(
                 raise
             last = error
         else:
-            return state.data
+            return state
     raise NoAnswer(f"ConfigMap {namespace}/{names.FLAGS_CONFIGMAP} changes all the time: {last.message}")
 
 

@@ -15,11 +15,6 @@ if TYPE_CHECKING:
     from sandberth.cluster.progress import Progress
 
 
-_HOW_THEY_WERE_PLACED = """
-They were placed by what the nodes reported last, which is the default: several at once may go to one node.
-count each from its start:  {command} flags set sandbox-placement-id-reconciliation=true"""
-
-
 class TimedProgress:
     """Passes everything on, and remembers how long each step took."""
 
@@ -78,7 +73,6 @@ def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool,
     typer.echo("\n".join(container_lines(status, status["nodes"])))
     if running:
         typer.echo("\n".join(["", *sample_lines(running)]))
-        typer.echo(_HOW_THEY_WERE_PLACED.format(command=this_command()))
     selector = "" if name == "default" else f" --name {name}"
     typer.echo(f"\nbed {name} is up at {bed.server}")
     typer.echo(f'point your shell at it:  eval "$({this_command()} cluster env{selector})"')

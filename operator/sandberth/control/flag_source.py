@@ -2,12 +2,11 @@
 
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import Any
 
 from sandberth.control.events import About
 from sandberth.control.state import State
-from sandberth.flags import KEYS, Flags, Reading, read, short
+from sandberth.flags import KEYS, Flags, Reading, read_configmap, short
 from sandberth.kube import names
 
 LOG = logging.getLogger(__name__)
@@ -38,9 +37,7 @@ class FlagSource:
             if version <= self.version:
                 return
             self.version = version
-        reading = read(None if body is None else body.get("data") or {}, self._state.flags)
-        binary = sorted(f"binaryData.{key}" for key in (body or {}).get("binaryData") or {})
-        reading = replace(reading, unknown=(*reading.unknown, *binary))
+        reading = read_configmap(body, self._state.flags if self.is_read else None)
         self.is_read = True
         self.wrong = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
         self._tell(body, reading)
@@ -61,7 +58,7 @@ class FlagSource:
             self.observe(None)
 
     def _tell(self, body: Mapping[str, Any] | None, reading: Reading) -> None:
-        in_force = self._state.flags.by_key()
+        in_force = reading.flags.by_key()
         complaints = [
             (names.INVALID_FLAG, problem.key, problem.told(in_force[problem.key])) for problem in reading.problems
         ]

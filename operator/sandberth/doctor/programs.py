@@ -7,7 +7,7 @@ from sandberth import __version__
 from sandberth.doctor.finding import Finding, error, ok, warning
 from sandberth.doctor.installation import Installation, Object, Unread, image_of, image_version, instant
 from sandberth.doctor.objects import INSTALL, skipped
-from sandberth.flags import Flags, read, short
+from sandberth.flags import read_configmap, short
 from sandberth.kube import names
 from sandberth.kube.operatorpod import setting_of
 
@@ -126,8 +126,8 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
     if isinstance(flags, Unread) and not flags.is_absent:
         yield skipped(check, flags)
         return
-    data = None if isinstance(flags, Unread) else flags.get("data") or {}
-    reading = read(data, Flags())
+    body = None if isinstance(flags, Unread) else flags
+    reading = read_configmap(body)
     for problem in reading.problems:
         yield error(
             check,
@@ -138,5 +138,5 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         yield warning(check, f"{short(key)} is no flag, and nothing reads it", f"sandberth flags unset {short(key)}")
     if not reading.problems and not reading.unknown:
         yield ok(
-            check, "all values can be read" if data is not None else "there is no ConfigMap: all are at their default"
+            check, "all values can be read" if body is not None else "there is no ConfigMap: all are at their default"
         )

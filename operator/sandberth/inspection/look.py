@@ -21,7 +21,7 @@ from sandberth.control.status import moment
 from sandberth.control.streams import SandboxSeen, decode_sandbox
 from sandberth.core.fleet import Fleet
 from sandberth.core.placement import Parameters
-from sandberth.flags import Flags, Reading, read
+from sandberth.flags import Flags, Reading, read_configmap
 from sandberth.kube import names
 from sandberth.kube.client import Client, decoded
 from sandberth.kube.informer import Informer
@@ -138,7 +138,7 @@ class Look:
     async def _read_flags(self) -> None:
         body = await self.state.api.get(configmap_path(self.state.settings.namespace, names.FLAGS_CONFIGMAP))
         self.has_flags = body is not None
-        self.reading = read(None if body is None else body.get("data") or {}, Flags())
+        self.reading = read_configmap(body)
         self.state.flags = self.reading.flags
 
     def _first_seen_s(self, report: Report) -> float:

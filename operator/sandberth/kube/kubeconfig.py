@@ -1,9 +1,9 @@
 """Where the API server is and how to log in, from a kubeconfig or from the pod's service account.
 
 The official client (`kubernetes.config`) loads the server, certificates, keys and token of a kubeconfig. Three things
-stay here. Several files are merged as by kubectl: the library takes the last current-context, kubectl the first. A token
-file is read again while the process runs. `loginplugin.py` runs `exec` programs: the library sets no time limit, and
-goes on without credentials when one fails. `auth-provider`, passwords and impersonation are rejected by name.
+stay here. Several files are merged as by kubectl: the library takes the last current-context, kubectl the first. A
+token file is read again while the process runs. `loginplugin.py` runs `exec` programs: the library sets no time limit,
+and goes on without credentials when one fails. `auth-provider`, passwords and impersonation are rejected by name.
 """
 
 import os
