@@ -23,7 +23,7 @@ spec:
     - {name: Schedulable, type: string, jsonPath: '.status.conditions[?(@.type=="Schedulable")].status', description: Whether the node takes Sandboxes}
     - {name: CPU, type: string, jsonPath: .status.report.capacity.cpu, description: CPU of the node}
     - {name: Allocated, type: string, jsonPath: .status.report.allocated.cpu, description: CPU allocated as the node last reported}
-    - {name: Accounted, type: string, jsonPath: .status.view.accounted.cpu, description: CPU allocated as the operator knows it}
+    - {name: Accounted, type: string, jsonPath: .status.view.accounted.cpu, description: CPU that placement counts for the node}
     - {name: Used, type: string, jsonPath: .status.report.used.cpu, description: CPU in use as the node last reported}
     - {name: Sandboxes, type: integer, jsonPath: .status.view.sandboxes, description: Sandboxes on the node}
     - {name: In-progress, type: integer, jsonPath: .status.view.inProgress, description: Sandboxes being created on the node}
@@ -125,7 +125,7 @@ spec:
                 required: [accounted]
                 properties:
                   accounted:
-                    description: Other pods' requests, and every sandbox once.
+                    description: What placement counts for the node. The accounting flags choose the sum.
                     type: object
                     required: [cpu, memory]
                     properties:

@@ -1,5 +1,8 @@
 """NodeCapacities: one for each Node, with the operator's view of it."""
 
+import json
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -75,8 +78,9 @@ def test_one_that_belongs_to_another_uid_is_remade(berths: Berths, objects: Obje
 
 
 def test_the_view_is_the_sum_over_the_pods_and_what_only_the_report_knows(
-    berths: Berths, kubectl: Kubectl, objects: Objects, operator: OperatorProgram
+    berths: Berths, kubectl: Kubectl, objects: Objects, operator: OperatorProgram, flags
 ) -> None:
+    flags(sandbox_placement_id_reconciliation="true")
     node, idle = berths.add_nodes(2, cpu="16", memory="64Gi")
     only = {"placement": {"nodeSelector": {"kubernetes.io/hostname": node}}}
     berths.foreign_pod("other", node, {"cpu": "1500m", "memory": "3Gi"})
@@ -108,6 +112,28 @@ def test_the_view_is_the_sum_over_the_pods_and_what_only_the_report_knows(
     assert header.split()[:5] == ["NAME", "SCHEDULABLE", "CPU", "ALLOCATED", "ACCOUNTED"]
     assert row.split()[:5] == [node, "True", "16", "3", "7860m"]
     assert _claims(berths, node) == {"Fresh": ("True", "Reported"), "Schedulable": ("True", "Schedulable")}
+
+
+def test_accounted_is_the_sum_of_the_next_placement_everywhere_also_after_a_restart(
+    berths, cluster, objects, operator, flags
+):
+    node = berths.add_node(cpu="16")
+    HandReporter(berths, objects, operator).report(node, 1, 1, "5")
+    berths.apply("first")
+    berths.running("first")
+    operator.kill()
+    operator.restart()
+
+    for optimistic, by_id, cpu in (("true", "false", "6"), ("false", "false", "5"), ("true", "true", "3")):
+        flags(sandbox_placement_optimistic_resource_accounting=optimistic, sandbox_placement_id_reconciliation=by_id)
+
+        wait_for(lambda cpu=cpu: berths.view(node)["accounted"]["cpu"] == cpu, what=f"the view shows {cpu}")
+        berths.counted("accounted_cpu_cores", {node: float(cpu)})
+        top = [sys.executable, "-m", "sandberth", "top", "-o", "json", "--kubeconfig", cluster.kubeconfig]
+        rows = json.loads(subprocess.check_output(top))["nodes"]
+        assert [row["accounted"]["cpu"] for row in rows if row["name"] == node] == [cpu]
+        berths.apply(f"after-{cpu}")
+        assert berths.running(f"after-{cpu}")["placement"]["candidates"][0]["accounted"] == cpu
 
 
 def test_the_conditions_say_why_a_node_takes_nothing(berths: Berths, objects: Objects) -> None:

@@ -205,7 +205,7 @@ FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
     "SandberthLedgerDrift": (
         {
             'sandberth_ledger_drift_cpu_cores{view="metrics"}': "0x4 5x30",
-            'sandberth_node_accounted_cpu_cores{node="a"}': "10x34",
+            'sandberth_node_reconciled_cpu_cores{node="a"}': "10x34",
         },
         19,
         21,

@@ -17,7 +17,6 @@ from sandberth.control.tracks import Attempt
 from sandberth.kube.client import Client
 from sandberth.kube.nodes import Metadata, Node
 from sandberth.kube.store import Key
-from tests.builders import a_node
 from tests.scripted_server import ScriptedServer, document, scripted_server, status
 
 
@@ -243,7 +242,7 @@ async def test_an_api_server_that_takes_no_events_holds_up_no_view(
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.tell(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
-    state.fleet.observe_node(a_node())
+    state.streams.nodes.observe(Node(Metadata("node-a", "uid-a", "1")))
 
     working = begin_work(operator)
     async with asyncio.timeout(60):
@@ -261,4 +260,4 @@ async def test_a_standby_remembers_no_node_that_is_gone(operator: Operator) -> N
         nodes.observe(node, deleted=True)
 
     assert operator.state.fleet.nodes == {}
-    assert operator._view_turns._soon == set()
+    assert operator._views._changed == set()

@@ -95,7 +95,7 @@ spec:
       labels: {severity: info}
       annotations:
         summary: The load is spread unevenly.
-        description: The nodes' share of accounted CPU has a coefficient of variation of {{ $value | humanize }}.
+        description: The nodes' share of held CPU has a coefficient of variation of {{ $value | humanize }}.
         runbook_url: docs/runbook.md#sandberthimbalance
   - name: sandberth.nodes
     rules:
@@ -120,12 +120,12 @@ spec:
     - alert: SandberthLedgerDrift
       expr: |-
         max(sandberth_ledger_drift_cpu_cores{view="metrics"})
-          / sum(max by (node) (sandberth_node_accounted_cpu_cores)) > 0.25
+          / sum(max by (node) (sandberth_node_reconciled_cpu_cores)) > 0.25
       for: 15m
       labels: {severity: warning}
       annotations:
         summary: What nodes report and what the operator accounts drift apart.
-        description: The reports differ from the Pods by {{ $value | humanizePercentage }} of the CPU that is accounted.
+        description: The reports differ from the Pods by {{ $value | humanizePercentage }} of the CPU that is held.
         runbook_url: docs/runbook.md#sandberthledgerdrift
     - alert: SandberthFlagInvalid
       expr: max by (kind) (sandberth_flag_values_wrong) > 0

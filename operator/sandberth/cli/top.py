@@ -80,7 +80,7 @@ def show_top(
 ) -> None:
     """Show every node: what it reports, what the operator accounts for beside that, and its score for one Sandbox more.
 
-    ACCOUNTED is everything counted once; REPORTED what the node's last report says is allocated, UNCONFIRMED what was
+    ACCOUNTED is the sum that placement uses; REPORTED what the last report says is allocated, UNCONFIRMED what was
     created since, IN-PROGRESS how many creates are not answered (as the operator wrote it, up to ten seconds ago).
     The lowest SCORE wins; a node that cannot take the Sandbox shows why instead.
 

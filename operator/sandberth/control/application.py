@@ -14,7 +14,7 @@ from sandberth.control import nodemetrics, shell
 from sandberth.control.access import BLIND_SECONDS
 from sandberth.control.api import Api
 from sandberth.control.backoff import pause_seconds
-from sandberth.control.capacities import VIEW_INTERVAL_SECONDS, Capacities
+from sandberth.control.capacities import Capacities
 from sandberth.control.election import Election
 from sandberth.control.flag_source import FlagSource
 from sandberth.control.gauges import Gauges
@@ -23,7 +23,7 @@ from sandberth.control.intake import CapacityTaken, Intake, is_set_free
 from sandberth.control.leadership import Leadership
 from sandberth.control.lease import Timing
 from sandberth.control.metrics import DELETED, Metrics
-from sandberth.control.notices import tell_waits, tell_zombies
+from sandberth.control.notices import tell_waits
 from sandberth.control.page.snapshot import Queues
 from sandberth.control.page.view import Page
 from sandberth.control.queue import Lane
@@ -33,11 +33,8 @@ from sandberth.control.server import Server
 from sandberth.control.settings import Settings
 from sandberth.control.standing import Standing
 from sandberth.control.state import State
-from sandberth.control.status import utc
 from sandberth.control.streams import NEW, SandboxSeen, lived_seconds
-from sandberth.control.turns import Burst, Turns
-from sandberth.core.errors import SandberthError
-from sandberth.core.fleet import Node as FleetNode
+from sandberth.control.viewwriter import ViewWriter
 from sandberth.kube.client import Client
 from sandberth.kube.informer import Informer
 from sandberth.kube.kubeconfig import ClusterAccess
@@ -51,10 +48,6 @@ LOG = logging.getLogger(__name__)
 _CAPACITY_WORKERS = 8
 _SILENCE_LIMIT_SECONDS = 300.0
 _MISSED_LIMIT = 3
-_VIEWS_AT_ONCE = 8
-_VIEW_TURN_SECONDS = 1.0
-_VIEWS_WAIT_SECONDS = 30.0
-_MANY_NEW = 16
 _EVENTS_SECONDS = 1.0
 _CLOCK_LOOK_SECONDS = 1.0
 _KOPF_STEADY_SECONDS = 60.0
@@ -86,8 +79,8 @@ class Operator:
         self.state = State(settings, Api(client, metrics, settings.concurrency), metrics, rng=Random(settings.seed))
         self.reconciler = Reconciler(self.state, Review(self.state))
         self.capacities = Capacities(self.state)
-        self._view_turns = Turns(round(VIEW_INTERVAL_SECONDS / _VIEW_TURN_SECONDS), VIEW_INTERVAL_SECONDS)
-        self.flags = FlagSource(self.state, self._wake_waiting)
+        self._views = ViewWriter(self.state, self.capacities, lambda: self._standing.phases[NEW])
+        self.flags = FlagSource(self.state, self._flags_changed)
         self.healing = Healing(self.state, self.flags)
         self.election: Election | None = None
         if leadership.is_elected:
@@ -185,6 +178,7 @@ class Operator:
 
     def _begin_work(self, group: asyncio.TaskGroup) -> None:
         self._works = True
+        self.state.ledger.rebuild_optimistic_sums()
         self.state.streams.doubt_sandboxes()
         self._enqueue_everything()
         LOG.info("At work.")
@@ -192,7 +186,7 @@ class Operator:
             group.create_task(self.reconciler.work(self.settings.concurrency), name="placing"),
             group.create_task(self.capacities.queue.run({"": Lane(_CAPACITY_WORKERS)}), name="nodecapacities"),
         ]
-        group.create_task(self._write_views(), name="views")
+        group.create_task(self._views.run(), name="views")
         group.create_task(self._tell(), name="events")
         group.create_task(self._watch_the_clock(), name="clock")
 
@@ -225,12 +219,12 @@ class Operator:
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
         taken = self._intake.node(old, new)
         if new is None and old is not None:
-            self._view_turns.gone(old.metadata.uid)
+            self._views.forget(old.metadata.uid)
             self._enqueue_pods_on(old.metadata.name)
         if taken is None:
             return
         facts = taken.node.facts
-        self._view_turns.changed(facts.uid)
+        self._views.node_changed(facts.uid)
         self._capacity_taken(taken.capacity)
         if taken.is_new:
             self._enqueue_capacity(facts.name)
@@ -251,15 +245,24 @@ class Operator:
         if taken is None:
             return
         if taken.settings_changed or taken.view_is_due:
-            self._view_turns.changed(taken.node.facts.uid)
+            self._views.node_changed(taken.node.facts.uid)
+        elif taken.has_new_report:
+            self._views.load_changed(taken.node.facts.uid)
         if taken.settings_changed:
             self._wake_waiting()
+
+    def _flags_changed(self) -> None:
+        for uid in self.state.fleet.nodes:
+            self._views.load_changed(uid)
+        self._wake_waiting()
 
     def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
         self._intake.pod(old, new)
         if pod is None or not self._works:
             return
+        if node := self.state.fleet.by_name(pod.node_name):
+            self._views.load_changed(node.facts.uid, pod_came_or_went=old is None or new is None)
         if is_set_free(old, pod) and old.owner_uid is not None:
             self.reconciler.queue.add(old.owner_uid)
         if pod.owner_uid is not None and pod.owner_uid != self.state.quiet and not self._only_goes(pod.owner_uid, new):
@@ -342,32 +345,6 @@ class Operator:
                 ahead += step
                 self._enqueue_everything()
 
-    # --- the operator's view of each node ---
-
-    async def _write_views(self) -> None:
-        """Look at each node once in ten seconds, spread evenly, and within one where something set or reported changed.
-
-        No node is written more often than once in ten seconds, and none for up to thirty while many Sandboxes are new.
-        """
-        fleet, due_s, burst = self.state.fleet, 0.0, Burst(_MANY_NEW, _VIEWS_WAIT_SECONDS)
-        while True:
-            due_s = max(due_s + _VIEW_TURN_SECONDS, self.state.now_s())  # what writing took is not waited for once more
-            await asyncio.sleep(due_s - self.state.now_s())
-            if burst.puts_off(self._standing.phases[NEW], self.state.now_s()):
-                continue
-            due = self._view_turns.next(tuple(fleet.nodes), self.state.now_s())
-            for start in range(0, len(due), _VIEWS_AT_ONCE):
-                nodes = filter(None, map(fleet.nodes.get, due[start : start + _VIEWS_AT_ONCE]))
-                await asyncio.gather(*map(self._write_view, nodes))
-
-    async def _write_view(self, node: FleetNode) -> None:
-        tell_zombies(self.state, node)
-        try:
-            if await self.capacities.write_view(node, utc(self.state.wall_s())):
-                self._view_turns.written(node.facts.uid, self.state.now_s())
-        except SandberthError as error:
-            LOG.info("The view of node %s was not written: %s", node.facts.name, error)
-
     async def _tell(self) -> None:
         """Send the Events that are due, once a second; where the API server takes none, nothing else waits for it."""
         while True:
@@ -413,5 +390,7 @@ class Operator:
     def exposition(self) -> bytes:
         """Return all metrics as Prometheus reads them."""
         state = self.state
-        nodes = nodemetrics.exposition(state.fleet, state.now_s(), state.flags.best_of_k_max_overcommit)
+        if not self._works:
+            state.ledger.rebuild_optimistic_sums()  # a standby sends no creates, and must show the same sums
+        nodes = nodemetrics.exposition(state.fleet, state.now_s(), state.flags.parameters)
         return generate_latest(state.metrics.registry) + nodes.encode()

@@ -15,6 +15,7 @@ from sandberth.core.fleet import Node
 from sandberth.core.quantity import QuantityError, cpu_millicores, format_bytes, format_cpu, whole_bytes
 from sandberth.core.report import Freshness, Report
 from sandberth.core.resources import Resources
+from sandberth.core.views import View
 from sandberth.kube import names
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import FreshReason, NodeCapacityCondition, SchedulableReason
@@ -25,7 +26,6 @@ from sandberth.kube.paths import capacity_path, node_path
 from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
 
 LOG = logging.getLogger(__name__)
-VIEW_INTERVAL_SECONDS = 10.0
 _SCHEDULABLE = {
     Rejection.NODE_NOT_READY: SchedulableReason.NODE_NOT_READY,
     Rejection.CORDONED: SchedulableReason.CORDONED,
@@ -131,7 +131,10 @@ class Capacities:
         self._state.streams.observe_capacity(created)
 
     async def write_view(self, node: Node, now: datetime) -> bool:
-        """Write what the operator believes of a node where it differs from what stands there; return whether it did."""
+        """Write what the operator believes of a node where it differs from what stands there; return whether it did.
+
+        Raises ApiError or Unreachable. After a conflict the newest version is known for the next call.
+        """
         capacity = self._state.streams.capacities.by_name("", node.facts.name)
         if capacity is None or capacity.owner_node_uid != node.facts.uid:
             return False
@@ -142,7 +145,7 @@ class Capacities:
                 node, self._state.flags.best_of_k_max_overcommit, now_s
             ),
         }
-        view = view_of(node.account)
+        view = view_of(node.account, self._state.flags.view, now_s)
         conditions = tuple(
             next_condition(status.condition(kind), kind, value, reason, now)
             for kind, (value, reason) in reasons.items()
@@ -155,20 +158,16 @@ class Capacities:
         try:
             answer = await self._state.api.patch_capacity_status(node.facts.name, patch, int(capacity.resource_version))
         except ApiError as error:
-            if not error.conflict:
-                raise
-            # The reporter came in between; the newest version is taken in, and written to at the next look.
-            current = await self._state.api.get(capacity_path(node.facts.name))
-            if current is not None:
+            if error.conflict and (current := await self._state.api.get(capacity_path(node.facts.name))):
                 self._state.streams.observe_capacity(current)
-            return False
+            raise
         self._state.streams.observe_capacity(answer)
         return True
 
 
-def view_of(account: Account) -> NodeCapacityView:
-    """Return the operator's view of a node: the reconciled sum and its counts."""
-    accounted = account.reconciled
+def view_of(account: Account, view: View, now_s: float) -> NodeCapacityView:
+    """Return the operator's view of a node: the sum that placement uses, and counts."""
+    accounted = account.accounted(view, now_s)
     return NodeCapacityView(
         accounted=Amounts(cpu=format_cpu(accounted.cpu_millicores), memory=format_bytes(accounted.memory_bytes)),
         in_progress=account.in_progress,

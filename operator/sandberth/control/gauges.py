@@ -141,7 +141,7 @@ class Gauges(Collector):
         even = evenness((), shares_of(self.state.fleet))
         yield _gauge(
             "sandberth_imbalance_cv",
-            "Standard deviation over mean, over the nodes that may be chosen, of the share of CPU that is accounted.",
+            "Standard deviation over mean, over the nodes that may be chosen, of the share of CPU that is held.",
             even.cv_allocated,
         )
         yield _gauge(

@@ -29,6 +29,7 @@ class CapacityTaken:
     node: FleetNode
     settings_changed: bool
     view_is_due: bool
+    has_new_report: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +81,12 @@ class Intake:
             return None
         spec, status = capacity.spec, capacity.status
         settings = NodeSettings(spec.overcommit_percent, spec.max_sandboxes, spec.max_starting, spec.unschedulable)
-        is_first_report = status.report is not None and node.account.report is None
-        taken = CapacityTaken(
-            node, fleet.set_settings(node.facts.uid, settings), status.view is None or is_first_report
-        )
+        settings_changed, last = fleet.set_settings(node.facts.uid, settings), node.account.report
         if status.report is not None:
             self._report(capacity, status.report, node)
-        return taken
+        has_new_report = node.account.report is not last
+        view_is_due = status.view is None or (has_new_report and last is None)
+        return CapacityTaken(node, settings_changed, view_is_due, has_new_report)
 
     def _report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> None:
         last, reports = node.account.report, self._state.metrics.reports

@@ -11,6 +11,7 @@ from typing import Final
 from sandberth.control.capacities import schedulable_reason
 from sandberth.core.account import Account
 from sandberth.core.fleet import Fleet, Node
+from sandberth.core.placement import Parameters
 from sandberth.core.resources import Resources
 
 
@@ -20,6 +21,7 @@ class Look:
 
     node: Node
     account: Account
+    accounted: Resources
     unconfirmed: Resources
     now_s: float
     overcommit_percent: int  # where the node has none of its own
@@ -94,13 +96,18 @@ NODE_METRICS: Final = (
     ),
     NodeMetric(
         "sandberth_node_accounted_cpu_cores",
-        "CPU that the node holds as the reconciled view counts it: every Pod and Sandbox once.",
-        lambda look: look.account.reconciled.cpu_millicores / 1000,
+        "CPU that placement counts for the node, under the flags in force.",
+        lambda look: look.accounted.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_accounted_memory_bytes",
-        "Memory that the node holds as the reconciled view counts it.",
-        lambda look: look.account.reconciled.memory_bytes,
+        "Memory, counted in the same way.",
+        lambda look: look.accounted.memory_bytes,
+    ),
+    NodeMetric(
+        "sandberth_node_reconciled_cpu_cores",
+        "CPU of every Pod and Sandbox on the node, each once, under any flags.",
+        lambda look: look.account.reconciled.cpu_millicores / 1000,
     ),
     NodeMetric("sandberth_node_reported_cpu_cores", "CPU allocated, by the node's last report.", _reported_cpu),
     NodeMetric(
@@ -141,17 +148,18 @@ NODE_METRICS: Final = (
 )
 
 
-def exposition(fleet: Fleet, now_s: float, overcommit_percent: int) -> str:
+def exposition(fleet: Fleet, now_s: float, parameters: Parameters) -> str:
     """Return the figures of all nodes in the text format of Prometheus."""
     looks = [
-        (f'{{node="{_escaped(node.facts.name)}"}}', _look(node, now_s, overcommit_percent))
-        for node in fleet.nodes.values()
+        (f'{{node="{_escaped(node.facts.name)}"}}', _look(node, now_s, parameters)) for node in fleet.nodes.values()
     ]
     return "".join(line for metric in NODE_METRICS for line in _lines(metric, looks))
 
 
-def _look(node: Node, now_s: float, overcommit_percent: int) -> Look:
-    return Look(node, node.account, node.account.unconfirmed_size(), now_s, overcommit_percent)
+def _look(node: Node, now_s: float, parameters: Parameters) -> Look:
+    account = node.account
+    accounted = account.accounted(parameters.view, now_s)
+    return Look(node, account, accounted, account.unconfirmed_size(), now_s, parameters.overcommit_percent)
 
 
 def _lines(metric: NodeMetric, looks: list[tuple[str, Look]]) -> Iterator[str]:

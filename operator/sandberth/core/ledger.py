@@ -218,6 +218,20 @@ class Ledger:
             self._usage.learn(report)
         return True
 
+    def rebuild_optimistic_sums(self) -> None:
+        """Derive the adds and removes since each report from the Pods, in a process that did not send them itself."""
+        for account in self._accounts.values():
+            report = account.report
+            if report is None:
+                continue
+            if report.complete:
+                counted = sum((each.nominal for each in account.holdings.values() if each.counts_optimistically), ZERO)
+                delta = counted - sum(report.sandboxes.values(), ZERO)
+            else:
+                delta = account.held - Resources(account.in_progress_cpu, account.in_progress_memory) - report.allocated
+            account.optimistic_add(delta - Resources(account.delta_cpu, account.delta_memory))
+            account.set_accounted_at_report(_accounted_at(report, account))
+
     def _apply_listing(self, account: Account, report: Report) -> None:
         reported_only: dict[str, Resources] = {}
         alone: dict[str, int] = {}

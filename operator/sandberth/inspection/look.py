@@ -97,6 +97,7 @@ class Look:
     async def take(self) -> None:
         """Read everything as it is now. Raises ApiError, Unreachable or BrokenStream."""
         await asyncio.gather(self._sandboxes.read(), self._pods.read(), self.refresh())
+        self.state.ledger.rebuild_optimistic_sums()
 
     async def refresh(self) -> None:
         """Read again what is not followed. Raises ApiError or Unreachable."""
@@ -104,6 +105,7 @@ class Look:
             await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_flags())
         finally:
             self.now_s = self.state.now_s()
+            self.state.ledger.rebuild_optimistic_sums()
 
     @asynccontextmanager
     async def following(self) -> AsyncIterator[None]:

@@ -17,7 +17,7 @@ from sandberth.inspection.look import Look
 class NodeRow:
     """One node. `score` is None where it takes no Sandbox of the size asked about; `rejection` then says why.
 
-    `accounted` is the reconciled sum: every Sandbox once, whether reported or not, and what others request.
+    `accounted` is the sum that placement uses under the flags in force.
     `in_progress` is a count that the operator alone can know: as it wrote it last, up to ten seconds ago.
     """
 
@@ -89,7 +89,7 @@ def _row(look: Look, node: Node, score: float | None, rejection: Rejection | Non
         overcommit_percent=node.overcommit_percent(default_percent),
         reported=None if report is None else report.allocated,
         used=None if report is None else report.used,
-        accounted=account.reconciled,
+        accounted=account.accounted(look.parameters.view, look.now_s),
         requested=Resources(account.requested_cpu, account.requested_memory),
         unconfirmed=account.unconfirmed_size(),
         unconfirmed_count=account.unconfirmed(),

@@ -12,7 +12,7 @@ LENGTH = 361  # half an hour, both ends included
 
 
 class Spread(NamedTuple):
-    """How the accounted share of CPU differs from node to node; both are None where nothing is placed.
+    """How the held share of CPU differs from node to node; both are None where nothing is placed.
 
     `cv` is the population standard deviation over the mean, `max_over_mean` the fullest node over the mean.
     """

@@ -1,0 +1,102 @@
+"""Decides when the status of each NodeCapacity is written.
+
+A change of a node or its settings is written at once. So is a change of its load, except during a burst: then every
+node changes all the time, the writes would compete with Pod creates, and one round in ten seconds is enough.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from math import inf
+
+from sandberth.control.capacities import Capacities
+from sandberth.control.notices import tell_zombies
+from sandberth.control.state import State
+from sandberth.control.status import utc
+from sandberth.core.errors import SandberthError
+from sandberth.kube.errors import ApiError
+
+LOG = logging.getLogger(__name__)
+TICK_SECONDS = 0.25
+_TICKS_PER_ROUND = 40
+_WRITES_AT_ONCE = 8
+_LOAD_WRITES_PER_TICK = 4
+_BURST_PODS, _BURST_SECONDS = 20, 3.0  # more Pods than this come or go within this time
+_BACKLOG = 16  # Sandboxes without a status, from which the round pauses
+_LONGEST_PAUSE_SECONDS = 30.0
+
+
+class ViewWriter:
+    """Writes the operator's view of nodes, named by UID. `backlog` returns how many Sandboxes have no status yet."""
+
+    def __init__(self, state: State, capacities: Capacities, backlog: Callable[[], int]) -> None:
+        self._state = state
+        self._capacities = capacities
+        self._backlog = backlog
+        self._changed: set[str] = set()
+        self._load_changed: dict[str, None] = {}  # the newest last
+        self._pod_times = deque([-inf], maxlen=_BURST_PODS + 1)
+        self._no_backlog_at_s = state.now_s()
+        self._position = 0
+
+    def node_changed(self, uid: str) -> None:
+        """Write this node at the next tick."""
+        self._changed.add(uid)
+
+    def load_changed(self, uid: str, *, pod_came_or_went: bool = False) -> None:
+        """Write this node at the next tick outside a burst."""
+        self._load_changed.pop(uid, None)
+        self._load_changed[uid] = None
+        if pod_came_or_went:
+            self._pod_times.append(self._state.now_s())
+
+    def forget(self, uid: str) -> None:
+        """Drop what is due for a node."""
+        self._changed.discard(uid)
+        self._load_changed.pop(uid, None)
+
+    async def run(self) -> None:
+        """Write until cancelled."""
+        while True:
+            await asyncio.gather(self.tick(), asyncio.sleep(TICK_SECONDS))
+
+    async def tick(self) -> None:
+        """Write what is due now."""
+        now_s = self._state.now_s()
+        due = list(dict.fromkeys([*self._changed, *self._next_in_round(now_s)]))
+        for start in range(0, len(due), _WRITES_AT_ONCE):
+            await asyncio.gather(*map(self._write, due[start : start + _WRITES_AT_ONCE]))
+        if now_s - self._pod_times[0] < _BURST_SECONDS:
+            return
+        writes = 0
+        for uid in reversed(list(self._load_changed)):
+            writes += await self._write(uid)
+            if writes == _LOAD_WRITES_PER_TICK:
+                return
+
+    def _next_in_round(self, now_s: float) -> list[str]:
+        if self._backlog() < _BACKLOG:
+            self._no_backlog_at_s = now_s
+        elif now_s - self._no_backlog_at_s < _LONGEST_PAUSE_SECONDS:
+            return []
+        self._position = (self._position + 1) % _TICKS_PER_ROUND
+        return list(self._state.fleet.nodes)[self._position :: _TICKS_PER_ROUND]
+
+    async def _write(self, uid: str) -> bool:
+        """Write one node if its view differs; return whether a request was sent."""
+        self.forget(uid)
+        node = self._state.fleet.nodes.get(uid)
+        if node is None:
+            return False
+        tell_zombies(self._state, node)
+        if node.account.in_progress:
+            self.load_changed(uid)  # the answer to a create may come after its Pod's event
+        try:
+            return await self._capacities.write_view(node, utc(self._state.wall_s()))
+        except SandberthError as error:
+            if isinstance(error, ApiError) and error.conflict:  # a report came first
+                self.node_changed(uid)
+            else:
+                LOG.info("The view of node %s was not written: %s", node.facts.name, error)
+            return True

@@ -1,0 +1,79 @@
+"""When the status of a NodeCapacity is written."""
+
+from collections import Counter
+
+from sandberth.control.metrics import Metrics
+from sandberth.control.settings import Settings
+from sandberth.control.state import State
+from sandberth.control.viewwriter import TICK_SECONDS, ViewWriter
+from sandberth.kube.errors import ApiError
+from tests.builders import a_node
+
+
+class Cluster:
+    """Ten nodes on a clock that the test moves."""
+
+    def __init__(self):
+        self.now_s, self.backlog, self.errors = 0.0, 0, []
+        self.outdated, self.writes = set(), Counter()
+        state = State(Settings(), None, Metrics(), now_s=lambda: self.now_s)
+        for number in range(10):
+            state.fleet.observe_node(a_node(f"node-{number}"))
+        self.uids = list(state.fleet.nodes)
+        self.writer = ViewWriter(state, self, lambda: self.backlog)
+
+    async def write_view(self, node, _):
+        if node.facts.uid not in self.outdated:
+            return False
+        if self.errors:
+            raise self.errors.pop()
+        self.outdated.remove(node.facts.uid)
+        self.writes[node.facts.uid] += 1
+        return True
+
+    async def run(self, seconds, pods_on=()):
+        for _ in range(round(seconds / TICK_SECONDS)):
+            self.now_s += TICK_SECONDS
+            for uid in pods_on:
+                self.outdated.add(uid)
+                self.writer.load_changed(uid, pod_came_or_went=True)
+            await self.writer.tick()
+
+
+async def test_each_single_sandbox_is_written_at_the_next_tick():
+    cluster = Cluster()
+
+    await cluster.run(2 * TICK_SECONDS, pods_on=cluster.uids[:1])
+
+    assert cluster.writes == {cluster.uids[0]: 2}
+
+
+async def test_a_burst_costs_one_write_for_each_node_in_ten_seconds_and_its_end_is_written():
+    cluster = Cluster()
+
+    await cluster.run(25, pods_on=cluster.uids * 3)
+    assert set(cluster.writes.values()) == {2, 3}
+
+    await cluster.run(4)
+    assert cluster.outdated == set()
+
+
+async def test_a_backlog_pauses_the_round_for_thirty_seconds_at_most():
+    cluster = Cluster()
+    cluster.backlog = 100
+
+    await cluster.run(29, pods_on=cluster.uids * 3)
+    assert not cluster.writes
+
+    await cluster.run(11, pods_on=cluster.uids * 3)
+    assert len(cluster.writes) == 10
+
+
+async def test_a_changed_node_is_written_during_a_burst_and_again_after_a_conflict():
+    cluster = Cluster()
+    cluster.backlog, cluster.errors = 100, [ApiError(409, "Conflict", "modified")]
+
+    cluster.writer.node_changed(cluster.uids[0])
+    await cluster.run(2 * TICK_SECONDS, pods_on=cluster.uids * 3)
+
+    assert cluster.writes == {cluster.uids[0]: 1}
