@@ -15,7 +15,7 @@ class FakeClient:
     def __init__(self, *nodes: dict[str, Any]) -> None:
         self.nodes = nodes
 
-    async def list(self, path: str, _params: Any) -> bytes:
+    async def list(self, path: str, _params: Any, **_options) -> bytes:
         if path != "/api/v1/nodes":
             raise ApiError(404, "NotFound", "not served")
         return json.dumps({"metadata": {}, "items": self.nodes}).encode()

@@ -46,7 +46,7 @@ class FakeClient:
         if self.answers[HERE][0] is not None:
             raise ApiError(409, "AlreadyExists", "it is there")
 
-    async def list(self, path: str, _params: Any) -> bytes:
+    async def list(self, path: str, _params: Any, **_options) -> bytes:
         items = self.items.get(path.rpartition("/")[2], [])
         return json.dumps({"metadata": {}, "items": [{"metadata": {"name": "a", **each}} for each in items]}).encode()
 

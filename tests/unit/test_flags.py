@@ -239,12 +239,12 @@ def test_flags_are_swapped_as_a_whole(flags: Flags) -> None:
         flags.__setattr__("best_of_k_alpha", 1)
 
 
-def test_the_documented_table_names_every_key_with_its_default() -> None:
+def test_the_documented_table_names_every_key_with_its_installed_value() -> None:
     page = (Path(__file__).parents[2] / "docs" / "flags.md").read_text()
 
     rows = re.findall(r"^\| `([a-z-]+)` \| (\S+) \|", page, re.MULTILINE)
 
-    assert rows == list(Flags().by_key().items())
+    assert rows == list(read_configmap(SHIPPED).flags.by_key().items())
 
 
 OPTIMISTIC, PROJECTED = "sandbox-placement-optimistic-resource-accounting", "best-of-k-projected-usage"

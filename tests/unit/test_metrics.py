@@ -88,10 +88,11 @@ async def test_a_node_tells_what_is_known_of_it_in_cores_and_bytes(operator: Ope
 
     cores = {
         name: value_of(text, f"sandberth_node_{name}_cpu_cores", node="node-a")
-        for name in ("accounted", "reported", "used", "unconfirmed", "in_progress", "allocatable")
+        for name in ("accounted", "reconciled", "reported", "used", "unconfirmed", "in_progress", "allocatable")
     }
     assert cores == {
-        "accounted": 2.25,
+        "accounted": 2.5,
+        "reconciled": 2.25,
         "reported": 2.5,
         "used": 0.7,
         "unconfirmed": 0.5,

@@ -1,6 +1,6 @@
 """Where the API server is and how to log in, from a kubeconfig or from the pod's service account.
 
-The official client (`kubernetes.config`) loads the server, certificates, keys and token of a kubeconfig. Three things
+The official client (`credentials.py`) loads the server, certificates, keys and token of a kubeconfig. Three things
 stay here. Several files are merged as by kubectl: the library takes the last current-context, kubectl the first. A
 token file is read again while the process runs. `loginplugin.py` runs `exec` programs: the library sets no time limit,
 and goes on without credentials when one fails. `auth-provider`, passwords and impersonation are rejected by name.
@@ -20,9 +20,11 @@ from typing import Any, Protocol
 import yaml
 
 from sandberth.core.errors import SandberthError
+from sandberth.kube import credentials
 from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
 from sandberth.kube.tls import client_context
 
+Loader = Callable[[Mapping[str, Any], Mapping[str, Any], str], credentials.Credentials]
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _REREAD_SECONDS = 10.0
 _IN_MEMORY = "/dev/shm"  # noqa: S108 - keys stay off the disk, and it is writable under a read-only root
@@ -120,17 +122,19 @@ class ClusterAccess:
     proxy: str | None = None
 
 
-def cluster_access(path: str | Path | None = None, *, context: str | None = None) -> ClusterAccess:
+def cluster_access(
+    path: str | Path | None = None, *, context: str | None = None, load: Loader = credentials.load
+) -> ClusterAccess:
     """Return the cluster to use: `path`, else $KUBECONFIG, else ~/.kube/config, else the pod's service account.
 
     Raises KubeconfigError, which names what was tried.
     """
     if path is not None:
-        return from_kubeconfig(Path(path).expanduser(), context=context)
+        return from_kubeconfig(Path(path).expanduser(), context=context, load=load)
     listed = [Path(item).expanduser() for item in os.environ.get("KUBECONFIG", "").split(os.pathsep) if item]
     candidates = listed or [Path("~/.kube/config").expanduser()]
     if files := [candidate for candidate in candidates if candidate.is_file()]:
-        return from_kubeconfig(*files, context=context)
+        return from_kubeconfig(*files, context=context, load=load)
     if (SERVICE_ACCOUNT / "token").is_file():
         return in_cluster()
     tried = ", ".join(str(candidate) for candidate in candidates)
@@ -154,12 +158,12 @@ def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.e
     return ClusterAccess(f"https://{host}:{port}", context, tokens, namespace)
 
 
-def from_kubeconfig(*files: Path, context: str | None = None) -> ClusterAccess:
+def from_kubeconfig(*files: Path, context: str | None = None, load: Loader = credentials.load) -> ClusterAccess:
     """Return the cluster of `context`, by default the current one. Raises KubeconfigError.
 
     Several files are one, as for kubectl: what stands in two of them is taken from the first.
     """
-    return _Kubeconfig({file: _document(file) for file in files}).access(context)
+    return _Kubeconfig({file: _document(file) for file in files}).access(context, load)
 
 
 def _document(file: Path) -> Mapping[str, Any]:
@@ -201,7 +205,7 @@ class _Entry:
 class _Kubeconfig:
     documents: Mapping[Path, Mapping[str, Any]]
 
-    def access(self, context_name: str | None) -> ClusterAccess:
+    def access(self, context_name: str | None, load: Loader) -> ClusterAccess:
         current = (document.get("current-context") for document in self.documents.values())
         context_name = context_name or next(filter(None, current), None)
         if not context_name:
@@ -217,7 +221,7 @@ class _Kubeconfig:
             raise cluster.error(
                 f"the server URL of cluster {cluster.name!r} holds a login; give the user a token instead"
             )
-        return _load(cluster, user, context.get("namespace") or "default")
+        return _access(cluster, user, context.get("namespace") or "default", load)
 
     def _entry(self, kind: str, name: Any) -> _Entry:
         for file, document in self.documents.items():
@@ -273,36 +277,25 @@ def _renewed_tokens(user: _Entry, cluster: _Entry) -> TokenSource | None:
     return None
 
 
-def _load(cluster: _Entry, user: _Entry, namespace: str) -> ClusterAccess:
-    """Return the access of one user to one cluster, as the official client loads it."""
-    from kubernetes.client import Configuration  # noqa: PLC0415 - 30 MB that a reporter in a Pod never needs
-    from kubernetes.config import ConfigException, load_kube_config_from_dict  # noqa: PLC0415
-
-    document = {
-        "contexts": [{"name": "chosen", "context": {"cluster": "chosen", "user": "chosen"}}],
-        "clusters": [{"name": "chosen", "cluster": cluster.static_fields()}],
-        "users": [{"name": "chosen", "user": user.static_fields()}],
-    }
-    loaded = Configuration()
+def _access(cluster: _Entry, user: _Entry, namespace: str, load: Loader) -> ClusterAccess:
     with _LOADING, tempfile.TemporaryDirectory(dir=_IN_MEMORY if os.access(_IN_MEMORY, os.W_OK) else None) as folder:
         try:
-            load_kube_config_from_dict(document, "chosen", loaded, temp_file_path=folder)  # type: ignore[no-untyped-call]
+            loaded = load(cluster.static_fields(), user.static_fields(), folder)
             tls = None
-            if loaded.host.startswith("https://"):
-                tls = client_context(loaded.ssl_ca_cert, verify=loaded.verify_ssl)
-                if loaded.cert_file and loaded.key_file:
-                    tls.load_cert_chain(loaded.cert_file, loaded.key_file)
-        except (ConfigException, OSError, TypeError, ValueError) as error:
+            if loaded.server.startswith("https://"):
+                tls = client_context(loaded.authority, verify=loaded.verify)
+                if loaded.certificate and loaded.key:
+                    tls.load_cert_chain(loaded.certificate, loaded.key)
+        except (OSError, ValueError) as error:
             whose = f"the client-certificate or client-key of user {user.name!r}"
             raise cluster.error(
                 f"the certificate-authority of cluster {cluster.name!r} or {whose} cannot be used: {error}"
             ) from error
-    token = loaded.api_key.get("BearerToken", "").removeprefix("Bearer ")
     return ClusterAccess(
-        server=loaded.host,
+        server=loaded.server,
         tls=tls,
-        tokens=_renewed_tokens(user, cluster) or StaticToken(token or None),
+        tokens=_renewed_tokens(user, cluster) or StaticToken(loaded.token),
         namespace=namespace,
-        server_hostname=loaded.tls_server_name,
-        proxy=cluster.get("proxy-url") or _environment_proxy(loaded.host),
+        server_hostname=loaded.server_name,
+        proxy=cluster.get("proxy-url") or _environment_proxy(loaded.server),
     )

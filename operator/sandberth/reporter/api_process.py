@@ -8,6 +8,7 @@ from typing import NoReturn
 import uvloop
 
 from sandberth.kube.client import Client
+from sandberth.kube.credentials import load_in_child
 from sandberth.kube.kubeconfig import cluster_access
 from sandberth.reporter.api_source import ApiReporter
 from sandberth.reporter.process import run_until_stopped, set_up_logging
@@ -22,5 +23,5 @@ def run_process(settings: ReporterSettings, *, kubeconfig: Path | None, host: st
 
 
 async def _run(settings: ReporterSettings, kubeconfig: Path | None, host: str, port: int) -> int:
-    async with Client(cluster_access(kubeconfig)) as client:
+    async with Client(cluster_access(kubeconfig, load=load_in_child)) as client:
         return await run_until_stopped(ApiReporter(client, settings), host, port)

@@ -14,6 +14,7 @@ from typing import NoReturn
 import msgspec
 
 from sandberth.core.errors import SandberthError
+from sandberth.kube.credentials import load_in_child
 from sandberth.kube.kubeconfig import cluster_access
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, kubelet_access
@@ -47,7 +48,7 @@ def main() -> NoReturn:
 
 async def _run(settings: KubeletSettings) -> int:
     request_seconds = min(_LONGEST_REQUEST_SECONDS, max(1.0, settings.interval_seconds / _REQUESTS_AN_INTERVAL))
-    access = cluster_access(settings.kubeconfig or None)
+    access = cluster_access(settings.kubeconfig or None, load=load_in_child)
     api = Connection(access, request_seconds)
     kubelet = Kubelet(Connection(kubelet_access(settings, access.tokens), request_seconds), pod_uid=settings.pod_uid)
     reporter = KubeletReporter(kubelet, HttpReportApi(api.request), settings, rng=Random())

@@ -1,0 +1,64 @@
+"""Loads one cluster and one user of a kubeconfig with the official client, `kubernetes.config`."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+
+class Credentials(NamedTuple):
+    """Where the server is and how both sides prove who they are. Certificates and the key are file names."""
+
+    server: str
+    server_name: str | None
+    verify: bool
+    authority: str | None
+    certificate: str | None
+    key: str | None
+    token: str | None
+
+
+def load(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Credentials:
+    """Return the credentials; inline data becomes files in `folder`. Raises ValueError or OSError."""
+    from kubernetes.client import Configuration  # noqa: PLC0415 - 20 MiB and 0.3 s
+    from kubernetes.config import ConfigException, load_kube_config_from_dict  # noqa: PLC0415
+
+    document = {
+        "contexts": [{"name": "chosen", "context": {"cluster": "chosen", "user": "chosen"}}],
+        "clusters": [{"name": "chosen", "cluster": cluster}],
+        "users": [{"name": "chosen", "user": user}],
+    }
+    loaded = Configuration()
+    try:
+        load_kube_config_from_dict(document, "chosen", loaded, temp_file_path=folder)  # type: ignore[no-untyped-call]
+    except (ConfigException, TypeError) as error:
+        raise ValueError(str(error)) from error
+    token = loaded.api_key.get("BearerToken", "").removeprefix("Bearer ") or None
+    return Credentials(
+        loaded.host,
+        loaded.tls_server_name,
+        loaded.verify_ssl,
+        loaded.ssl_ca_cert,
+        loaded.cert_file,
+        loaded.key_file,
+        token,
+    )
+
+
+def load_in_child(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Credentials:
+    """Like `load`, for a reporter: a child process imports the library, so that this one stays small."""
+    arguments = json.dumps([cluster, user, folder], default=str)
+    done = subprocess.run(
+        [sys.executable, "-P", "-m", __name__], input=arguments, capture_output=True, text=True, check=False
+    )
+    if done.returncode != 0:
+        raise ValueError(done.stderr.strip().rpartition("\n")[2])
+    return Credentials(*json.loads(done.stdout))
+
+
+if __name__ == "__main__":
+    import os
+
+    print(json.dumps(load(*json.load(sys.stdin))), flush=True)
+    os._exit(0)  # the library would remove its files at a normal exit
