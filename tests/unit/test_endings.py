@@ -27,10 +27,14 @@ def test_another_exit_code_is_failed() -> None:
         "TaintToleration",
         "PodOSNotSupported",
         "UnexpectedAdmissionError",
+        "Evicted",
+        "NodeShutdown",
+        "SMTAlignmentError",
+        "OfALaterKubelet",
     ],
 )
 def test_a_kubelet_that_does_not_admit_a_pod_refuses_it(reason: str) -> None:
-    pod = a_failed_pod(reason=reason, ran=False, exit_code=None)
+    pod = a_failed_pod(reason=reason, message="Pod was rejected: no", ran=False, exit_code=None)
 
     assert ending_of(pod) is Ending.NODE_REFUSED
 
@@ -59,7 +63,10 @@ def test_a_pod_that_ends_while_it_is_deleted_is_lost_whatever_its_program_said(p
 
 
 def test_a_pod_that_failed_before_any_container_ran_never_ran() -> None:
-    assert ending_of(a_failed_pod(ran=False, exit_code=None, reason="SysctlForbidden")) is Ending.NEVER_RAN
+    assert (
+        ending_of(a_failed_pod(ran=False, exit_code=None, reason="SysctlForbidden", message="Pod was rejected: no"))
+        is Ending.NEVER_RAN
+    )
 
 
 def test_a_pod_that_was_out_of_time_before_it_ran_failed_by_its_own_deadline() -> None:

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Any
 
 from sandberth.cli.sandboxes import condition, state_text
-from sandberth.kube.names import Phase
+from sandberth.kube.names import FinishedReason, Phase
 
 
 class Goal(StrEnum):
@@ -52,6 +52,11 @@ def _verdict_on(sandbox: Mapping[str, Any], goal: Goal) -> Verdict | None:
 
 def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> Verdict | None:
     if phase == Phase.SUCCEEDED:
+        # Older operators stored Succeeded also where the shutdown time came before the start.
+        if condition(sandbox, "Finished").get("reason") == FinishedReason.EXPIRED and not sandbox["status"].get(
+            "startedAt"
+        ):
+            return Verdict(is_met=False, text=f"is finished, and never ran: {state_text(sandbox)}")
         return Verdict(is_met=True, text=f"is finished: {state_text(sandbox)}")
     if phase == Phase.FAILED:
         return Verdict(is_met=False, text=f"is finished, without success: {state_text(sandbox)}")

@@ -286,7 +286,7 @@ class AsyncSandbox:
     ) -> Self:
         """Wait until it is placed, running, ready, or finished (Succeeded or Failed); return it.
 
-        One that has Succeeded has passed every milestone. Raises SandboxFailed for one that failed instead,
+        Raises SandboxFailed for one that has ended instead, also with exit code 0,
         SandboxNotPlaced or SandboxNotReady after `timeout` seconds, with the reason, SandboxNotPlaced also after
         `placed_within` seconds without a node, InvalidSandbox where its spec cannot become a Pod, and SandboxNotFound.
         """

@@ -48,7 +48,7 @@ class SandboxError(SandberthError):
 
 
 class SandboxFailed(SandboxError):  # noqa: N818 - each of these is named for what happened
-    """It ended as Failed: `reason` and `message` are those of its condition Finished."""
+    """It failed, or ended before it could be used: `reason` and `message` are those of its condition Finished."""
 
 
 class SandboxTimeout(SandboxError, TimeoutError):  # noqa: N818

@@ -66,18 +66,17 @@ class Snapshot:
         return str(template["spec"]["containers"][0].get("name", "")) if template else CONTAINER
 
     def has_come_to(self, milestone: Milestone) -> bool:
-        """Tell whether it has reached a milestone, or has passed it by ending well.
+        """Tell whether it has reached a milestone. One that has ended is never running or ready.
 
         Raises SandboxFailed for one that never will, and InvalidSandbox where its spec cannot become a Pod. Only
         "finished" takes a failure for an end like any other.
         """
         status = self.status
-        if status.phase is names.Phase.SUCCEEDED:
-            return True
-        if status.phase is names.Phase.FAILED:
-            if milestone == "finished":
+        if status.phase is not None and status.phase.is_terminal:
+            was_placed = status.phase is names.Phase.SUCCEEDED and status.node_name is not None
+            if milestone == "finished" or (milestone == "placed" and was_placed):
                 return True
-            raise self._failure()
+            raise self._failure(milestone)
         placed = status.condition(names.SandboxCondition.PLACED)
         if placed is not None and placed.reason == names.PlacedReason.INVALID_POD and self._is_current(placed):
             raise InvalidSandbox(self.namespace, self.name, {"": placed.message})
@@ -107,11 +106,12 @@ class Snapshot:
         kind = SandboxTimeout if milestone == "finished" else SandboxNotReady
         return kind(self.namespace, self.name, text, reason=reason, message=message)
 
-    def _failure(self) -> SandboxFailed:
+    def _failure(self, milestone: Milestone) -> SandboxFailed:
         finished = self.status.condition(names.SandboxCondition.FINISHED)
-        reason, message = (finished.reason, finished.message) if finished is not None else ("Failed", "")
+        reason, message = (finished.reason, finished.message) if finished is not None else (str(self.status.phase), "")
+        what = "failed" if self.status.phase is names.Phase.FAILED else f"has ended, so it will not be {milestone}"
         return SandboxFailed(
-            self.namespace, self.name, f"failed: {_joined(reason, message)}", reason=reason, message=message
+            self.namespace, self.name, f"{what}: {_joined(reason, message)}", reason=reason, message=message
         )
 
     def _is_current(self, condition: Condition) -> bool:

@@ -4,20 +4,8 @@ from enum import StrEnum
 
 from sandberth.kube.pods import PodFacts
 
-# status.reason of Pods that the kubelet refused to admit.
-_NODE_REFUSALS = frozenset(
-    {
-        "NodeAffinity",
-        "NodePorts",
-        "PodFeatureUnsupported",
-        "PodLevelResourcesNotAdmittedReason",
-        "PodOSNotSupported",
-        "PodOSSelectorNodeLabelDoesNotMatch",
-        "TaintToleration",
-        "TopologyAffinityError",
-        "UnexpectedAdmissionError",
-    }
-)
+_REJECTED = "Pod was rejected: "  # how every kubelet begins the message of a Pod that it does not admit
+_FAULTS_OF_THE_POD = frozenset({"AppArmor", "SysctlForbidden"})  # other nodes would reject these too
 # status.reason of Pods that the node or the control plane ended for a cause that is not the program's.
 _LOSSES = frozenset({"Evicted", "NodeLost", "NodeShutdown", "Preempting", "Shutdown", "Terminated"})
 # The reason of a container whose end nobody saw: the runtime found it dead after a restart of its node (containerd), or
@@ -44,8 +32,8 @@ def ending_of(pod: PodFacts) -> Ending:
         return Ending.LOST
     if pod.phase == "Succeeded":
         return Ending.COMPLETED
-    if pod.reason.startswith("OutOf") or pod.reason in _NODE_REFUSALS:
-        return Ending.NODE_REFUSED
+    if pod.message.startswith(_REJECTED):
+        return Ending.NEVER_RAN if pod.reason in _FAULTS_OF_THE_POD else Ending.NODE_REFUSED
     if pod.reason in _LOSSES or pod.disruption is not None or pod.exit_reason in UNSEEN_EXITS:
         return Ending.LOST
     if not pod.ran and pod.exit_code is None and pod.reason != "DeadlineExceeded":

@@ -60,7 +60,7 @@ class Placer:
         self.quota.left(work.sandbox.namespace, work.uid)
 
     def forget(self, uid: str) -> None:
-        """The Sandbox is gone."""
+        """The Sandbox is gone or cannot be tried now: those that wait behind it go first."""
         self.waiting.remove(uid)
         self.quota.gone(uid)
 
@@ -68,6 +68,7 @@ class Placer:
         """Choose a node and make the Pod; return it where it was made and the Sandbox is still as it was seen."""
         track = work.track
         if self._must_pause(work):
+            self.waiting.remove(work.uid)  # it must not use up the turn of those behind it
             return None
         verdict = await self._review.of(work.sandbox, track)
         if verdict.ask is None:

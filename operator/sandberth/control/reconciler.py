@@ -34,6 +34,7 @@ LOG = logging.getLogger(__name__)
 MAX_FAILED_STARTS = 3
 _LOSSES_FORGOTTEN_SECONDS = 600.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0
+_MOST_CLOCK_SKEW_SECONDS = 86_400.0
 _START_UNTOLD_SECONDS = 0.05
 _START_UNTOLD_SECONDS_A_CREATE = 0.2  # for each other create that was under way
 _LONGEST_START_UNTOLD_SECONDS = 10.0  # clients give up on Sandboxes without a node
@@ -89,6 +90,11 @@ class Reconciler:
             seen = self._state.streams.sandboxes.get(uid)
             LOG.info("Sandbox %s: %s; tried again.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
             self.queue.add_after(uid, self._pause_after(uid, error))
+            if self._errors[uid] > 1:  # one conflict is ordinary, and does not cost the place in the queue
+                self.placer.forget(uid)
+        except Exception:
+            self.placer.forget(uid)
+            raise
         else:
             self._errors.pop(uid, None)
 
@@ -107,6 +113,7 @@ class Reconciler:
         except ValidationError as error:
             problem = seen.problem or describe(error)
             LOG.warning("Sandbox %s/%s cannot be read: %s", seen.namespace, seen.name, problem)
+            self.placer.forget(uid)  # else those that wait behind it are never tried
             await self._writer.write_unreadable(seen, problem)
             return
         now_s, now = self._state.now_s(), statuses.utc(self._state.wall_s())
@@ -272,13 +279,10 @@ class Reconciler:
         return True
 
     def _age_seconds(self, work: Work, pod: PodFacts) -> float:
-        """Return the age of a Pod, by our own monotonic clock if we made it, else by the server's time of creation."""
+        """Return how long this process has known a Pod. Its creationTimestamp comes from another clock."""
         track = work.track
         if track.pod_made is None or track.pod_made[0] != pod.uid:
-            created_at, found_age = statuses.moment(pod.created_at), 0.0
-            if pod.node_uid and created_at is not None:  # else kube-scheduler chose its node, perhaps long after that
-                found_age = max(0.0, self._state.wall_s() - created_at.timestamp())
-            track.pod_made = (pod.uid, work.now_s - found_age)
+            track.pod_made = (pod.uid, work.now_s)
         return work.now_s - track.pod_made[1]
 
     async def _ended(self, work: Work, pod: PodFacts) -> None:
@@ -338,7 +342,11 @@ class Reconciler:
         if left > 0:
             self.queue.add_after(work.uid, left)
             return False
-        await self._finish(work, Phase.SUCCEEDED, FinishedReason.EXPIRED, "the shutdown time has come", pod=pod)
+        if work.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
+            phase, message = Phase.SUCCEEDED, "the shutdown time has come"
+        else:
+            phase, message = Phase.FAILED, statuses.never_started_message(work.status)
+        await self._finish(work, phase, FinishedReason.EXPIRED, message, pod=pod)
         return True
 
     async def _finish(
@@ -352,10 +360,10 @@ class Reconciler:
         self.placer.waits_no_more(work)
         if pod is not None and not pod.terminal:
             await self._remover.remove(work, pod)
-        ttl = work.sandbox.spec.lifetime.ttl_seconds_after_finished
-        if ttl is None or work.status.finished_at is None:
+        ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, self._seconds_since_end(work)
+        if ttl is None:
             return
-        left = work.status.finished_at.timestamp() + ttl - self._state.wall_s()
+        left = ttl - age
         if left > 0:
             self.queue.add_after(work.uid, left)
         elif not await self._reader.is_current(work):
@@ -364,6 +372,17 @@ class Reconciler:
             work.sandbox.namespace, work.sandbox.name, work.uid, work.seen.resource_version
         ):
             await self._reader.reread(work)  # its time may have been changed
+
+    def _seconds_since_end(self, work: Work) -> float:
+        """Return how long this process has known that a Sandbox has ended. Its finishedAt comes from a node's clock.
+
+        An age that no clock skew explains counts too: else a TTL longer than the time between restarts would never end.
+        """
+        if work.track.ended_s is None:
+            finished = work.status.condition(SandboxCondition.FINISHED)
+            age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
+            work.track.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
+        return work.now_s - work.track.ended_s
 
     async def _being_deleted(self, work: Work, pod: PodFacts | None) -> None:
         """Somebody's finalizer keeps the object: the Pod goes all the same, and nothing new starts."""

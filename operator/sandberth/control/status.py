@@ -226,6 +226,12 @@ def exit_message(pod: PodFacts) -> str:
     return "; ".join(part for part in parts if part) or "the Pod failed"
 
 
+def never_started_message(status: SandboxStatus) -> str:
+    """Return that the shutdown time came first, and what the Sandbox was waiting for."""
+    waits = [f"{each.reason}: {each.message}".rstrip(": ") for each in status.conditions if each.status == "False"]
+    return "; ".join(["the shutdown time came before the program started", *waits[:1]])
+
+
 def loss_message(pod: PodFacts) -> str:
     """Return what ended a terminal Pod whose program did not end by itself: how that exited says little then."""
     if pod.reason:

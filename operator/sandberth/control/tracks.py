@@ -80,6 +80,7 @@ class Track:
 
     first_seen_s: float
     has_run: bool = False
+    ended_s: float | None = None  # when its TTL began
     waits_since_s: float | None = None  # since when no node was found for it
     attempt: Attempt | None = None
     record: Record | None = None  # of the last create

@@ -34,6 +34,10 @@ class Unbound:
         if work.status.node_name is None and work.stored_attempt >= number:
             await self._remover.remove_unbound(work, pod)  # its end is stored
             return True
+        if pod.deleting and not pod.node_name:
+            message = "the Pod is being deleted before kube-scheduler bound it; a new one follows"
+            await self._writer.write_waiting(work, PlacedReason.POD_LOST, message)
+            return True
         if pod.deleting:
             return False
         if not pod.node_name:

@@ -3,11 +3,16 @@
 from typing import Final
 from urllib.parse import quote
 
+from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 
 JSON: Final = "application/json"
 MERGE_PATCH: Final = "application/merge-patch+json"
 JSON_PATCH: Final = "application/json-patch+json"
+
+
+class InvalidNameError(SandberthError, ValueError):
+    """A name that would address something else than one object, such as the whole collection."""
 
 
 def path_of(
@@ -24,6 +29,8 @@ def path_of(
     if namespace:
         parts += ["namespaces", namespace]
     parts.append(plural)
+    if name in {"", ".", ".."}:
+        raise InvalidNameError(f"{plural}: the name must not be {name!r}")
     if name:
         parts.append(name)
         if subresource:
