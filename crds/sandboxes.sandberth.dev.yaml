@@ -242,6 +242,9 @@ spec:
                     x-kubernetes-validations:
                     - rule: self.all(key, key.contains('/') && !key.contains('kubernetes.io/') && !key.startsWith('requests.'))
                       message: an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu
+                      messageExpression: >-
+                        'an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu, not %s'
+                        .format([self.filter(key, !key.contains('/') || key.contains('kubernetes.io/') || key.startsWith('requests.'))[0]])
                     additionalProperties:
                       x-kubernetes-int-or-string: true
                       maxLength: 10

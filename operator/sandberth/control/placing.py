@@ -90,7 +90,7 @@ class Placer:
         self.waiting.add(work.uid, (verdict.ask, excluded))
         if track.ask is None or track.ask[0] != work.sandbox.generation:
             self._queue.add_after(work.uid, _LOOK_AGAIN_SECONDS)
-        message = statuses.no_node_message(decision, len(self._state.fleet.nodes), verdict.ask.preferred_node)
+        message = statuses.no_node_message(decision, len(self._state.fleet.nodes), verdict.ask)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if self._retry_unbindable_nodes(work):
             reason = PlacedReason.UNSCHEDULABLE
@@ -201,8 +201,13 @@ class Placer:
         return frozenset(excluded)
 
     def _goes_anywhere(self, work: Work, ask: Ask) -> bool:
-        """Leave a Sandbox that no node took for `scheduler_after_seconds` to kube-scheduler; return whether it is."""
+        """Leave a Sandbox that no node took for `scheduler_after_seconds` to kube-scheduler; return whether it is.
+
+        One that asks for a resource which no node lists goes there at once.
+        """
         track, after = work.track, self._state.settings.scheduler_after_seconds
+        if self._state.fleet.unlisted(ask.requests):
+            after = 0.0
         if after is None:
             return False
         if track.waits_since_s is None:

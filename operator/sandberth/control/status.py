@@ -1,13 +1,12 @@
 """From what is known of a Sandbox to its status, and from two statuses to the smallest patch between them."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
 from sandberth.control.endings import UNSEEN_EXITS
-from sandberth.core.constraints import Toleration
+from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Ask
-from sandberth.core.node import NodeFacts
 from sandberth.core.placement import Decision, Parameters
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
@@ -221,7 +220,8 @@ def exit_message(pod: PodFacts) -> str:
         return "the program ended with exit code 0"
     parts = [f"{pod.reason}: {pod.message}".strip(": ")]
     if pod.exit_code is not None:
-        parts.append(f"exit code {pod.exit_code}")
+        container = f"container {pod.exit_container} ended with " if pod.exit_container else ""
+        parts.append(f"{container}exit code {pod.exit_code}")
         parts += [part for part in (pod.exit_reason, pod.exit_message) if part]
     return "; ".join(part for part in parts if part) or "the Pod failed"
 
@@ -303,13 +303,15 @@ def placed_message(
         parts.append("it has no fresh report, and no node that has one was eligible")
     if left_to_scheduler:
         parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
-    wishes = [*ignored, *_untolerated_preferences(chosen.node.facts, ask.constraints.tolerations)]
-    if wishes:
-        parts.append(f"not scored: {', '.join(wishes)}")
+    avoided = ask.constraints.avoided_taints(chosen.node.facts)
+    if avoided and not decision.preferred:
+        parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
+    if ignored:
+        parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)
 
 
-def no_node_message(decision: Decision, node_count: int, preferred_node: str | None) -> str:
+def no_node_message(decision: Decision, node_count: int, ask: Ask) -> str:
     """Return why no node could take a Sandbox, by counts."""
     if node_count == 0:
         return "the cluster has no nodes"
@@ -317,16 +319,18 @@ def no_node_message(decision: Decision, node_count: int, preferred_node: str | N
     text = ", ".join(f"{count} {why}" for why, count in counts)
     message = f"0 of {node_count} nodes are eligible: {text}"
     if decision.preferred is False and decision.preferred_rejection is None:
-        message += f"; the preferred node {preferred_node} does not exist"
+        message += f"; the preferred node {ask.preferred_node} does not exist"
+    constraints, requests = ask.constraints, ask.requests
+    needs = {
+        Rejection.NODE_SELECTOR: [f"the label {key}={value}" for key, value in constraints.node_selector],
+        Rejection.ARCHITECTURE: [f"the architecture {constraints.architecture}"],
+        Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],
+        Rejection.EXTENDED: [f"{amount} free {name}" for name, amount in requests.extended],
+        Rejection.HOST_PORT: [f"{protocol} port {port} free" for _, protocol, port in requests.host_ports],
+    }
+    if missing := [need for why, _ in counts for need in needs.get(why, ())]:
+        message += f"; it needs a node with {', '.join(missing)}: add one, or change the Sandbox"
     return message
-
-
-def _untolerated_preferences(facts: NodeFacts, tolerations: Iterable[Toleration]) -> list[str]:
-    return [
-        f"taint {taint.key}:PreferNoSchedule"
-        for taint in facts.taints
-        if taint.effect == "PreferNoSchedule" and not any(toleration.tolerates(taint) for toleration in tolerations)
-    ]
 
 
 # --- patches ---

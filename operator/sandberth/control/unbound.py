@@ -44,6 +44,8 @@ class Unbound:
             work.track.pod_made = (pod.uid, work.now_s)  # the start deadline counts from the binding
             said = f": {pod.unschedulable}" if pod.unschedulable else ""
             message = f"the Pod waits for kube-scheduler to bind it to any node{said}"
+            if unlisted := self._state.fleet.unlisted(pod.requests):
+                message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
             await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message)
             return True
         why = await self._why_hopeless(work, pod)

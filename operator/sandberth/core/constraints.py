@@ -1,6 +1,6 @@
-"""Which nodes a Sandbox may run on at all: selectors, required affinity, taints, architecture.
+"""Which nodes a Sandbox may run on at all: selectors, required affinity, taints, architecture, operating system.
 
-Preferences (preferred affinity, PreferNoSchedule) are not looked at; the operator says so where they stand.
+Preferred affinity is not looked at; the operator says so where it stands.
 """
 
 import re
@@ -11,6 +11,8 @@ from enum import StrEnum
 from sandberth.core.node import NodeFacts, Taint
 
 ARCHITECTURE_LABEL = "kubernetes.io/arch"
+OS_LABEL = "kubernetes.io/os"
+LINUX = "linux"
 NAME_FIELD = "metadata.name"
 
 
@@ -25,6 +27,7 @@ class Rejection(StrEnum):
     NODE_SELECTOR = "NodeSelectorMismatch"
     NODE_AFFINITY = "NodeAffinityMismatch"
     ARCHITECTURE = "ArchitectureMismatch"
+    OPERATING_SYSTEM = "OperatingSystemMismatch"
     VOLUME = "VolumeElsewhere"
     EXCLUDED = "RefusedEarlier"
     OVERCOMMIT = "OvercommitLimit"
@@ -125,13 +128,19 @@ class Constraints:
     tolerations: tuple[Toleration, ...] = ()
     architecture: str | None = None
     volumes: tuple[tuple[Term, ...], ...] = ()  # of each volume: where it can be mounted; one term must match
+    operating_system: str | None = LINUX  # None: the selector or the affinity says which
 
     @property
     def selective(self) -> bool:
-        """Whether it may refuse a node without taints."""
-        if self.affinity is not None or self.architecture is not None:
+        """Whether it may refuse a Linux node without taints."""
+        if self.affinity is not None or self.architecture is not None or self.operating_system != LINUX:
             return True
         return bool(self.node_selector or self.volumes)
+
+    def avoided_taints(self, node: NodeFacts) -> list[Taint]:
+        """Return the PreferNoSchedule taints that are not tolerated: with one, the node is a last resort."""
+        soft = (taint for taint in node.taints if taint.effect == "PreferNoSchedule")
+        return [taint for taint in soft if not any(toleration.tolerates(taint) for toleration in self.tolerations)]
 
     def rejection(self, node: NodeFacts) -> Rejection | None:
         """Return why `node` is out of the question, or None."""
@@ -145,7 +154,7 @@ class Constraints:
             return Rejection.NODE_AFFINITY
         if self.architecture is not None and node.labels.get(ARCHITECTURE_LABEL) != self.architecture:
             return Rejection.ARCHITECTURE
-        for terms in self.volumes:
-            if not any(term.matches(node) for term in terms):
-                return Rejection.VOLUME
-        return None
+        if self.operating_system not in {None, node.labels.get(OS_LABEL, LINUX)}:
+            return Rejection.OPERATING_SYSTEM
+        mountable = all(any(term.matches(node) for term in terms) for terms in self.volumes)
+        return None if mountable else Rejection.VOLUME

@@ -9,10 +9,11 @@ from collections import Counter
 from dataclasses import dataclass
 
 from sandberth.core.account import Account
-from sandberth.core.constraints import Rejection
+from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.ledger import Ledger
 from sandberth.core.node import NodeFacts, NodeSettings
 from sandberth.core.report import Report
+from sandberth.core.resources import Requests
 from sandberth.core.sampling import Pool
 
 _NO_SETTINGS = NodeSettings()
@@ -29,7 +30,7 @@ class Node:
     pool: Pool | None = None
     position: int = 0
     barred: Rejection | None = None
-    tainted: bool = False
+    restricted: bool = False  # tainted, or not Linux: checked also for a Sandbox without constraints
 
     @property
     def changes(self) -> int:
@@ -56,6 +57,13 @@ class Fleet:
         """Return the current node of this name, or None."""
         return self._by_name.get(name)
 
+    def unlisted(self, requests: Requests) -> list[str]:
+        """Return the extended resources of a request that no node lists. A DRA driver or a new node may have them."""
+        wanted = [name for name, amount in requests.extended if amount and "/" in name]
+        return [
+            name for name in wanted if all(name not in node.facts.allocatable.extended for node in self.nodes.values())
+        ]
+
     def observe_node(self, facts: NodeFacts) -> bool:
         """Take in a Node as it is now; True if a Sandbox may fare differently on it than before."""
         node = self.nodes.get(facts.uid)
@@ -70,7 +78,7 @@ class Fleet:
             node.facts = facts
             node.fact_changes += 1
         node.account.set_allocatable(facts.allocatable)
-        node.tainted = bool(facts.taints)
+        node.restricted = bool(facts.taints) or facts.labels.get(OS_LABEL, LINUX) != LINUX
         self._place_in_pool(node)
         return True
 

@@ -3,7 +3,7 @@
 Source: E2B's placement (e2b-dev/infra, placement_best_of_K), with a fit check that no flag can switch off.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from itertools import chain
 from operator import itemgetter
@@ -101,35 +101,56 @@ def choose(
     rejected = {why: count for why, count in fleet.barred.items() if count}
     # Where all nodes are compared, how they are picked makes no difference.
     sampler = Sampler.UNIFORM if parameters.sample_size is None else parameters.sampler
-    may_be_ruled_out = ask.constraints.selective or bool(excluded)
+    avoided: list[tuple[Node, Figures]] = []
     for pool in (fleet.fresh, fleet.second_choice):
-        outdated: list[Node] = []
-        eligible: list[tuple[Node, Figures]] = []
-        for node in pool.sample(sampler, rng):
-            why = _ruled_out(node, ask, excluded) if may_be_ruled_out or node.tainted else None
-            if why is None:
-                figures = unpack(node.account.block)
-                if pool is fleet.fresh and figures.expired(now_s):
-                    outdated.append(node)
-                    continue
-                why = _full(node, figures, ask, parameters)
-            if why is not None:
-                rejected[why] = rejected.get(why, 0) + 1  # and the node does not use up one of the K
+        nodes = pool.sample(sampler, rng)
+        eligible = _draw(fleet, nodes, ask, excluded, parameters, now_s=now_s, rejected=rejected, avoided=avoided)
+        if eligible:
+            break
+    compared = eligible or avoided[: parameters.sample_size]
+    if not compared:
+        return Decision(None, rejected=rejected, preferred=preferred, preferred_rejection=preferred_rejection)
+    candidates = _best(compared, fleet, ask, parameters, now_s)
+    if sampler is Sampler.DECK and len(eligible) > 1:
+        pool.remember(candidates[1].node, len(eligible))
+    second_choice = candidates[0].node.pool is fleet.second_choice
+    return Decision(candidates[0], candidates, len(compared), rejected, second_choice, preferred, preferred_rejection)
+
+
+def _draw(
+    fleet: Fleet,
+    nodes: Iterable[Node],
+    ask: Ask,
+    excluded: frozenset[str],
+    parameters: Parameters,
+    *,
+    now_s: float,
+    rejected: dict[Rejection, int],
+    avoided: list[tuple[Node, Figures]],
+) -> list[tuple[Node, Figures]]:
+    """Return the first K eligible nodes. Others count in `rejected`, or for a PreferNoSchedule taint join `avoided`."""
+    may_be_ruled_out = ask.constraints.selective or bool(excluded)
+    outdated: list[Node] = []
+    eligible: list[tuple[Node, Figures]] = []
+    for node in nodes:
+        why = _ruled_out(node, ask, excluded) if may_be_ruled_out or node.restricted else None
+        if why is None:
+            figures = unpack(node.account.block)
+            if node.pool is fleet.fresh and figures.expired(now_s):
+                outdated.append(node)
                 continue
+            why = _full(node, figures, ask, parameters)
+        if why is not None:
+            rejected[why] = rejected.get(why, 0) + 1  # and the node does not use up one of the K
+        elif node.restricted and ask.constraints.avoided_taints(node.facts):
+            avoided.append((node, figures))
+        else:
             eligible.append((node, figures))
             if len(eligible) == parameters.sample_size:
                 break
-        for node in outdated:
-            fleet.demote(node)
-        if eligible:
-            candidates = _best(eligible, fleet, ask, parameters, now_s)
-            if sampler is Sampler.DECK and len(candidates) > 1:
-                pool.remember(candidates[1].node, len(eligible))
-            second_choice = pool is fleet.second_choice
-            return Decision(
-                candidates[0], candidates, len(eligible), rejected, second_choice, preferred, preferred_rejection
-            )
-    return Decision(None, rejected=rejected, preferred=preferred, preferred_rejection=preferred_rejection)
+    for node in outdated:
+        fleet.demote(node)
+    return eligible
 
 
 def _preferred(
@@ -152,19 +173,21 @@ def survey(
 ) -> tuple[tuple[Candidate, ...], dict[Rejection, list[Node]]]:
     """Return every eligible node and the others by what keeps them out: all that K draws could find.
 
-    The best come first: of those with a fresh report, then of the second choice.
+    The best come first: of those with a fresh report, then of the second choice, then of those to be avoided.
     """
     fresh: list[tuple[Node, Figures]] = []
     second_choice: list[tuple[Node, Figures]] = []
+    avoided: list[tuple[Node, Figures]] = []
     rejected: dict[Rejection, list[Node]] = {}
     for node in fleet.nodes.values():
         why = rejection(node, ask, frozenset(), parameters)
         if why is None:
             figures = node.account.figures
-            (second_choice if figures.expired(now_s) else fresh).append((node, figures))
+            by_report = second_choice if figures.expired(now_s) else fresh
+            (avoided if ask.constraints.avoided_taints(node.facts) else by_report).append((node, figures))
         else:
             rejected.setdefault(why, []).append(node)
-    pools = (_best(pool, fleet, ask, parameters, now_s, most=len(pool)) for pool in (fresh, second_choice))
+    pools = (_best(pool, fleet, ask, parameters, now_s, most=len(pool)) for pool in (fresh, second_choice, avoided))
     return tuple(chain.from_iterable(pools)), rejected
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from sandberth.core.constraints import Rejection
+from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.fit import Ask, divided_cpu
 from sandberth.core.fleet import Node
 from sandberth.core.placement import Parameters
@@ -124,6 +124,10 @@ def _selector(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
     return Lack(len(missing), f"lacks the label {', '.join(missing)}")
 
 
+def _operating_system(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
+    return Lack(0.0, f"runs {node.facts.labels.get(OS_LABEL, LINUX)}, not {ask.constraints.operating_system}")
+
+
 def _ports(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
     taken = [
         f"{protocol} {port}"
@@ -144,6 +148,7 @@ _LACKS: Mapping[Rejection, Callable[[Node, Ask, Parameters], Lack]] = {
     Rejection.STARTING: _starting,
     Rejection.TAINTED: _tainted,
     Rejection.NODE_SELECTOR: _selector,
+    Rejection.OPERATING_SYSTEM: _operating_system,
     Rejection.HOST_PORT: _ports,
 }
 _ROOM = "room comes when a Sandbox or another Pod on such a node ends, or with a node more; or ask for less"
@@ -158,6 +163,7 @@ _REMEDIES: Mapping[Rejection, str] = {
     Rejection.NODE_SELECTOR: "label a node so, or change spec.placement.nodeSelector",
     Rejection.NODE_AFFINITY: "change the required node affinity of podTemplate.spec.affinity, or label a node so",
     Rejection.ARCHITECTURE: "a node of that architecture, or change spec.placement.architecture",
+    Rejection.OPERATING_SYSTEM: "add a node with that operating system, or set podTemplate.spec.os.name",
     Rejection.VOLUME: "the volume that the Sandbox claims can be mounted elsewhere only: room must come there",
     Rejection.EXCLUDED: "such a node is tried again when something on it changes, and after growing pauses",
     Rejection.OVERCOMMIT: _ROOM + _MORE_OVERCOMMIT,

@@ -47,6 +47,10 @@ async def prospect(look: Look, sandbox: Sandbox, count: int) -> Prospect:
         _, rejected = survey(look.fleet, ask, parameters=parameters, now_s=look.now_s)
         stops = obstacles(rejected, ask, parameters)
     notes = [*_notes(look, sandbox), *await _namespace_notes(look, sandbox.namespace)]
+    if unlisted := look.fleet.unlisted(ask.requests):
+        notes.append(
+            f"No node lists {', '.join(unlisted)}: these go to kube-scheduler, for a DRA driver or an autoscaler."
+        )
     return Prospect(ask, found, present, tuple(stops), tuple(notes))
 
 

@@ -6,7 +6,7 @@ A bare image gets a restricted Pod. In a template only what is absent is filled 
 from collections.abc import Mapping
 from typing import Any
 
-from sandberth.core.constraints import ARCHITECTURE_LABEL, Term
+from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL, Term
 from sandberth.core.fit import Ask
 from sandberth.core.quantity import cpu_millicores, format_bytes, format_cpu, whole_bytes
 from sandberth.core.resources import Requests, Resources
@@ -106,10 +106,11 @@ def build_unplaced_pod(sandbox: Sandbox, attempt: int, ask: Ask, *, overcommit_p
     Raises PodSpecError where the template asks for another architecture than the Sandbox.
     """
     pod_spec = base_pod_spec(sandbox.spec)
-    if ask.constraints.architecture is not None:
-        wanted = {ARCHITECTURE_LABEL: ask.constraints.architecture}
-        own = pod_spec.get("nodeSelector") or {}
-        pod_spec["nodeSelector"] = merged_selector(own, wanted, "podTemplate.spec", "spec.placement")
+    labels = {ARCHITECTURE_LABEL: ask.constraints.architecture, OS_LABEL: ask.constraints.operating_system}
+    wanted = {key: value for key, value in labels.items() if value is not None}
+    pod_spec["nodeSelector"] = merged_selector(
+        pod_spec.get("nodeSelector") or {}, wanted, "podTemplate.spec", "spec.placement"
+    )
     return _pod(sandbox, attempt, ask, pod_spec=pod_spec, annotations={}, overcommit_percent=overcommit_percent)
 
 

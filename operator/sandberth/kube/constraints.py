@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
-from sandberth.core.constraints import Constraints, Requirement, Term, Toleration
+from sandberth.core.constraints import LINUX, OS_LABEL, Constraints, Requirement, Term, Toleration
+from sandberth.kube.mismatch import describe_mismatch
 from sandberth.kube.pods import PodSpecError
 
 _OPERATORS = ("In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt")
@@ -67,7 +68,12 @@ class _Toleration(msgspec.Struct):
         return Toleration(self.key or "", self.operator or "Equal", self.value or "", self.effect or "")
 
 
+class _OperatingSystem(msgspec.Struct):
+    name: Literal["linux", "windows"]
+
+
 class _Spec(msgspec.Struct):
+    os: _OperatingSystem | None = None
     node_selector: dict[str, str] | None = msgspec.field(default=None, name="nodeSelector")
     affinity: _Affinity | None = None
     tolerations: list[_Toleration] | None = None
@@ -101,7 +107,7 @@ def constraints_of(
     try:
         spec = msgspec.convert(pod_spec, _Spec)
     except msgspec.ValidationError as error:
-        raise PodSpecError(f"podTemplate.spec: {error}") from error
+        raise PodSpecError(f"podTemplate.spec: {describe_mismatch(error, pod_spec)}") from error
     selector = dict(spec.node_selector or {})
     tolerations = list(spec.tolerations or ())
     if runtime_class is not None and runtime_class.scheduling is not None:
@@ -110,12 +116,17 @@ def constraints_of(
         )
         tolerations += runtime_class.scheduling.tolerations or ()
     required = spec.affinity and spec.affinity.node and spec.affinity.node.required
+    affinity = tuple(map(_term, required.terms)) if required else None
+    selects_os = OS_LABEL in selector or any(
+        each.key == OS_LABEL for term in affinity or () for each in term.expressions
+    )
     return Constraints(
         node_selector=tuple(sorted(selector.items())),
-        affinity=tuple(map(_term, required.terms)) if required else None,
+        affinity=affinity,
         tolerations=tuple(toleration.to_core() for toleration in tolerations),
         architecture=architecture,
         volumes=volumes,
+        operating_system=spec.os.name if spec.os else None if selects_os else LINUX,
     )
 
 

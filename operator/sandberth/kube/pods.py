@@ -16,6 +16,7 @@ from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.core.requests import Amounts, Container, PodShape, Port, effective_requests
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
+from sandberth.kube.mismatch import describe_mismatch
 from sandberth.kube.podmodel import (
     Condition,
     ContainerPort,
@@ -78,6 +79,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     exit_message: str
     disruption: str | None  # why the pod is being, or was, evicted
     bound: bool = True
+    exit_container: str = ""  # whose exit code that is, in a pod with several containers
     ended: str = ""  # which containers have ended in a Pod that has not, and how
     unschedulable: str | None = None  # what kube-scheduler says of a pod that it tried to bind and could not
 
@@ -111,7 +113,9 @@ def spec_requests(spec: Mapping[str, Any]) -> Requests:
     """Return the effective request of a pod spec before the server has seen it. Raises PodSpecError."""
     try:
         return effective_requests(_shape(msgspec.convert(spec, PodSpec), PodStatus()))
-    except (msgspec.ValidationError, QuantityError) as error:
+    except msgspec.ValidationError as error:
+        raise PodSpecError(describe_mismatch(error, spec)) from error
+    except QuantityError as error:
         raise PodSpecError(str(error)) from error
 
 
@@ -123,7 +127,7 @@ def pod_facts(pod: Pod) -> PodFacts:
     main = status.container_statuses or []
     every = [*(status.init_container_statuses or []), *main]
     waiting = _waiting(every)
-    failed = _failed(every)
+    failed_name, failed = _failed(every)
     requests = effective_requests(_shape(spec, status))
     conditions = {condition.type: condition for condition in status.conditions or ()}
     ready, disruption = conditions.get("Ready"), conditions.get("DisruptionTarget")
@@ -159,6 +163,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         exit_reason=failed.reason if failed else "",
         exit_message=failed.message if failed else "",
         disruption=disruption.reason or "" if disruption and disruption.status == "True" else None,
+        exit_container=failed_name if len(every) > 1 else "",
         bound=bool(bound_to),
         ended="" if status.phase in _TERMINAL else _ended(main),
         unschedulable=None if bound_to else _unschedulable(conditions.get("PodScheduled")),
@@ -259,12 +264,12 @@ def _waiting(containers: Iterable[ContainerStatus]) -> Waiting | None:
     return next(telling, waits[0] if waits else None)
 
 
-def _failed(containers: Iterable[ContainerStatus]) -> Terminated | None:
+def _failed(containers: Iterable[ContainerStatus]) -> tuple[str, Terminated | None]:
     for container in containers:
         ended = container.state.terminated if container.state else None
         if ended is not None and ended.exit_code != 0:
-            return ended
-    return None
+            return container.name, ended
+    return "", None
 
 
 def _ended(containers: Iterable[ContainerStatus]) -> str:

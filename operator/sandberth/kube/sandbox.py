@@ -135,7 +135,7 @@ class SandboxResources(ApiModel):
     def _are_extended(cls, extended: dict[str, str]) -> dict[str, str]:
         for name in extended:
             if "/" not in name or "kubernetes.io/" in name or name.startswith("requests."):
-                raise ValueError(EXTENDED_NAME)
+                raise ValueError(f"{EXTENDED_NAME}, not {name}")
         return extended
 
 

@@ -89,10 +89,7 @@ def claims_of(spec: SandboxSpec) -> list[str]:
 
 
 def ignored_preferences(spec: SandboxSpec) -> list[str]:
-    """Return the template's wishes that the score does not count, for the message of the condition Placed.
-
-    A PreferNoSchedule taint is not scored either, but stands on the node, not here.
-    """
+    """Return the template's wishes that the score does not count, for the message of the condition Placed."""
     if spec.pod_template is None:
         return []
     pod = spec.pod_template.spec
