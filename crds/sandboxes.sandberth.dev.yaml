@@ -52,13 +52,14 @@ spec:
                 has(self.image)
                 ? !has(self.podTemplate) && self.?resources.optMap(size, has(size.cpu) && has(size.memory)).orValue(false)
                 : has(self.podTemplate) && !(has(self.command) || has(self.args) || has(self.env) || has(self.ports) ||
-                has(self.imagePullSecrets) || has(self.serviceAccountName))
+                has(self.imagePullSecrets) || has(self.serviceAccountName) || has(self.runAs))
               message: >-
                 spec needs either image with resources.cpu and resources.memory, or podTemplate without command, args, env,
-                ports, imagePullSecrets and serviceAccountName
+                ports, imagePullSecrets, serviceAccountName and runAs
               messageExpression: >-
                 has(self.image) == has(self.podTemplate) ? 'exactly one of image and podTemplate must be set' :
                 has(self.image) ? 'resources.cpu and resources.memory are required with image' :
+                has(self.runAs) ? 'runAs belongs to image; with podTemplate set securityContext in podTemplate.spec' :
                 'command, args, env, ports, imagePullSecrets and serviceAccountName belong to image; ' +
                 'with podTemplate they stand in podTemplate.spec'
             properties:
@@ -160,6 +161,13 @@ spec:
                 type: string
                 maxLength: 253
                 pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
+              runAs:
+                description: >-
+                  Root: the image's own user, with the capabilities that package managers need. NonRoot: user 65532 without
+                  capabilities. Left out, it is Root unless the installation says otherwise. A namespace that forbids Root
+                  gets NonRoot. Only with image.
+                type: string
+                enum: [Root, NonRoot]
               podTemplate:
                 description: >-
                   A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host

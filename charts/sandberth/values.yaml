@@ -28,6 +28,8 @@ operator:
   schedulerAfter: null
   # Seconds after which a Pod that kube-scheduler cannot bind is tried on another node; null: 30.
   unschedulableAfter: null
+  # User of Sandboxes with image and without runAs: Root, NonRoot or RootWithoutCapabilities; empty: Root.
+  runAs: ""
   # How log lines look, text or json; empty: text.
   logFormat: ""
   # Port of its web page, which answers to `sandberth dashboard` (a port-forward) alone; null: there is no page.

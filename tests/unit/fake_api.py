@@ -46,7 +46,7 @@ class FakeApi:
     async def get(self, path: str) -> Object | None:
         return copy.deepcopy(self.objects.get(path))
 
-    async def create_pod(self, body: Object) -> Object:
+    async def create_pod(self, body: Object):
         self.calls.append(("create", copy.deepcopy(body)))
         path = pod_path(body["metadata"]["namespace"], body["metadata"]["name"])
         refusal = self.refusals.pop(0) if self.refusals else None
@@ -59,7 +59,7 @@ class FakeApi:
         pod["metadata"] |= {"uid": f"pod-{version}", "resourceVersion": version}
         if refusal is not None:
             raise refusal
-        return copy.deepcopy(pod)
+        return copy.deepcopy(pod), ()
 
     async def delete_pod(self, namespace: str, name: str, uid: str, resource_version: int | None = None) -> bool:
         self.calls.append(("delete", {"uid": uid, "resourceVersion": resource_version}))

@@ -11,6 +11,7 @@
       "concurrency" $values.concurrency
       "scheduler-after" $values.schedulerAfter
       "unschedulable-after" $values.unschedulableAfter
+      "run-as" $values.runAs
       "log-format" $values.logFormat
       "dashboard-port" $values.dashboardPort }}
 {{- if ne .Release.Namespace "sandberth-system" }}{{- $_ := set $options "namespace" .Release.Namespace }}{{- end }}

@@ -106,6 +106,15 @@ def run_operator(
             help="Seconds after which a Pod that kube-scheduler cannot bind is tried on another node.",
         ),
     ] = 30.0,
+    run_as: Annotated[
+        names.RunAs,
+        typer.Option(
+            envvar="SANDBERTH_RUN_AS",
+            case_sensitive=False,
+            metavar="USER",
+            help="User of Sandboxes with image and without runAs: Root, NonRoot or RootWithoutCapabilities.",
+        ),
+    ] = names.RunAs.ROOT,
     seed: Annotated[
         int | None, typer.Option(envvar="SANDBERTH_SEED", help="Seed of the random choices, for experiments.")
     ] = None,
@@ -129,6 +138,7 @@ def run_operator(
             dashboard_port=dashboard_port,
             unschedulable_after_seconds=unschedulable_after,
             scheduler_after_seconds=scheduler_after,
+            run_as=run_as,
             seed=seed,
         ),
         json_logs=log_format is LogFormat.JSON,

@@ -29,6 +29,8 @@ class SandboxFields(TypedDict, total=False):
     ports: Sequence[int | Mapping[str, Any]]
     image_pull_secrets: Sequence[str]
     service_account_name: str
+    run_as: Literal["Root", "NonRoot"]
+    """Root can install packages; NonRoot is user 65532 without capabilities."""
     template: Mapping[str, Any]
     """A whole pod spec, or {"metadata": ..., "spec": ...}, instead of `image`."""
     cpu: str | int | float
@@ -54,6 +56,7 @@ _KNOWN = frozenset(SandboxFields.__annotations__)
 _SPELLING = {  # argument -> (part of the spec, name there)
     "image": ("", "image"),
     "service_account_name": ("", "serviceAccountName"),
+    "run_as": ("", "runAs"),
     "recovery": ("", "recovery"),
     "ephemeral_storage": ("resources", "ephemeralStorage"),
     "cpu": ("resources", "cpu"),

@@ -36,11 +36,12 @@ class Api:
                 return None
             raise
 
-    async def create_pod(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Create a Pod; a field that the server does not know is refused, not dropped."""
+    async def create_pod(self, body: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
+        """Create a Pod; return it with the server's warnings. An unknown field is refused, not dropped."""
         path = pod_path(body["metadata"]["namespace"])
-        request = self._created(path, body, {"fieldValidation": "Strict"})
-        return await self._write("create", "pods", request, self.creates)
+        warnings: list[str] = []
+        request = self._created(path, body, {"fieldValidation": "Strict"}, warnings)
+        return await self._write("create", "pods", request, self.creates), tuple(warnings)
 
     async def delete_pod(self, namespace: str, name: str, uid: str, resource_version: int | None = None) -> bool:
         """Delete the Pod of this UID (and version); False where it is gone, or has changed, or another has its name."""
@@ -89,8 +90,11 @@ class Api:
         body = {"metadata": {"resourceVersion": str(resource_version)}, **patch}
         return await self._write("patch", resource, self._patched(path, body))
 
-    async def _created(self, path: str, body: dict[str, Any], params: Params | None = None) -> dict[str, Any]:
-        return whole_object(await self.client.post(path, body, params), "POST", path)
+    async def _created(
+        self, path: str, body: dict[str, Any], params: Params | None = None, warnings: list[str] | None = None
+    ) -> dict[str, Any]:
+        answer = await self.client.request("POST", path, params=params, body=body, warnings=warnings)
+        return whole_object(answer, "POST", path)
 
     async def _patched(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         return whole_object(await self.client.patch(path, body), "PATCH", path)

@@ -18,6 +18,7 @@ from sandberth.core.ledger import PodHolding
 from sandberth.core.placement import Decision, place
 from sandberth.kube.building import build_pod, build_unplaced_pod
 from sandberth.kube.errors import ApiError
+from sandberth.kube.names import RunAs
 from sandberth.kube.paths import pod_path
 from sandberth.kube.pods import PodFacts, convert_pod
 from sandberth.kube.sandbox import Sandbox
@@ -53,6 +54,10 @@ class Creator:
         self._state = state
         self._room_given_back = room_given_back
 
+    def user_of(self, sandbox: Sandbox, track: Track) -> RunAs:
+        """Return the user of the next Pod of a Sandbox with `image`."""
+        return RunAs.NON_ROOT if track.root_is_forbidden else RunAs(sandbox.spec.run_as or self._state.settings.run_as)
+
     def start(self, sandbox: Sandbox, track: Track, ask: Ask, excluded: frozenset[str]) -> Decision:
         """Choose a node and reserve its room; where one was found, `track.attempt` is ready to be sent."""
         state = self._state
@@ -84,6 +89,7 @@ class Creator:
                     node_name=node.facts.name,
                     node_uid=node.facts.uid,
                     overcommit_percent=node.overcommit_percent(parameters.overcommit_percent),
+                    run_as=self.user_of(sandbox, track),
                 ),
             )
             LOG.info(
@@ -109,7 +115,9 @@ class Creator:
         """
         number, attempt_id = _next_attempt(sandbox, track)
         overcommit_percent = self._state.flags.parameters.overcommit_percent
-        body = build_unplaced_pod(sandbox, number, ask, overcommit_percent=overcommit_percent)
+        body = build_unplaced_pod(
+            sandbox, number, ask, overcommit_percent=overcommit_percent, run_as=self.user_of(sandbox, track)
+        )
         track.attempt, track.record = Attempt(number, attempt_id, "", body), None
         track.made_from = (sandbox.generation, sandbox.spec.substance)
 
@@ -122,7 +130,7 @@ class Creator:
         if attempt is None:
             raise RuntimeError("no attempt to send")
         try:
-            answer = await self._state.api.create_pod(attempt.body)
+            answer, track.warnings = await self._state.api.create_pod(attempt.body)
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()

@@ -22,7 +22,7 @@ from sandberth.control.writing import StatusWriter
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask
 from sandberth.kube.errors import ApiError
-from sandberth.kube.names import PlacedReason
+from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.pods import PodFacts, PodSpecError
 
 _LOOK_AGAIN_SECONDS = 60.0  # at volumes and RuntimeClasses, whose changes nobody tells us
@@ -107,7 +107,12 @@ class Placer:
         try:
             pod = await self._sent(work)
         except Refused as refused:
-            await self._refuse(work, refusal_reason(refused.error), refused.error.message)
+            is_root = work.sandbox.spec.image and self.creator.user_of(work.sandbox, work.track) is RunAs.ROOT
+            if is_root and "violates PodSecurity" in refused.error.message:
+                work.track.root_is_forbidden = True
+                self._queue.add(work.uid)
+            else:
+                await self._refuse(work, refusal_reason(refused.error), refused.error.message)
         except NameTaken as taken:
             await self._refuse(work, PlacedReason.POD_NAME_TAKEN, str(taken))
         except Unanswered as error:

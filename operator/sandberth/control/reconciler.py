@@ -216,9 +216,7 @@ class Reconciler:
         elif await self._start_deadline_passed(work, pod):
             return
         node = self._state.fleet.by_name(pod.node_name)
-        record, message = work.record_of(number)
-        if record is not None and record.node != pod.node_name:
-            record, message = None, ""  # kube-scheduler bound it elsewhere
+        record, message = work.record_of(pod)
         await self._writer.write(
             work,
             statuses.pod_status(
@@ -234,6 +232,7 @@ class Reconciler:
             ),
         )
         work.track.record = work.track.ask = None  # it stands in the status from here, and they are large
+        work.track.warnings = ()
         if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
             work.track.refusals = work.track.failed_starts = work.track.node_refusals = work.track.unschedulables = 0
             self._count_start(work, pod)

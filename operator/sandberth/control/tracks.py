@@ -85,6 +85,8 @@ class Track:
     attempt: Attempt | None = None
     record: Record | None = None  # of the last create
     made_from: tuple[int, int] | None = None  # generation and substance of the spec that the last create was made from
+    warnings: tuple[str, ...] = ()  # of the API server about the last create, until the status has them
+    root_is_forbidden: bool = False  # by the Pod Security level of its namespace
     last_number: int = 0  # the largest attempt number seen in its Pods
     refusals: int = 0  # definite refusals in a row by namespace or policy
     refused_reason: str = ""

@@ -41,7 +41,19 @@ class Work:
         number = int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
         return number if 1 <= number <= max(_MOST_ATTEMPTS, self.stored_attempt + 1) else 1
 
-    def record_of(self, number: int) -> tuple[Decision | None, str]:
-        """Return how an attempt's node was chosen, and the message about it, as far as this process knows."""
-        record = self.track.record
-        return (None, "") if record is None or record.number != number else (record.decision(), record.message)
+    def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
+        """Return how a Pod's node was chosen, and the message for Placed; "" where this process has nothing to say."""
+        record, decision, message = self.track.record, None, ""
+        if record is not None and record.number == self.number_of(pod):
+            decision, message = record.decision(), record.message
+            if decision.node != pod.node_name:  # kube-scheduler bound it elsewhere
+                decision, message = None, ""
+        if self.status.node_name == pod.node_name:
+            return decision, message
+        notes = [f"warning: {text}" for text in self.track.warnings]
+        if self.track.root_is_forbidden:
+            notes.insert(0, "it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
+        template = self.sandbox.spec.pod_template
+        if template is not None and template.spec.get("restartPolicy") is None:
+            notes.append("restartPolicy is Never, because the template sets none")
+        return decision, "; ".join([message or f"runs on {pod.node_name}", *notes])

@@ -85,8 +85,20 @@ class StatusWriter:
     ) -> None:
         """Store the final status; only then may a Pod be removed."""
         number = 0 if pod is None else work.number_of(pod)
+        record, placed = (None, "") if pod is None or not pod.node_name else work.record_of(pod)
+        status = work.status
+        if placed:  # a program may end before any status was written
+            status = statuses.with_condition(
+                status,
+                SandboxCondition.PLACED,
+                True,
+                PlacedReason.PLACED,
+                placed,
+                generation=work.sandbox.generation,
+                now=work.now,
+            )
         final = statuses.finished_status(
-            work.status,
+            status,
             phase,
             reason,
             message,
@@ -94,7 +106,7 @@ class StatusWriter:
             now=work.now,
             pod=pod,
             attempt=number,
-            record=work.record_of(number)[0],
+            record=record,
         )
         await self.write(work, final)
         self._state.metrics.finished.labels(reason.value).inc()

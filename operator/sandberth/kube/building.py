@@ -1,6 +1,6 @@
 """From a Sandbox to its Pod: the body that is POSTed, and what that Pod asks of a node.
 
-A bare image gets a restricted Pod. In a template only what is absent is filled in, so whoever needs more says so.
+A bare image gets the user of `runAs`. In a template only what is absent is filled in, so whoever needs more says so.
 """
 
 from collections.abc import Mapping
@@ -12,6 +12,7 @@ from sandberth.core.quantity import cpu_millicores, format_bytes, format_cpu, wh
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
 from sandberth.kube.constraints import RuntimeClass, constraints_of, merged_selector
+from sandberth.kube.names import RunAs
 from sandberth.kube.pinning import pin
 from sandberth.kube.pods import PodSpecError, spec_requests
 from sandberth.kube.sandbox import Sandbox, SandboxSpec
@@ -19,6 +20,11 @@ from sandberth.kube.template import scheduler_features
 
 CONTAINER = "sandbox"
 _KUBECTL_ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"
+_USERS: Mapping[RunAs, Mapping[str, Any]] = {
+    RunAs.ROOT: {"capabilities": {"add": ["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"]}},
+    RunAs.NON_ROOT: {"runAsNonRoot": True, "runAsUser": 65532},  # without a number, kubelets reject most images
+    RunAs.ROOT_WITHOUT_CAPABILITIES: {},
+}
 _ESCALATING_CAPABILITIES = frozenset({"SYS_ADMIN", "CAP_SYS_ADMIN"})
 
 
@@ -67,9 +73,11 @@ def _refuse_negative(requests: Requests) -> None:
             raise PodSpecError(f"podTemplate.spec: the request for {name} is negative")
 
 
-def base_pod_spec(spec: SandboxSpec) -> dict[str, Any]:
+def base_pod_spec(spec: SandboxSpec, run_as: RunAs = RunAs.ROOT) -> dict[str, Any]:
     """Return the pod spec before a node is chosen. Raises PodSpecError for selectors that contradict."""
-    pod_spec = _image_pod_spec(spec) if spec.pod_template is None else _template_pod_spec(spec.pod_template.spec)
+    pod_spec = (
+        _image_pod_spec(spec, run_as) if spec.pod_template is None else _template_pod_spec(spec.pod_template.spec)
+    )
     if spec.placement.node_selector:
         own = pod_spec.get("nodeSelector") or {}
         if not isinstance(own, Mapping):
@@ -81,13 +89,20 @@ def base_pod_spec(spec: SandboxSpec) -> dict[str, Any]:
 
 
 def build_pod(
-    sandbox: Sandbox, attempt: int, ask: Ask, *, node_name: str, node_uid: str, overcommit_percent: int
+    sandbox: Sandbox,
+    attempt: int,
+    ask: Ask,
+    *,
+    node_name: str,
+    node_uid: str,
+    overcommit_percent: int,
+    run_as: RunAs = RunAs.ROOT,
 ) -> dict[str, Any]:
     """Return the Pod of one attempt on one node; it has the Sandbox's name, so two can never live at once.
 
     It is bound to the node already, unless it asks for what only kube-scheduler can do: then it is pinned to the node.
     """
-    pod_spec = base_pod_spec(sandbox.spec)
+    pod_spec = base_pod_spec(sandbox.spec, run_as)
     annotations = {names.NODE_UID_ANNOTATION: node_uid}
     if scheduler_features(sandbox.spec):
         selects_nodes = bool(ask.constraints.node_selector) or ask.constraints.affinity is not None
@@ -100,12 +115,14 @@ def build_pod(
     )
 
 
-def build_unplaced_pod(sandbox: Sandbox, attempt: int, ask: Ask, *, overcommit_percent: int) -> dict[str, Any]:
+def build_unplaced_pod(
+    sandbox: Sandbox, attempt: int, ask: Ask, *, overcommit_percent: int, run_as: RunAs = RunAs.ROOT
+) -> dict[str, Any]:
     """Return the Pod of one attempt on whatever node kube-scheduler likes.
 
     Raises PodSpecError where the template asks for another architecture than the Sandbox.
     """
-    pod_spec = base_pod_spec(sandbox.spec)
+    pod_spec = base_pod_spec(sandbox.spec, run_as)
     labels = {ARCHITECTURE_LABEL: ask.constraints.architecture, OS_LABEL: ask.constraints.operating_system}
     wanted = {key: value for key, value in labels.items() if value is not None}
     pod_spec["nodeSelector"] = merged_selector(
@@ -170,7 +187,7 @@ def _nominal_annotations(spec: SandboxSpec, ask: Ask) -> dict[str, str]:
     return annotations
 
 
-def _image_pod_spec(spec: SandboxSpec) -> dict[str, Any]:
+def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
     amounts = {
         "cpu": spec.resources.cpu,
         "memory": spec.resources.memory,
@@ -182,7 +199,7 @@ def _image_pod_spec(spec: SandboxSpec) -> dict[str, Any]:
         "name": CONTAINER,
         "image": spec.image,
         "resources": {"limits": limits, "requests": dict(limits)},
-        "securityContext": _restricted({}),
+        "securityContext": _restricted(_USERS[run_as]),
     }
     for key, value in (("command", spec.command), ("args", spec.args)):
         if value:

@@ -10,6 +10,7 @@ aiohttp's.
 
 import asyncio
 import json
+import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
@@ -117,10 +118,17 @@ class Client:
         body: Any = None,
         content_type: str = JSON,
         timeout_seconds: float | None = None,
+        warnings: list[str] | None = None,
     ) -> dict[str, Any]:
         """Send one request; return the decoded answer."""
         content = await self.send(
-            method, path, params=params, body=body, content_type=content_type, timeout_seconds=timeout_seconds
+            method,
+            path,
+            params=params,
+            body=body,
+            content_type=content_type,
+            timeout_seconds=timeout_seconds,
+            warnings=warnings,
         )
         try:
             document: dict[str, Any] = decoded(content)
@@ -138,14 +146,17 @@ class Client:
         content_type: str = JSON,
         timeout_seconds: float | None = None,
         accept: str = JSON,
+        warnings: list[str] | None = None,
     ) -> bytes:
-        """Send one request; return the bytes of its answer."""
+        """Send one request; return the bytes of its answer. The server's warnings are appended to `warnings`."""
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
         headers = {"Accept": accept} if body is None else {"Accept": accept, "Content-Type": content_type}
         content = b"" if body is None else orjson.dumps(body)
         if self._connections is None:
             limits = aiohttp.ClientTimeout(total=seconds, sock_connect=_CONNECT_SECONDS)
             async with self._answer(method, path, params, limits=limits, headers=headers, content=content) as response:
+                if warnings is not None:
+                    warnings += map(_warning_text, response.headers.getall("Warning", ()))
                 return await response.read()
         target = path + _query(params)
         token = await self._token()
@@ -163,6 +174,8 @@ class Client:
                 raise Unreachable(method, path, error) from error
             self._tell(method, path, params, answer.status, began)
             if answer.status < _FIRST_REDIRECT:
+                if warnings is not None:
+                    warnings += map(_warning_text, answer.warnings)
                 return answer.content
             refusal = ApiError.from_response(answer.status, answer.content, answer.retry_after)
             token, is_renewed = await self._next_token(refusal, token, is_renewed=is_renewed), True
@@ -381,6 +394,11 @@ class Client:
 
 
 _VERBS = {"GET": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
+
+
+def _warning_text(header: str) -> str:
+    """Return the text of a header such as `299 - "text"`."""
+    return re.sub(r"\\(.)", r"\1", header.partition('"')[2].rpartition('"')[0]) or header
 
 
 def _query(params: Params | None) -> str:

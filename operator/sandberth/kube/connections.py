@@ -33,6 +33,7 @@ class Answer(NamedTuple):
     status: int
     content: bytes
     retry_after: str | None
+    warnings: tuple[str, ...] = ()
 
 
 class Unanswered(ConnectionError):  # noqa: N818 - an outcome, like those of `errors`
@@ -162,6 +163,7 @@ class _Connection(asyncio.Protocol):
         self._answer: asyncio.Future[Answer] | None = None  # to the request that is under way
         self._pieces: list[bytes] = []
         self._retry_after: str | None = None
+        self._warnings: list[str] = []
         self._is_clean = False
         self._has_begun = False
         self._has_length = False
@@ -204,7 +206,7 @@ class _Connection(asyncio.Protocol):
             self.abort()
 
     def on_message_begin(self) -> None:
-        self._pieces, self._retry_after = [], None
+        self._pieces, self._retry_after, self._warnings = [], None, []
         self._has_length = self._ends_with_connection = False
         self._is_clean = False  # where it had ended already, this is more than was asked for
 
@@ -212,6 +214,8 @@ class _Connection(asyncio.Protocol):
         name = name.lower()
         if name == b"retry-after":
             self._retry_after = value.decode("latin-1")
+        elif name == b"warning":
+            self._warnings.append(value.decode("utf-8", "replace"))
         elif name in _LENGTHS:
             self._has_length = True
 
@@ -227,7 +231,7 @@ class _Connection(asyncio.Protocol):
             self._is_clean = self._parser.should_keep_alive()
             self.idle_since_s = self._loop.time()
             content, self._pieces = b"".join(self._pieces), []
-            self._take(Answer(status, content, self._retry_after))
+            self._take(Answer(status, content, self._retry_after, tuple(self._warnings)))
 
     def connection_lost(self, error: Exception | None) -> None:
         self._open.discard(self)

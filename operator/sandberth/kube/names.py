@@ -48,6 +48,14 @@ class Phase(StrEnum):
         return self in (Phase.SUCCEEDED, Phase.FAILED)
 
 
+class RunAs(StrEnum):
+    """The user of a Sandbox with `image`. The last is a default for a whole installation, and no value of the CRD."""
+
+    ROOT = "Root"
+    NON_ROOT = "NonRoot"
+    ROOT_WITHOUT_CAPABILITIES = "RootWithoutCapabilities"
+
+
 class SandboxCondition(StrEnum):
     """The conditions of a Sandbox, in the order in which status.conditions lists them.
 

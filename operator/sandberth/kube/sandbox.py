@@ -165,6 +165,7 @@ class SandboxSpec(ApiModel):
     ports: tuple[Port, ...] = ()
     image_pull_secrets: tuple[SecretReference, ...] = ()
     service_account_name: str | None = None
+    run_as: Literal["Root", "NonRoot"] | None = None
     pod_template: PodTemplate | None = None
     resources: SandboxResources = Field(default_factory=SandboxResources)  # pydantic would copy one that holds a map
     placement: PlacementWishes = Field(default_factory=PlacementWishes)
@@ -182,6 +183,8 @@ class SandboxSpec(ApiModel):
                 "command, args, env, ports, imagePullSecrets and serviceAccountName belong to image; "
                 "with podTemplate they stand in podTemplate.spec"
             )
+        if self.pod_template is not None and self.run_as is not None:
+            raise ValueError("runAs belongs to image; with podTemplate set securityContext in podTemplate.spec")
         return self
 
     @property
