@@ -16,7 +16,7 @@ spec:
       labels: {app.kubernetes.io/name: sandberth-operator}
     spec:
       serviceAccountName: sandberth-operator
-      automountServiceAccountToken: true
+      automountServiceAccountToken: false  # the API server would extend that token to a year
       enableServiceLinks: false  # a Service of an unlucky name would set our options
       priorityClassName: system-cluster-critical
       terminationGracePeriodSeconds: 10
@@ -31,10 +31,18 @@ spec:
       securityContext:
         runAsNonRoot: true  # as the image's own user, or the one that OpenShift gives
         seccompProfile: {type: RuntimeDefault}
+      volumes:
+      - name: token
+        projected:
+          sources:
+          - serviceAccountToken: {path: token, expirationSeconds: 3600}
+          - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
       containers:
       - name: operator
         image: sandberth
         args: ["operator"]
+        volumeMounts:
+        - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         ports:
         - {name: metrics, containerPort: 8080}
         livenessProbe:

@@ -16,7 +16,7 @@ spec:
       labels: {app.kubernetes.io/name: sandberth-reporter}
     spec:
       serviceAccountName: sandberth-reporter
-      automountServiceAccountToken: true  # bound to the Pod: its node claim is what admission goes by
+      automountServiceAccountToken: false  # the API server would extend that token to a year
       enableServiceLinks: false  # a Service of an unlucky name would set our options
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 10
@@ -26,6 +26,12 @@ spec:
       securityContext:
         runAsNonRoot: true  # as the image's own user, or the one that OpenShift gives
         seccompProfile: {type: RuntimeDefault}
+      volumes:
+      - name: token
+        projected:
+          sources:
+          - serviceAccountToken: {path: token, expirationSeconds: 3600}
+          - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
       containers:
       - name: reporter
         image: sandberth
@@ -42,6 +48,8 @@ spec:
           valueFrom: {resourceFieldRef: {resource: limits.cpu, divisor: 1m}}
         - name: SANDBERTH_ALLOCATABLE_BYTES
           valueFrom: {resourceFieldRef: {resource: limits.memory}}
+        volumeMounts:
+        - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         ports:
         - {name: metrics, containerPort: 8080}
         livenessProbe:

@@ -17,8 +17,8 @@
 {{- $_ := set $container "env" (concat (list
       (dict "name" "SANDBERTH_KUBELET_CA" "value" $target)
       (dict "name" "SANDBERTH_KUBELET_SERVER_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName")))) $container.env) }}
-{{- $_ := set $container "volumeMounts" (list (dict "name" "kubelet-certificate" "mountPath" $target "readOnly" true)) }}
-{{- $_ := set $pod "volumes" (list (dict "name" "kubelet-certificate" "hostPath" (dict "path" $values.kubelet.certificatePath "type" "File"))) }}
+{{- $_ := set $container "volumeMounts" (prepend $container.volumeMounts (dict "name" "kubelet-certificate" "mountPath" $target "readOnly" true)) }}
+{{- $_ := set $pod "volumes" (prepend $pod.volumes (dict "name" "kubelet-certificate" "hostPath" (dict "path" $values.kubelet.certificatePath "type" "File"))) }}
 {{- else if eq $values.kubelet.tls "insecure" }}
 {{- $_ := set $container "env" (prepend $container.env (dict "name" "SANDBERTH_KUBELET_INSECURE_TLS" "value" "true")) }}
 {{- end }}

@@ -16,14 +16,22 @@ spec:
     spec:
       serviceAccountName: sandberth-reporter-api
       enableServiceLinks: false  # a Service of an unlucky name would set our options
-      automountServiceAccountToken: true
+      automountServiceAccountToken: false  # the API server would extend that token to a year
       securityContext:
         runAsNonRoot: true  # as the image's own user, or the one that OpenShift gives
         seccompProfile: {type: RuntimeDefault}
+      volumes:
+      - name: token
+        projected:
+          sources:
+          - serviceAccountToken: {path: token, expirationSeconds: 3600}
+          - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
       containers:
       - name: reporter
         image: sandberth
         args: ["reporter", "--source", "api"]
+        volumeMounts:
+        - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         ports:
         - {name: metrics, containerPort: 8080}
         livenessProbe:

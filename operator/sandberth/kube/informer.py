@@ -230,7 +230,6 @@ class Informer(Generic[T]):
         passed = self.store.resource_version
         while True:
             page = await self._page(params)
-            self._active_at = self._clock()
             for raw in page.items or ():
                 item = self._decoded_or_known(bytes(raw))
                 if item is not None:
@@ -249,9 +248,11 @@ class Informer(Generic[T]):
     async def _page(self, params: Params, *, timeout_seconds: float = _LIST_SECONDS) -> _Page:
         content = await self._client.list(self.path, params, timeout_seconds=timeout_seconds)
         try:
-            return _PAGES.decode(content)
+            page = _PAGES.decode(content)
         except msgspec.MsgspecError as error:
             raise BrokenStream(f"no list: {error}") from error
+        self._active_at = self._clock()  # the API does not promise bookmarks, so a quiet watch proves nothing
+        return page
 
     async def _newest_version(self, *, timeout_seconds: float = _LIST_SECONDS) -> int:
         """Ask for the server's newest version, of whatever kind. Raises WentBack where the stream is past it."""

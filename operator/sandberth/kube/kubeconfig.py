@@ -234,6 +234,15 @@ class _Kubeconfig:
         return KubeconfigError(", ".join(map(str, self.documents)), message)
 
 
+def _proxy(cluster: _Entry, server: str) -> str | None:
+    proxy: str | None = cluster.get("proxy-url") or _environment_proxy(server)
+    if proxy is not None and not proxy.lower().startswith(("http://", "https://")):
+        source = f"proxy-url of cluster {cluster.name!r}" if cluster.get("proxy-url") else "$HTTPS_PROXY or $HTTP_PROXY"
+        kind = f"a {proxy.partition('://')[0]} proxy" if "://" in proxy else "a proxy without a scheme"
+        raise cluster.error(f"{source}: {kind} is not supported; use an http:// or https:// proxy, or `kubectl proxy`")
+    return proxy
+
+
 def _environment_proxy(server: str) -> str | None:
     """Return the proxy that $HTTPS_PROXY and the like name for a server, as for kubectl: none for this machine."""
     from ipaddress import ip_address, ip_network  # noqa: PLC0415 - the reporter on every node needs none of it
@@ -297,5 +306,5 @@ def _access(cluster: _Entry, user: _Entry, namespace: str, load: Loader) -> Clus
         tokens=_renewed_tokens(user, cluster) or StaticToken(loaded.token),
         namespace=namespace,
         server_hostname=loaded.server_name,
-        proxy=cluster.get("proxy-url") or _environment_proxy(loaded.server),
+        proxy=_proxy(cluster, loaded.server),
     )

@@ -35,7 +35,7 @@ LOG = logging.getLogger(__name__)
 _FEWEST_AT_ONCE = 4
 _NODES_TO_EACH = 250
 _LONGEST_REQUEST_SECONDS = 10.0
-_SILENT_SECONDS = 120.0  # a living watch of the API server is never silent for so long: bookmarks come every minute
+_SILENT_SECONDS = 120.0  # a quiet watch is opened again sooner, with a list that shows that the server answers
 _DEAD_SECONDS = 300.0
 
 
@@ -125,7 +125,7 @@ class ApiReporter:
         found = []
         for capacity in self.capacities.store:
             node = self.nodes.store.by_name("", capacity.name)
-            if node is not None and capacity.node_uid == node.metadata.uid and not self.writer.is_outdone(capacity.uid):
+            if node is not None and capacity.node_uid == node.metadata.uid and not self.writer.is_outdone(capacity):
                 found.append((capacity, node))
         return found
 

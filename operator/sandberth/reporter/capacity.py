@@ -27,6 +27,7 @@ class _Metadata(_Slim):
 class _Report(_Slim):
     epoch: int = 0
     sequence: int = 0
+    interval_seconds: float = 0.0
 
 
 class _Status(_Slim):
@@ -47,6 +48,7 @@ class Capacity(msgspec.Struct, frozen=True, gc=False):
     node_uid: str | None  # of the Node that owns it
     epoch: int
     sequence: int
+    interval_seconds: float = 0.0
 
 
 _DECODER = msgspec.json.Decoder(_NodeCapacity)
@@ -64,6 +66,7 @@ def decode_capacity(content: bytes) -> Capacity:
         node_uid=next((owner.uid for owner in metadata.owner_references or () if owner.kind == "Node"), None),
         epoch=report.epoch if report else 0,
         sequence=report.sequence if report else 0,
+        interval_seconds=report.interval_seconds if report else 0.0,
     )
 
 

@@ -26,6 +26,8 @@ PODS_PATH: Final = "/pods"
 RUNNING_PATH: Final = "/runningpods/"  # needs nodes/pods too
 STATS_PATH: Final = "/stats/summary?only_cpu_and_memory=true"
 _MIRROR_ANNOTATION: Final = "kubernetes.io/config.mirror"
+_NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME, which `ssl` has no name for
+_EXPIRED: Final = 10  # X509_V_ERR_CERT_HAS_EXPIRED
 _RIGHTS: Final = {PODS_PATH: "nodes/pods", RUNNING_PATH: "nodes/pods", STATS_PATH: "nodes/stats"}
 
 
@@ -128,6 +130,10 @@ class Kubelet:
             cause = error.__cause__
             if isinstance(cause, ssl.SSLCertVerificationError):
                 hint = "--kubelet-ca names the authority that it is to be verified with"
+                if getattr(cause, "verify_code", None) == _EXPIRED:
+                    hint = (
+                        "renew it: approve the node's certificate request, or replace the file and restart the kubelet"
+                    )
                 raise KubeletError("certificate", f"its certificate does not verify: {cause}; {hint}") from error
             raise KubeletError(type(cause).__name__, f"no answer ({error})") from error
 
@@ -198,9 +204,14 @@ def _tls(authority: str, *, is_verified: bool) -> ssl.SSLContext:
         return client_context(None, verify=False)
     file = authority or str(SERVICE_ACCOUNT / "ca.crt")
     try:
-        return client_context(file)
+        context = client_context(file)
     except (OSError, ssl.SSLError) as error:
         raise KubeletError("authority", f"the authority {file} cannot be used: {error}") from error
+    certificates = context.cert_store_stats()
+    if authority and certificates["x509"] > certificates["x509_ca"]:
+        # The file holds the node's own serving certificate. It expires after a year, and the kubelet never renews it.
+        context.verify_flags |= _NO_CHECK_TIME
+    return context
 
 
 def _refusal(path: str, error: ApiError) -> str:

@@ -68,7 +68,7 @@ class KubeletReporter:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.settings = settings
-        self.writer = Writer(api)
+        self.writer = Writer(api, clock)
         self.written = 0
         self.failed = 0
         self.schedule = Schedule(
@@ -139,8 +139,8 @@ class KubeletReporter:
 
     async def _report(self) -> None:
         capacity = self._seen or await self._find()
-        if self.writer.is_outdone(capacity.uid):
-            return  # until the NodeCapacity is made anew
+        if self.writer.is_outdone(capacity):
+            return
         used = await self._usage()
         snapshot = await self._snapshot()
         self._pods = snapshot.pods

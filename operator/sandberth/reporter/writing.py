@@ -10,6 +10,7 @@ resourceVersion (which no two objects share), and a JSON patch may test both.
 """
 
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -26,6 +27,7 @@ Make = Callable[[int, int], Body]  # (epoch, sequence) -> status.report, from th
 Send = Callable[[str, str, Any, str], Awaitable[bytes]]
 
 _ATTEMPTS = 5
+_SILENT_INTERVALS = 10
 _OPTIONAL = ("capacity", "used")  # a merge patch leaves in place what it does not name
 
 
@@ -43,7 +45,7 @@ class Outcome(StrEnum):
     """What became of one report."""
 
     WRITTEN = "written"
-    OUTDONE = "outdone"  # another reporter has a higher epoch: this object is no longer ours to report
+    OUTDONE = "outdone"  # another reporter has a higher epoch: this object is not ours to report while that one does
     GONE = "gone"  # the object is no more, or another one has its name: the stream will tell
 
 
@@ -54,13 +56,15 @@ class History:
     epoch: int = 0
     sequence: int = 0
     highest: int = 0  # the highest epoch ever seen, whoever took it
-    outdone: bool = False
+    other: tuple[int, int] | None = None  # epoch and sequence of the last report of a reporter that has taken over
+    other_seen_s: float = 0.0
 
 
 class Writer:
     """Sends reports; one call at a time for each object."""
 
-    def __init__(self, api: ReportApi) -> None:
+    def __init__(self, api: ReportApi, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
         self._api = api
         self._histories: dict[str, History] = {}  # UID of a NodeCapacity -> what we reported there
 
@@ -68,10 +72,18 @@ class Writer:
         """Return whether a report to the object of that UID was ever tried."""
         return uid in self._histories
 
-    def is_outdone(self, uid: str) -> bool:
-        """Return whether another reporter has taken that object over."""
-        history = self._histories.get(uid)
-        return history is not None and history.outdone
+    def is_outdone(self, current: Capacity) -> bool:
+        """Return whether another reporter has taken that object over, and has reported within ten of its intervals."""
+        history = self._histories.get(current.uid)
+        if history is None or history.other is None:
+            return False
+        if history.other != (current.epoch, current.sequence):
+            history.other, history.other_seen_s = (current.epoch, current.sequence), self._clock()
+        if self._clock() - history.other_seen_s <= _SILENT_INTERVALS * current.interval_seconds:
+            return True
+        LOG.info("The other reporter of node %s is silent; this one reports it again.", current.name)
+        history.other, history.epoch = None, 0
+        return False
 
     def forget(self, uid: str) -> None:
         """Drop the history of an object that is gone; UIDs never come back."""
@@ -88,7 +100,7 @@ class Writer:
         for attempt in range(1, _ATTEMPTS + 1):
             if current is None or current.uid != seen.uid:
                 return Outcome.GONE
-            if history.outdone or self._is_overtaken(history, current):
+            if history.other is not None or self._is_overtaken(history, current):
                 return Outcome.OUTDONE
             try:
                 if history.epoch:
@@ -131,7 +143,7 @@ class Writer:
     def _is_overtaken(self, history: History, current: Capacity) -> bool:
         if not history.epoch or current.epoch <= history.epoch:
             return False
-        history.outdone = True
+        history.other, history.other_seen_s = (current.epoch, current.sequence), self._clock()
         LOG.warning(
             "Another reporter has taken over node %s (epoch %d, ours was %d); this one leaves the node to it.",
             current.name,
