@@ -5,14 +5,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from sandberth.bench.decoding import LABEL, LABEL_VALUE
 from sandberth.bench.errors import BenchError, TemplateError
 from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, Parameters
 from sandberth.bench.readiness import Readiness, parse_readiness
 from sandberth.kube import names
 from sandberth.kube.client import Client
+from sandberth.kube.documents import read_documents, text_of
 from sandberth.kube.errors import ApiError
 from sandberth.kube.paths import path_of
 
@@ -85,13 +84,13 @@ def load_template(path: Path) -> Body:
     """Return the one object of a YAML or JSON file. Raises TemplateError, which names the field."""
     source = str(path)
     try:
-        documents = [each for each in yaml.safe_load_all(path.read_text(encoding="utf-8")) if each is not None]
+        documents = read_documents(text_of(path.read_bytes()))
     except OSError as error:
         raise TemplateError(
             source, "", f"cannot be read: {error.strerror}; a target is sandbox, pod or a file"
         ) from error
-    except (yaml.YAMLError, ValueError) as error:  # the latter for bytes that are no text, and dates that are none
-        raise TemplateError(source, "", "is not YAML: " + " ".join(str(error).split())) from error
+    except ValueError as error:
+        raise TemplateError(source, "", f"is not YAML: {error}") from error
     if len(documents) != 1:
         raise TemplateError(source, "", f"holds {len(documents)} objects; a target is one")
     document = documents[0]

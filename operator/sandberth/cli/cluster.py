@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 app = typer.Typer(
     name="cluster",
-    help="Start and stop a bed: a Kubernetes cluster on this machine, to try Sandberth on.",
+    help="Start and stop a bed: a Kubernetes cluster on this machine, to try Sandberth on.\n\n"
+    "Example: sandberth cluster up --nodes 3",
     no_args_is_help=True,
     rich_markup_mode=None,
 )

@@ -51,18 +51,24 @@ def show_forecast(
     """Say how many Sandboxes of a size would find a node, on which, and what stops the rest. Nothing is written.
 
     The operator's own decisions are made on what the cluster holds now. How many fit is exact; on which node each goes
-    is chance, so MORE is one possible outcome. Quotas, policies and webhooks are not asked. Exit code 1 where not all
-    fit.
+    is chance, so MORE is one possible outcome. Quotas, policies and webhooks for Pods are not asked. Exit code 1 where
+    not all fit. A file is read as by kubectl apply, and checked in a dry run if you may create Sandboxes.
 
     Example: sandberth what-if --cpu 1 --memory 2Gi --count 200 --selector pool=a
 
     Example: sandberth what-if -f sandbox.yaml --count 50
     """
-    sandbox = _wish(file, cpu, memory, labels_of(selector), namespace)
+    sandbox, manifest = _wish(file, cpu, memory, labels_of(selector), namespace)
 
     async def question(look: "Look") -> "tuple[Look, Prospect]":
         from sandberth.inspection.prospect import prospect  # noqa: PLC0415 - keeps --help quick
+        from sandberth.inspection.wish import BadWish, check_with_server  # noqa: PLC0415
 
+        if manifest is not None:
+            try:
+                await check_with_server(look.state.api.client, manifest)
+            except BadWish as error:
+                raise typer.BadParameter(printable(f"--filename {file}: {error}")) from error
         await look.take()
         return look, await prospect(look, sandbox, count)
 
@@ -75,19 +81,24 @@ def show_forecast(
         raise typer.Exit(1)
 
 
-def _wish(file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None) -> "Sandbox":
-    from sandberth.inspection.wish import BadWish, from_yaml, sized  # noqa: PLC0415
+def _wish(
+    file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None
+) -> "tuple[Sandbox, dict[str, Any] | None]":
+    from sandberth.inspection.wish import BadWish, manifest_of, sandbox_of, sized  # noqa: PLC0415
+    from sandberth.kube.documents import text_of  # noqa: PLC0415
 
     try:
         if file is None:
-            return sized(cpu, memory, labels, namespace or "")
+            return sized(cpu, memory, labels, namespace or ""), None
         if labels:
             raise typer.BadParameter("--selector goes without --filename: the manifest says where")
-        return from_yaml(sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8"), namespace or "")
+        content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
+        manifest = manifest_of(text_of(content), namespace or "")
+        return sandbox_of(manifest), manifest
     except BadWish as error:
         text = str(error) if file is None else f"--filename {file}: {error}"
-        raise typer.BadParameter(text if file else text.replace("spec.resources.", "--")) from error
-    except (OSError, UnicodeDecodeError) as error:
+        raise typer.BadParameter(printable(text) if file else text.replace("spec.resources.", "--")) from error
+    except (OSError, ValueError) as error:
         raise typer.BadParameter(f"--filename: {error}") from error
 
 

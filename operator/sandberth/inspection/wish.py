@@ -3,25 +3,18 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-import yaml
 from pydantic import ValidationError
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
+from sandberth.kube.client import Client
+from sandberth.kube.documents import paste_hint, read_documents
+from sandberth.kube.errors import ApiError
 from sandberth.kube.objects import describe
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.paths import sandbox_path
+from sandberth.kube.sandbox import Sandbox, SandboxSpec
 
 _NAME = "what-if"
-
-
-class _Loader(yaml.SafeLoader):
-    """Leaves a date the text that it is, as kubectl does."""
-
-
-_Loader.yaml_implicit_resolvers = {
-    first: [(tag, form) for tag, form in known if tag != "tag:yaml.org,2002:timestamp"]
-    for first, known in yaml.SafeLoader.yaml_implicit_resolvers.items()
-}
 
 
 class BadWish(SandberthError):  # noqa: N818 - what was asked for makes no sense
@@ -38,20 +31,66 @@ def sized(cpu: str, memory: str, node_selector: Mapping[str, str], namespace: st
     return _sandbox({"metadata": {"name": _NAME, "namespace": namespace}, "spec": spec})
 
 
-def from_yaml(text: str, namespace: str) -> Sandbox:
-    """Return the one Sandbox of a manifest; `namespace` stands in where it names none. Raises BadWish."""
+def manifest_of(text: str, namespace: str) -> dict[str, Any]:
+    """Return the one Sandbox of a file; `namespace` stands in where it names none. Raises BadWish."""
     try:
-        documents = [document for document in yaml.load_all(text, Loader=_Loader) if document is not None]
-    except (yaml.YAMLError, ValueError) as error:
-        raise BadWish(f"no YAML: {' '.join(str(error).split())}") from error
-    found = [document for document in _objects(documents) if _is_sandbox(document)]
+        found = [document for document in _objects(read_documents(text)) if _is_sandbox(document)]
+    except ValueError as error:
+        raise BadWish(f"no YAML: {error}") from error
     if len(found) != 1:
-        raise BadWish(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}")
+        raise BadWish(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}{paste_hint(text)}")
     metadata = found[0].get("metadata") or {}
     if not isinstance(metadata, Mapping):
         raise BadWish("metadata is not a map")
-    named = {"name": _NAME, "namespace": namespace, **metadata}
-    return _sandbox({"metadata": named, "spec": found[0].get("spec")})
+    named = {"name": _NAME, **_without_nulls(metadata), "namespace": metadata.get("namespace") or namespace}
+    if namespace and named["namespace"] != namespace:
+        raise BadWish(f"metadata.namespace is {named['namespace']}, but --namespace is {namespace}")
+    manifest = {**found[0], "metadata": named}
+    try:
+        sandbox_of(manifest)
+    except BadWish as error:
+        raise BadWish(f"{error}{paste_hint(text)}") from error
+    return manifest
+
+
+def sandbox_of(manifest: Mapping[str, Any]) -> Sandbox:
+    """Return the model of a manifest. Raises BadWish, like kubectl also for a field that there is not."""
+    body = _without_nulls({"metadata": manifest["metadata"], "spec": manifest.get("spec")})
+    unknown = sorted(manifest.keys() - {"apiVersion", "kind", "metadata", "spec", "status"})
+    try:
+        SandboxSpec.model_validate(body.get("spec"), extra="forbid", by_name=False, by_alias=True)
+    except ValidationError as error:
+        paths = (each["loc"] for each in error.errors() if each["type"] == "extra_forbidden")
+        unknown += [".".join(["spec", *map(str, path)]) for path in paths]
+    if unknown:
+        is_device = any(path.startswith("spec.resources.") and "/" in path for path in unknown)
+        fix = (
+            "devices belong under spec.resources.extended" if is_device else "see `kubectl explain sandbox --recursive`"
+        )
+        raise BadWish(f"unknown field {', '.join(unknown)}; {fix}")
+    return _sandbox(body)
+
+
+async def check_with_server(client: Client, manifest: Mapping[str, Any]) -> None:
+    """Have the API server check a manifest in a dry run, if the user may create Sandboxes. Raises BadWish."""
+    namespace = manifest["metadata"]["namespace"] or client.access.namespace
+    body = {**manifest, "metadata": {**manifest["metadata"], "namespace": namespace, "resourceVersion": ""}}
+    try:
+        await client.post(sandbox_path(namespace), body, {"dryRun": "All", "fieldValidation": "Strict"})
+    except TypeError as error:
+        raise BadWish(f"it cannot be sent as JSON: {error}") from error
+    except ApiError as error:
+        if error.reason in {"Invalid", "BadRequest"}:
+            raise BadWish(error.message) from error
+        if error.is_transient:
+            raise
+
+
+def _without_nulls(value: Any) -> Any:
+    """Drop fields without a value, as the API server does."""
+    if isinstance(value, Mapping):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    return [_without_nulls(item) for item in value] if isinstance(value, list) else value
 
 
 def in_namespace(sandbox: Sandbox, namespace: str) -> Sandbox:
@@ -64,14 +103,13 @@ def in_namespace(sandbox: Sandbox, namespace: str) -> Sandbox:
 def _objects(documents: list[Any]) -> Iterator[Mapping[str, Any]]:
     for document in documents:
         if isinstance(document, Mapping):
-            items = document.get("items") if document.get("kind") == "List" else [document]
-            yield from (item for item in items or () if isinstance(item, Mapping))
+            items = document.get("items")
+            yield from _objects(items) if isinstance(items, list) else [document]
 
 
 def _is_sandbox(document: Mapping[str, Any]) -> bool:
     """Return whether this is a Sandbox, and of our group: others have kinds of that name."""
-    api_version = document.get("apiVersion", names.API_VERSION)
-    return document.get("kind") == names.SANDBOX_KIND and api_version == names.API_VERSION
+    return document.get("kind") == names.SANDBOX_KIND and document.get("apiVersion") == names.API_VERSION
 
 
 def _sandbox(body: Mapping[str, Any]) -> Sandbox:

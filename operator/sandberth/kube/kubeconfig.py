@@ -17,10 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-import yaml
-
 from sandberth.core.errors import SandberthError
 from sandberth.kube import credentials
+from sandberth.kube.documents import paste_hint, read_documents, text_of
 from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
 from sandberth.kube.tls import client_context
 
@@ -99,10 +98,10 @@ class TokenFile:
         """Return the token that the file holds now."""
         self._read_at = self._clock()
         try:
-            self._token = self._path.read_text(encoding="utf-8").strip() or self._token
-        except OSError as error:
+            self._token = text_of(self._path.read_bytes()).strip() or self._token
+        except (OSError, ValueError) as error:
             if self._token is None:
-                raise KubeconfigError(str(self._path), f"the token cannot be read: {error.strerror}") from error
+                raise KubeconfigError(str(self._path), f"the token cannot be read: {error}") from error
         return self._token
 
     def takes_long(self) -> bool:
@@ -168,13 +167,21 @@ def from_kubeconfig(*files: Path, context: str | None = None, load: Loader = cre
 
 def _document(file: Path) -> Mapping[str, Any]:
     try:
-        document = yaml.safe_load(file.read_text(encoding="utf-8")) or {}
+        document = next(iter(read_documents(text := text_of(file.read_bytes()))), None) or {}
     except OSError as error:
         raise KubeconfigError(str(file), f"cannot be read: {error.strerror}") from error
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
+    except ValueError as error:
         raise KubeconfigError(str(file), f"is not YAML: {error}") from error
     if not isinstance(document, dict):
-        raise KubeconfigError(str(file), "is not a kubeconfig")
+        raise KubeconfigError(str(file), f"is not a kubeconfig{paste_hint(text)}")
+    for kind in ("cluster", "context", "user"):
+        entries = document.get(f"{kind}s") or []
+        if not isinstance(entries, list) or not all(
+            isinstance(each, dict) and isinstance(each.get(kind) or {}, dict) for each in entries
+        ):
+            raise KubeconfigError(
+                str(file), f"{kind}s must be a list of entries with name and {kind}{paste_hint(text)}"
+            )
     return document
 
 

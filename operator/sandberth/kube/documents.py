@@ -1,0 +1,117 @@
+"""Reads YAML and JSON files as kubectl does: its encodings, and its types for plain words.
+
+PyYAML alone reads `y`, `1e3` and `08` as text, `12:30` as a number and `2039-01-01` as a date. kubectl does not.
+"""
+
+import codecs
+import json
+import math
+import re
+import unicodedata
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+import yaml
+
+_MOST_LEVELS = 200
+_MOST_VALUES = 1_000_000  # with aliases expanded
+_WORDS: dict[str, bool | float | None] = {
+    spelling: value
+    for words, value in (
+        (("y", "yes", "true", "on"), True),
+        (("n", "no", "false", "off"), False),
+        (("", "~", "null"), None),
+    )
+    for word in words
+    for spelling in (word, word.capitalize(), word.upper())
+}
+_INTEGER = re.compile(r"[-+]?(?:(0[0-7]*)|0[xX][0-9a-fA-F]+|0[oO][0-7]+|0[bB][01]+|[1-9][0-9]{0,19})")
+_FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
+_PASTED = re.compile("^```|^ *\t|[\u00a0\u200b\u2013\u2018\u2019\u201c\u201d\u201e\u202f]")
+_BLANKS = re.compile(r"\s*")
+
+
+class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+    """Uses libyaml where it is there: like kubectl's parser, it accepts tabs between words."""
+
+    def resolve(self, kind: type, value: str, implicit: tuple[bool, bool]) -> Any:
+        if kind is yaml.ScalarNode and implicit[0] and value != "<<":
+            return "!plain"
+        return super().resolve(kind, value, implicit)
+
+
+def _plain(word: str) -> Any:
+    if word in _WORDS:
+        return _WORDS[word]
+    digits = word[0] + word[1:].replace("_", "")
+    if integer := _INTEGER.fullmatch(digits):
+        return int(digits, 8 if integer[1] else 0)
+    return float(digits) if _FLOAT.fullmatch(digits) and math.isfinite(float(digits)) else word
+
+
+_Loader.add_constructor("!plain", lambda _, node: _plain(node.value))
+
+
+def text_of(content: bytes) -> str:
+    """Return the text of a file in UTF-8 or, with a byte order mark, UTF-16. Raises ValueError."""
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        return content.decode("utf-16" if is_wide else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = content.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} is not UTF-8; save the file as UTF-8") from error
+
+
+def read_documents(text: str) -> list[Any]:
+    """Return the documents that are not empty, as JSON values. Raises ValueError with one line that names the cause."""
+    try:
+        budget = iter(range(_MOST_VALUES))
+        return [_as_json(document, budget, 0) for document in _parsed(text) if document is not None]
+    except (yaml.YAMLError, LookupError, AttributeError, RecursionError) as error:  # PyYAML's, for a wrong tag
+        message = " ".join(str(error).split()).replace(' in "<unicode string>",', " at")
+        raise ValueError(message + paste_hint(text)) from error
+
+
+def paste_hint(text: str) -> str:
+    """Return an ending for an error message that names what a chat program or an editor put in, or ""."""
+    for number, line in enumerate(text.splitlines(), 1):
+        if found := _PASTED.search(line):
+            last = found[0][-1]
+            what = {"`": "code fence", "\t": "tab"}.get(last) or unicodedata.name(last).lower()
+            return f"; check the {what} in line {number}: YAML needs plain spaces, quotes and hyphens"
+    return ""
+
+
+def _parsed(text: str) -> list[Any]:
+    with suppress(json.JSONDecodeError):
+        return list(_json_values(text.strip()))
+    level = 0
+    for event in yaml.parse(text, _Loader):  # libyaml would overflow the stack while it builds the values
+        level += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+        if level > _MOST_LEVELS:
+            raise ValueError(f"more than {_MOST_LEVELS} levels")
+    return list(yaml.load_all(text, _Loader))
+
+
+def _json_values(text: str) -> Iterator[Any]:
+    position, decoder = 0, json.JSONDecoder()
+    while position < len(text):
+        value, end = decoder.raw_decode(text, position)
+        yield value
+        position = next(_BLANKS.finditer(text, end)).end()
+
+
+def _as_json(value: Any, budget: Iterator[int], level: int) -> Any:
+    if next(budget, None) is None or level > _MOST_LEVELS:
+        raise ValueError(f"more than {_MOST_VALUES:,} values or {_MOST_LEVELS} levels")
+    if isinstance(value, dict):
+        keys = (key if isinstance(key, str) else json.dumps(_as_json(key, budget, level)) for key in value)
+        return {key: _as_json(item, budget, level + 1) for key, item in zip(keys, value.values(), strict=True)}
+    if isinstance(value, list | tuple):
+        return [_as_json(item, budget, level + 1) for item in value]
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    if isinstance(value, float) and value.is_integer() and abs(value) < 2**63:
+        return int(value)
+    return value if isinstance(value, str | int | float | None) else str(value)
