@@ -15,7 +15,7 @@ import msgspec
 from sandberth.client.changes import Change, Changes
 from sandberth.client.errors import SandboxNotFound
 from sandberth.client.execution import MAX_OUTPUT_BYTES, AsyncProcess, ExecResult, Executor
-from sandberth.client.fields import SandboxFields, a_name, sandbox_body
+from sandberth.client.fields import SandboxFields, a_name, check_wait, sandbox_body
 from sandberth.client.following import Follower, Gone, LookAgain, Mailbox
 from sandberth.client.logs import Logs
 from sandberth.client.requests import Requests
@@ -95,7 +95,8 @@ class AsyncClient:
         it. `until`, `timeout` and `placed_within` are those of `AsyncSandbox.wait`; None does not wait. Raises what
         `create` and `wait` do.
         """
-        made_up = None if name else a_name(prefix)
+        made_up = None if name else a_name(prefix or _PREFIX)
+        check_wait(self.namespace, name or made_up or "", until, timeout=timeout, placed_within=placed_within)
         return self._sandbox(name, made_up, until, timeout, placed_within, keep=keep, fields=fields)
 
     @asynccontextmanager
@@ -154,7 +155,7 @@ class AsyncClient:
         Without a `name` it gets one of its own. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and
         TypeError for an argument that there is not.
         """
-        body = sandbox_body(self.namespace, name or a_name(prefix), fields, now=datetime.now(UTC))
+        body = sandbox_body(self.namespace, name or a_name(prefix or _PREFIX), fields, now=datetime.now(UTC))
         return self._of(await self._requests.create(body))
 
     async def get(self, name: str) -> "AsyncSandbox":
@@ -290,6 +291,8 @@ class AsyncSandbox:
         SandboxNotPlaced or SandboxNotReady after `timeout` seconds, with the reason, SandboxNotPlaced also after
         `placed_within` seconds without a node, InvalidSandbox where its spec cannot become a Pod, and SandboxNotFound.
         """
+        check_wait(self.namespace, self.name, until, timeout=timeout, placed_within=placed_within)
+        until = until or "ready"
         loop_time = asyncio.get_running_loop().time
         patience = _Patience(loop_time(), timeout, placed_within, unplaced_at=loop_time())
         async with self._follower.news_of(self.name) as mailbox:

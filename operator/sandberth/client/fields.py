@@ -7,9 +7,13 @@ is refused what could not be sent, and names that would never start.
 import secrets
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, TypedDict, cast, get_args
+
+import orjson
+from pydantic import Field, InstanceOf, StrictFloat, StrictInt, TypeAdapter, ValidationError
 
 from sandberth.client.errors import InvalidSandbox
+from sandberth.client.snapshot import Milestone
 from sandberth.kube import names
 
 MAX_PATH_LENGTH = 217  # a kubelet's folder NAMESPACE_NAME_UID has 255 characters at the most, the UID 36
@@ -55,6 +59,8 @@ class SandboxFields(TypedDict, total=False):
 _KNOWN = frozenset(SandboxFields.__annotations__)
 _SPELLING = {  # argument -> (part of the spec, name there)
     "image": ("", "image"),
+    "command": ("", "command"),
+    "args": ("", "args"),
     "service_account_name": ("", "serviceAccountName"),
     "run_as": ("", "runAs"),
     "recovery": ("", "recovery"),
@@ -68,6 +74,29 @@ _SPELLING = {  # argument -> (part of the spec, name there)
     "ttl_seconds_after_finished": ("lifetime", "ttlSecondsAfterFinished"),
     "start_deadline_seconds": ("lifetime", "startDeadlineSeconds"),
 }
+_Type = tuple[TypeAdapter[Any], str]
+_TEXT: _Type = TypeAdapter(str), "a text"
+_TYPES: dict[str, _Type] = {  # of the arguments that are no text
+    argument: (TypeAdapter(kind, config={"defer_build": True}), wanted)
+    for arguments, kind, wanted in (
+        (("command", "args"), list[str], "a list of words"),
+        (("image_pull_secrets",), list[str], "a list of names"),
+        (("env",), dict[str, str | None] | list[dict[str, Any]], "a dict of texts, or a list of dicts"),
+        (("ports",), list[int | dict[str, Any]], "a list of numbers or dicts"),
+        (("template",), dict[str, Any], "a dict of JSON values"),
+        (("cpu", "memory", "ephemeral_storage"), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
+        (("extended",), dict[str, int | str], "a dict of whole numbers"),
+        (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of texts"),
+        (("shutdown_time",), InstanceOf[datetime], "a datetime"),
+        (
+            ("shutdown_after",),
+            InstanceOf[timedelta] | Annotated[float, Field(gt=-1e10, lt=1e10)],
+            "seconds or a timedelta",
+        ),
+        (("ttl_seconds_after_finished", "start_deadline_seconds"), int, "a whole number of seconds"),
+    )
+    for argument in arguments
+}
 
 
 def a_name(prefix: str) -> str:
@@ -80,11 +109,14 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
     unknown = sorted(fields.keys() - _KNOWN)
     if unknown:
         raise TypeError(f"{unknown[0]} is no field of a Sandbox; there are {', '.join(sorted(_KNOWN))}")
+    if not isinstance(name, str):
+        raise InvalidSandbox(namespace, name, {"name": f"must be a text, not {type(name).__name__}"})
     room = MAX_PATH_LENGTH - len(namespace)
     if len(name) > room:
         raise InvalidSandbox(
             namespace, name, {"metadata.name": f"{len(name)} characters are too many to start on a node; {room} may be"}
         )
+    fields = _checked(namespace, name, fields)
     metadata: dict[str, Any] = {"name": name, "namespace": namespace}
     metadata |= {key: dict(fields[key]) for key in ("labels", "annotations") if fields.get(key)}
     return {
@@ -95,18 +127,45 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
     }
 
 
+def _checked(namespace: str, name: str, fields: SandboxFields) -> SandboxFields:
+    """Return the arguments that are given, in their declared types. Raises InvalidSandbox with every wrong one."""
+    checked: dict[str, Any] = {}
+    wrong: dict[str, str] = {}
+    for argument, value in fields.items():
+        if value is None:
+            continue
+        field = f"spec.{argument}" if argument in {"command", "args"} else argument
+        adapter, wanted = _TYPES.get(argument, _TEXT)
+        try:
+            checked[argument] = adapter.validate_python(value)
+            orjson.dumps(checked[argument], default=timedelta.total_seconds)
+        except (ValidationError, TypeError):
+            # The value is not shown: it may hold a secret.
+            wrong[field] = f"must be {wanted}" + (", not one text" if isinstance(value, str) else "")
+    if wrong:
+        raise InvalidSandbox(namespace, name, wrong)
+    return cast("SandboxFields", checked)
+
+
+def check_wait(namespace: str, name: str, until: object, **seconds: object) -> None:
+    """Raise InvalidSandbox for arguments with which a wait could never succeed."""
+    wrong = {
+        key: "must be a number of seconds"
+        for key, value in seconds.items()
+        if not isinstance(value, int | float | None)
+    }
+    if until is not None and until not in get_args(Milestone):
+        wrong["until"] = f"must be one of {', '.join(get_args(Milestone))}, not {until!r}"
+    if wrong:
+        raise InvalidSandbox(namespace, name, wrong)
+
+
 def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> dict[str, Any]:
     spec: dict[str, Any] = {}
     for argument, (part, key) in _SPELLING.items():
         value = fields.get(argument)
         if value is not None:
             (spec.setdefault(part, {}) if part else spec)[key] = _plain(value)
-    for argument in ("command", "args"):
-        words = fields.get(argument)
-        if isinstance(words, str):
-            raise InvalidSandbox(namespace, name, {f"spec.{argument}": f"a list of words, not one text: {words!r}"})
-        if words is not None:
-            spec[argument] = list(words)  # type: ignore[call-overload]
     if "env" in fields:
         env = fields["env"]
         spec["env"] = (
@@ -127,8 +186,6 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
 
 def _plain(value: Any) -> Any:
     """Return what JSON has a form for; a fraction of a CPU is a quantity in text."""
-    if isinstance(value, Mapping):
-        return dict(value)
     return f"{value:.3f}" if isinstance(value, float) else value
 
 

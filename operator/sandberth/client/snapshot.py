@@ -20,6 +20,7 @@ from sandberth.kube.objects import Condition, describe
 from sandberth.kube.sandbox import SandboxStatus
 
 Milestone = Literal["placed", "running", "ready", "finished"]
+_DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
 
 
 @dataclass(frozen=True)
@@ -61,9 +62,17 @@ class Snapshot:
 
     @property
     def container(self) -> str:
-        """Return the name of its first container."""
+        """Return the container that kubectl would choose: the one that the annotation names, else the first."""
         template = (self.manifest.get("spec") or {}).get("podTemplate")
-        return str(template["spec"]["containers"][0].get("name", "")) if template else CONTAINER
+        if not template:
+            return CONTAINER
+        annotations = {
+            **(self.manifest["metadata"].get("annotations") or {}),
+            **((template.get("metadata") or {}).get("annotations") or {}),
+        }
+        containers = [*template["spec"]["containers"], *(template["spec"].get("initContainers") or ())]
+        known = [str(container.get("name", "")) for container in containers]
+        return next((name for name in known if name == annotations.get(_DEFAULT_CONTAINER)), known[0])
 
     def has_come_to(self, milestone: Milestone) -> bool:
         """Tell whether it has reached a milestone. One that has ended is never running or ready.
