@@ -4,6 +4,8 @@ A key that is absent has its installed value (an annotation of the ConfigMap), e
 read leaves its key at the last good value: a typo must not change the behaviour of a running cluster.
 """
 
+import base64
+import codecs
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -17,6 +19,8 @@ from sandberth.core.views import View
 
 INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"  # lines of KEY=VALUE
 _PROJECTED_USAGE = "best-of-k-projected-usage"
+OVERCOMMIT = "best-of-k-max-overcommit"
+_LOW_PERCENT = 50
 _SHOWN_LIMIT = 200
 _STAYS = "; it stays at "
 
@@ -157,6 +161,18 @@ class Reading:
     returned: tuple[str, ...] = ()
     installed: frozenset[str] = frozenset()
 
+    @property
+    def warning(self) -> str | None:
+        """What is in force although it is hardly meant."""
+        return low_overcommit(OVERCOMMIT, self.flags.best_of_k_max_overcommit)
+
+
+def low_overcommit(name: str, percent: int | None) -> str | None:
+    """Return a warning about an overcommitment that looks like a factor, None for any other."""
+    if percent is None or percent >= _LOW_PERCENT:
+        return None
+    return f"{name}={percent} is in percent: only {percent} % of a node's CPU is used. For a factor of {percent}, set {percent * 100}"
+
 
 def short(text: str | None) -> str:
     """Return a key or a value, cut to a length that a message can bear."""
@@ -175,14 +191,21 @@ def read_configmap(body: Mapping[str, Any] | None, last_good: Flags | None = Non
             installed[key] = value
         else:
             ignored.append(f"{INSTALLED_ANNOTATION}: {line.strip()}")
-    ignored += sorted(f"binaryData.{key}" for key in body.get("binaryData") or {})
-    reading = read(body.get("data"), last_good or Flags.model_validate(installed), installed)
+    ignored += sorted(f"metadata.annotations.{key}" for key in KEYS & annotations.keys())
+    data = dict(body.get("data") or {})
+    for key, encoded in sorted((body.get("binaryData") or {}).items()):
+        content = base64.b64decode(encoded or "")
+        if key in KEYS and content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            data[key] = content.decode("utf-16", "replace")  # `--from-file` with a file that PowerShell wrote
+        else:
+            ignored.append(f"binaryData.{key}")
+    reading = read(data, last_good or Flags.model_validate(installed), installed)
     return replace(reading, unknown=(*reading.unknown, *ignored))
 
 
 def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[str, str] | None = None) -> Reading:
     """Read the ConfigMap's data. `installed` has valid values for keys that are absent."""
-    present = {key: value for key, value in (data or {}).items() if key in KEYS}
+    present = {key: str(value).removeprefix("\ufeff") for key, value in (data or {}).items() if key in KEYS}
     problems = [Problem(key, present[key], message) for key, message in sorted(_bad_values(present).items())]
     kept = last_good.model_dump(by_alias=True)
     values = present | {problem.key: kept[problem.key] for problem in problems}

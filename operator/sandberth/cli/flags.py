@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 app = typer.Typer(name="flags", invoke_without_command=True, rich_markup_mode="rich")
 
 _ATTEMPTS = 5
+_BINARY = "(binaryData)"
 _COLUMNS = (
     Column("FLAG"),
     Column("VALUE"),
@@ -46,11 +47,13 @@ class State:
 
     body: Mapping[str, Any] | None  # None: there is no ConfigMap
     told: tuple[str, ...] = ()  # messages of its Events about invalid flags, the newest first
+    strays: tuple[str, ...] = ()  # warnings about ConfigMaps of flags in other namespaces
 
     @property
     def data(self) -> dict[str, str]:
         """The keys that are set."""
-        return dict((self.body or {}).get("data") or {})
+        body = self.body or {}
+        return dict.fromkeys(body.get("binaryData") or (), _BINARY) | dict(body.get("data") or {})
 
 
 def complete_flag(context: typer.Context, incomplete: str) -> list[str]:
@@ -114,6 +117,8 @@ def show_flags(
         typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
         typer.echo(f"sandberth: {printable(key)} is no flag that Sandberth knows{_meant(key)}", err=True)
+    for warning in filter(None, (reading.warning, *state.strays)):
+        typer.echo(f"sandberth: {warning}", err=True)
     flags = described(state, reading)
     document = {
         "configMap": {"namespace": namespace, "name": names.FLAGS_CONFIGMAP, "exists": state.body is not None},
@@ -212,6 +217,8 @@ def checked(settings: Iterable[str]) -> dict[str, str]:
         raise typer.BadParameter(f"{key!r} is no flag{_meant(key)}. `sandberth flags` shows all")
     for problem in reading.problems:
         raise typer.BadParameter(problem.claim)
+    if reading.warning:
+        typer.echo(f"sandberth: warning: {reading.warning}", err=True)
     spelt = reading.flags.by_key()
     return {key: spelt[key] for key in changes}
 
@@ -230,7 +237,7 @@ def _apply(
     before = ask(kubeconfig, context, lambda client: _written(client, namespace, changes, dry_run=dry_run))
     suffix = " (dry run, nothing was changed)" if dry_run else ""
     data = {key: value for key, value in (before.data | changes).items() if value is not None}
-    after = State({**(before.body or {}), "data": data})
+    after = State({**(before.body or {}), "data": data, "binaryData": None})
     for key in changes:
         was, now = _told_value(key, before), _told_value(key, after)
         typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
@@ -264,7 +271,10 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
                 await client.post(configmap_path(namespace), body, params)
             else:  # what is told as the value before must be just that, so only this version is changed
                 metadata["resourceVersion"] = state.body["metadata"]["resourceVersion"]
-                await client.patch(path, {"metadata": metadata, "data": data}, params=params)
+                patch: dict[str, Any] = {"metadata": metadata, "data": data}
+                if state.body.get("binaryData"):  # a key may not stand in both
+                    patch["binaryData"] = dict.fromkeys(data)
+                await client.patch(path, patch, params=params)
         except ApiError as error:
             if state.body is None and error.is_absence:
                 message = f"there is no namespace {namespace}; where is Sandberth installed (--namespace)?"
@@ -279,11 +289,15 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
 
 async def _state(client: "Client", namespace: str) -> State:
     """Return the ConfigMap, with the Events about it where a value of it is bad and they may be read."""
+    from sandberth.doctor.reading import read_stray_flags  # noqa: PLC0415
+    from sandberth.doctor.settings import stray_flags  # noqa: PLC0415
     from sandberth.kube.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.listing import list_objects  # noqa: PLC0415
     from sandberth.kube.paths import path_of  # noqa: PLC0415
 
-    state = State(await _configmap(client, namespace))
+    body = await _configmap(client, namespace)
+    strays = [stray_flags(found_in, namespace) for found_in in await read_stray_flags(client, namespace)]
+    state = State(body, strays=tuple(f"{each.message}; {each.fix}" for each in strays))
     if not _reading(state).problems:
         return state
     selector = f"involvedObject.kind=ConfigMap,involvedObject.name={names.FLAGS_CONFIGMAP},reason={names.INVALID_FLAG}"
@@ -296,7 +310,7 @@ async def _state(client: "Client", namespace: str) -> State:
             raise
         return state
     events.sort(key=lambda event: int(event["metadata"]["resourceVersion"]), reverse=True)
-    return State(state.body, tuple(str(event.get("message")) for event in events))
+    return State(state.body, tuple(str(event.get("message")) for event in events), state.strays)
 
 
 async def _configmap(client: "Client", namespace: str) -> dict[str, Any] | None:

@@ -23,7 +23,7 @@ from sandberth.control.intake import CapacityTaken, Intake, is_set_free
 from sandberth.control.leadership import Leadership
 from sandberth.control.lease import Timing
 from sandberth.control.metrics import DELETED, Metrics
-from sandberth.control.notices import tell_waits
+from sandberth.control.notices import tell_low_overcommit, tell_waits
 from sandberth.control.page.snapshot import Queues
 from sandberth.control.page.view import Page
 from sandberth.control.queue import Lane
@@ -249,6 +249,7 @@ class Operator:
         elif taken.has_new_report:
             self._views.load_changed(taken.node.facts.uid)
         if taken.settings_changed:
+            tell_low_overcommit(self.state, taken.node)
             self._wake_waiting()
 
     def _flags_changed(self) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from sandberth.control.events import About
 from sandberth.control.state import State
-from sandberth.flags import KEYS, Flags, Reading, read_configmap, short
+from sandberth.flags import KEYS, OVERCOMMIT, Flags, Reading, read_configmap, short
 from sandberth.kube import names
 
 LOG = logging.getLogger(__name__)
@@ -71,6 +71,8 @@ class FlagSource:
             ("FlagReturnedToDefault", key, f"{key} is not set any more and is back at {reading.flags.by_key()[key]}")
             for key in reading.returned
         ]
+        if reading.warning:
+            complaints.append((names.LOW_OVERCOMMIT, OVERCOMMIT, reading.warning))
         told = frozenset((reason, message) for reason, _, message in complaints)
         for reason, key, message in complaints:
             if (reason, message) in self._told:

@@ -9,6 +9,7 @@ from sandberth.control.standing import Standing
 from sandberth.control.state import State
 from sandberth.control.streams import SandboxSeen
 from sandberth.core.fleet import Node
+from sandberth.flags import low_overcommit
 from sandberth.kube import names
 from sandberth.kube.names import PlacedReason, SandboxCondition
 
@@ -39,6 +40,15 @@ def tell_zombies(state: State, node: Node) -> None:
             f"still runs {count} sandboxes whose Pods are gone, as after a force-delete; only its report shows them"
         )
         state.events.tell(state.metrics, now_s, about, ZOMBIES, message)
+
+
+def tell_low_overcommit(state: State, node: Node) -> None:
+    """Warn of a NodeCapacity whose overcommitPercent looks like a factor."""
+    capacity = state.streams.capacities.by_name("", node.facts.name)
+    message = low_overcommit("spec.overcommitPercent", node.settings.overcommit_percent)
+    if capacity is not None and message is not None:
+        about = About(names.API_VERSION, names.NODECAPACITY_KIND, "default", capacity.name, capacity.uid)
+        state.events.tell(state.metrics, state.now_s(), about, names.LOW_OVERCOMMIT, message, case=message)
 
 
 def tell_waits(state: State, standing: Standing) -> None:

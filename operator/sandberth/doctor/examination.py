@@ -6,7 +6,8 @@ from sandberth.doctor.coverage import check_coverage, check_zombies
 from sandberth.doctor.finding import Finding
 from sandberth.doctor.installation import Installation
 from sandberth.doctor.objects import check_definitions, check_policies, check_rights, check_server
-from sandberth.doctor.programs import check_flags, check_operator, check_reporters
+from sandberth.doctor.programs import check_operator, check_reporters
+from sandberth.doctor.settings import check_flags, check_host_features, check_node_settings
 from sandberth.doctor.shipped import Shipped
 from sandberth.doctor.waiting import check_waiting
 
@@ -21,6 +22,8 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_operator(installation, now),
         *check_reporters(installation),
         *check_flags(installation),
+        *check_node_settings(installation),
+        *check_host_features(installation),
         *check_coverage(installation, now),
         *check_zombies(installation),
         *check_waiting(installation, now),

@@ -56,6 +56,8 @@ class Installation:
     capacities: Sequence[Object] | Unread
     sandboxes: Sequence[Object] | Unread
     rights: Mapping[Right, bool] | Unread
+    stray_flags: Sequence[str] = ()  # other namespaces that have a ConfigMap of flags
+    namespaces: Sequence[Object] = ()
 
 
 def image_of(workload: Object) -> str:

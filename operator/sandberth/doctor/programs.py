@@ -1,4 +1,4 @@
-"""Checks of what runs: the operator with its Lease, the reporters, the flags."""
+"""Checks of what runs: the operator with its Lease, and the reporters."""
 
 from collections.abc import Iterator
 from datetime import datetime
@@ -7,7 +7,6 @@ from sandberth import __version__
 from sandberth.doctor.finding import Finding, error, ok, warning
 from sandberth.doctor.installation import Installation, Object, Unread, image_of, image_version, instant
 from sandberth.doctor.objects import INSTALL, skipped
-from sandberth.flags import read_configmap, short
 from sandberth.kube import names
 from sandberth.kube.operatorpod import setting_of
 
@@ -118,25 +117,3 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
         fix = f"kubectl -n {where} logs deployment/{names.API_REPORTER_SERVICE_ACCOUNT}; docs/reporter.md"
         yield _replicas("api reporter", api, fix)
         yield from _version("api reporter", api)
-
-
-def check_flags(installation: Installation) -> Iterator[Finding]:
-    """Judge the ConfigMap of the flags."""
-    check, flags = "flags", installation.flags
-    if isinstance(flags, Unread) and not flags.is_absent:
-        yield skipped(check, flags)
-        return
-    body = None if isinstance(flags, Unread) else flags
-    reading = read_configmap(body)
-    for problem in reading.problems:
-        yield error(
-            check,
-            f"{problem.claim}; the operator keeps the last good value",
-            f"sandberth flags set {problem.key}=VALUE, or sandberth flags unset {problem.key}",
-        )
-    for key in reading.unknown:
-        yield warning(check, f"{short(key)} is no flag, and nothing reads it", f"sandberth flags unset {short(key)}")
-    if not reading.problems and not reading.unknown:
-        yield ok(
-            check, "all values can be read" if body is not None else "there is no ConfigMap: all are at their default"
-        )

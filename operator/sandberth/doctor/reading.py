@@ -1,7 +1,7 @@
 """Reads an installation: everything at once, and nothing is written. What may not be read is left to the checks."""
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from sandberth.doctor.installation import Installation, Object, Right, Unread
@@ -14,6 +14,7 @@ from sandberth.kube.paths import (
     capacity_path,
     configmap_path,
     lease_path,
+    namespace_path,
     node_path,
     path_of,
     sandbox_path,
@@ -76,7 +77,28 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         capacities=capacities,
         sandboxes=sandboxes,
         rights=rights,
+        stray_flags=await read_stray_flags(client, namespace),
+        namespaces=await _namespaces(client, namespace),
     )
+
+
+async def read_stray_flags(client: Client, namespace: str) -> list[str]:
+    """Return the other namespaces that have a ConfigMap of flags, as far as the user may see them."""
+    named = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
+    for scope in ("", client.access.namespace):
+        found = await _or_unread(list_objects(client, configmap_path(scope), named))
+        if not isinstance(found, Unread):
+            return sorted({each["metadata"]["namespace"] for each in found} - {namespace})
+    return []
+
+
+async def _namespaces(client: Client, namespace: str) -> Sequence[Object]:
+    """Return all namespaces, or the operator's alone for a user who may not list them."""
+    found = await _or_unread(list_objects(client, path_of("", "v1", "namespaces")))
+    if not isinstance(found, Unread):
+        return found
+    own = await _or_unread(client.get(namespace_path(namespace)))
+    return [] if isinstance(own, Unread) else [own]
 
 
 async def read_programs(

@@ -17,6 +17,7 @@ NODECAPACITY_KIND: Final = "NodeCapacity"
 NAMESPACE: Final = "sandberth-system"
 FLAGS_CONFIGMAP: Final = "sandberth-flags"
 INVALID_FLAG: Final = "InvalidFlag"  # the reason of the Event about it
+LOW_OVERCOMMIT: Final = "LowOvercommit"
 OPERATOR_SERVICE_ACCOUNT: Final = "sandberth-operator"
 OPERATOR_LEASE: Final = "sandberth-operator"
 REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter"

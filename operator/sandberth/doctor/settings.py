@@ -1,0 +1,72 @@
+"""Checks of what people set: values that cannot be read or are hardly meant, and settings that nothing reads."""
+
+from collections.abc import Iterator
+from difflib import get_close_matches
+
+from sandberth.doctor.finding import Finding, error, ok, warning
+from sandberth.doctor.installation import Installation, Unread
+from sandberth.doctor.objects import skipped
+from sandberth.flags import OVERCOMMIT, low_overcommit, read_configmap, short
+from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
+from sandberth.kube.template import HOST_FEATURES, parse_host_features
+
+
+def check_flags(installation: Installation) -> Iterator[Finding]:
+    """Judge the ConfigMap of the flags."""
+    check, flags = "flags", installation.flags
+    if isinstance(flags, Unread) and not flags.is_absent:
+        yield skipped(check, flags)
+        return
+    body = None if isinstance(flags, Unread) else flags
+    reading = read_configmap(body)
+    for problem in reading.problems:
+        yield error(
+            check,
+            f"{problem.claim}; the operator keeps the last good value",
+            f"sandberth flags set {problem.key}=VALUE, or sandberth flags unset {problem.key}",
+        )
+    if reading.warning:
+        yield warning(check, reading.warning, f"sandberth flags set {OVERCOMMIT}=PERCENT")
+    for namespace in installation.stray_flags:
+        yield stray_flags(namespace, installation.namespace)
+    for key in reading.unknown:
+        yield warning(check, f"{short(key)} is no flag, and nothing reads it", f"sandberth flags unset {short(key)}")
+    if not reading.problems and not reading.unknown:
+        yield ok(
+            check, "all values can be read" if body is not None else "there is no ConfigMap: all are at their default"
+        )
+
+
+def stray_flags(found_in: str, installed_in: str) -> Finding:
+    """Return the finding about a ConfigMap of flags in the wrong namespace."""
+    return warning(
+        "flags",
+        f"ConfigMap {found_in}/{FLAGS_CONFIGMAP} has no effect: the operator reads the one in {installed_in}",
+        f"set its keys with `sandberth flags set` and delete it; or use --namespace {found_in} if Sandberth is there",
+    )
+
+
+def check_node_settings(installation: Installation) -> Iterator[Finding]:
+    """Judge the specs of the NodeCapacities."""
+    for capacity in () if isinstance(installation.capacities, Unread) else installation.capacities:
+        name, percent = capacity["metadata"]["name"], (capacity.get("spec") or {}).get("overcommitPercent")
+        if isinstance(percent, int) and (message := low_overcommit("spec.overcommitPercent", percent)):
+            yield warning("node settings", f"{name}: {message}", f"kubectl edit nodecapacity {name}")
+
+
+def check_host_features(installation: Installation) -> Iterator[Finding]:
+    """Find allowed host features that are misspelt or stand in the wrong place."""
+    check = "host features"
+    fix = (
+        f"kubectl annotate --overwrite namespace {installation.namespace} {HOST_FEATURES_ANNOTATION}=A,B "
+        f"with names from {', '.join(HOST_FEATURES)}"
+    )
+    for namespace in installation.namespaces:
+        name = namespace["metadata"]["name"]
+        for place in ("annotation", "label"):
+            for key, value in (namespace["metadata"].get(f"{place}s") or {}).items():
+                if (name, place, key) == (installation.namespace, "annotation", HOST_FEATURES_ANNOTATION):
+                    for word in sorted(parse_host_features(value).difference(HOST_FEATURES)):
+                        yield warning(check, f"{short(word)} is no host feature, so it allows nothing", fix)
+                elif get_close_matches(key.lower(), [HOST_FEATURES_ANNOTATION], cutoff=0.85):
+                    yield warning(check, f"the {place} {key} of namespace {name} has no effect", fix)
