@@ -18,6 +18,30 @@ class Pair(NamedTuple):
     key: Path
 
 
+def signed_by_a_ca(folder, name, *, expired=False):
+    """Write a certificate followed by its CA, as in kubelet.crt, and the CA alone. Neither has key identifiers."""
+    (folder / "ca").mkdir()
+    ca = self_signed(folder / "ca", "ca")
+    key = serialization.load_pem_private_key(ca.key.read_bytes(), None)
+    own_key = ec.generate_private_key(ec.SECP256R1())
+    end = dt.datetime.now(dt.UTC) + dt.timedelta(days=-1 if expired else 1)
+    certificate = (
+        x509.CertificateBuilder(
+            x509.load_pem_x509_certificate(ca.certificate.read_bytes()).subject,
+            x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)]),
+            own_key.public_key(),
+            2,
+        )
+        .not_valid_before(end - dt.timedelta(days=365))
+        .not_valid_after(end)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    pair = _written(folder, certificate, own_key)
+    pair.certificate.write_bytes(pair.certificate.read_bytes() + ca.certificate.read_bytes())
+    return pair, ca.certificate
+
+
 def self_signed(folder: Path, name: str, *addresses: str) -> Pair:
     """Write a certificate for this DNS name and these IP addresses, and its key."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -36,6 +60,10 @@ def self_signed(folder: Path, name: str, *addresses: str) -> Pair:
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .sign(key, hashes.SHA256())
     )
+    return _written(folder, certificate, key)
+
+
+def _written(folder, certificate, key):
     pair = Pair(folder / "tls.crt", folder / "tls.key")
     pair.certificate.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     pair.key.write_bytes(

@@ -171,7 +171,8 @@ def low_overcommit(name: str, percent: int | None) -> str | None:
     """Return a warning about an overcommitment that looks like a factor, None for any other."""
     if percent is None or percent >= _LOW_PERCENT:
         return None
-    return f"{name}={percent} is in percent: only {percent} % of a node's CPU is used. For a factor of {percent}, set {percent * 100}"
+    fix = f"For a factor of {percent}, set {percent * 100}"
+    return f"{name}={percent} is in percent: only {percent} % of a node's CPU is used. {fix}"
 
 
 def short(text: str | None) -> str:

@@ -93,7 +93,9 @@ def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
 ) -> None:
     values: dict[str, Any] = {"crds": {"keep": False}, "reporter": {"source": "api"}}
     values |= {each: {"enabled": True} for each in ("networkPolicy", "grafanaDashboard")}
-    upgrade, where = ("upgrade", RELEASE, str(CHART)), f"--namespace={ELSEWHERE}"
+    helm("package", str(CHART), "--destination", str(tmp_path))
+    (package,) = tmp_path.glob("*.tgz")
+    upgrade, where = ("upgrade", RELEASE, str(package)), f"--namespace={ELSEWHERE}"
 
     notes = helm.with_values(("install", *upgrade[1:]), values, where, "--create-namespace", *WAIT).stdout
     assert f"kubectl label namespace {ELSEWHERE} pod-security.kubernetes.io/enforce=restricted" in notes
@@ -111,6 +113,7 @@ def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
         kubectl("create", "-f", "-", input=a_sandbox("home", an_image_spec()))
         kubectl("wait", "--for=condition=Ready", "sandboxes.sandberth.dev/box", "-n", "home", "--timeout=60s")
         before = objects.get("Pod", "box", "home")
+        assert objects.get("Sandbox", "box", "home")["status"]["placement"]["view"] == "optimistic"
 
         # An upgrade keeps flags that were set live, and sets those of its values.
         put_flag(kubectl, ELSEWHERE, best_of_k_alpha="35")

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import typer
 from typer.main import get_command
+from typer.testing import CliRunner
 
 from sandberth import __version__
 from sandberth.cli.operator import lease_seconds
@@ -187,3 +188,8 @@ def test_a_lease_that_is_too_short_too_long_or_none_is_refused(text: str) -> Non
 @pytest.mark.parametrize("words", ["box", "sandbox/box", "sandbox box", "Sandboxes.sandberth.dev/box"])
 def test_a_sandbox_is_named_as_kubectl_has_it(words: str) -> None:
     assert name_of(words.split()) == "box"
+
+
+@pytest.mark.parametrize("command", sorted(typer.main.get_command(app).commands))
+def test_the_help_of_every_command_and_group_has_an_example(command):
+    assert "Example" in CliRunner().invoke(app, [command, "--help"]).output

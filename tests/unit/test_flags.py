@@ -1,5 +1,6 @@
 """The flags: how each value is spelled, and what holds when one cannot be read."""
 
+import base64
 import re
 from pathlib import Path
 
@@ -282,3 +283,13 @@ def test_a_wrong_line_of_the_annotation_is_named_and_the_others_count():
 
     assert reading.flags == Flags(best_of_k_alpha=7)
     assert reading.unknown == ("sandberth.dev/installed-flags: best-of-k-sampler=dice",)
+
+
+def test_values_from_files_saved_on_windows_are_read():
+    wide = base64.b64encode("5\r\n".encode("utf-16")).decode()
+
+    reading = read_configmap(
+        {"data": {"best-of-k-alpha": "\ufeff7\r\n"}, "binaryData": {"best-of-k-sample-size": wide}}
+    )
+
+    assert reading.flags == Flags(best_of_k_alpha=7, best_of_k_sample_size=5)

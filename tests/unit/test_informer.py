@@ -575,3 +575,15 @@ async def test_catching_up_fails_where_the_server_does_not_answer(server: Script
 
         with pytest.raises(ApiError):
             await follower.informer.catch_up()
+
+
+async def test_a_list_is_a_sign_of_life_where_the_watch_brings_no_bookmark():
+    now_s = 0.0
+    async with scripted_server() as server, Client(server.access) as client:
+        informer = Informer(client, "/api/v1/pods", Store(), bytes, clock=lambda: now_s)
+        server.answer({"metadata": {"resourceVersion": "10"}})
+        now_s = 400.0
+
+        await informer._look_back()
+
+    assert informer.seconds_since_activity() == 0

@@ -13,7 +13,7 @@ from sandberth.core.views import View
 from sandberth.inspection.forecast import forecast
 from sandberth.inspection.nodes import natural
 from sandberth.inspection.obstacles import Obstacle, obstacles
-from sandberth.inspection.wish import BadWish, from_yaml, sized
+from sandberth.inspection.wish import BadWish, manifest_of, sandbox_of, sized
 from sandberth.inspection.wording import in_words
 from sandberth.kube.building import ask_of
 from sandberth.kube.names import FinishedReason, PlacedReason, ReadyReason, SandboxCondition
@@ -236,7 +236,7 @@ spec: {image: busybox, resources: {cpu: 2, memory: 1Gi}}
 
 
 def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> None:
-    sandbox = from_yaml(MANIFEST, "team")
+    sandbox = sandbox_of(manifest_of(MANIFEST, "team"))
 
     assert sandbox.namespace == "team"
     assert ask_of(sandbox.spec).nominal == Resources(2000, GIB)
@@ -257,15 +257,15 @@ def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> No
 )
 def test_a_manifest_that_is_no_sandbox_is_refused_with_the_field(text: str, complaint: str) -> None:
     with pytest.raises(BadWish, match=complaint):
-        from_yaml(text, "")
+        manifest_of(text, "")
 
 
 def test_dates_in_a_manifest_are_the_text_that_they_are() -> None:
     dated = MANIFEST.replace("image: busybox,", "image: busybox, env: [{name: SINCE, value: 2026-12-17}],")
 
-    assert from_yaml(dated, "").spec.env[0].value == "2026-12-17"
+    assert sandbox_of(manifest_of(dated, "")).spec.env[0].value == "2026-12-17"
     with pytest.raises(BadWish, match=r"lifetime\.shutdownTime"):
-        from_yaml(dated.replace("1Gi}", "1Gi}, lifetime: {shutdownTime: 2027-02-29T00:00:00Z}"), "")
+        manifest_of(dated.replace("1Gi}", "1Gi}, lifetime: {shutdownTime: 2027-02-29T00:00:00Z}"), "")
 
 
 def test_node_2_comes_before_node_10() -> None:

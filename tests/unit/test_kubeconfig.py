@@ -300,3 +300,19 @@ def test_no_key_is_left_in_a_file_also_after_loads_in_many_threads(tmp_path, pai
 
     assert {access.tls.cert_store_stats()["x509"] for access in accesses} == {1}
     assert list((tmp_path / "memory").iterdir()) == []
+
+
+def test_a_socks_proxy_is_rejected_by_name_without_its_password(tmp_path):
+    with pytest.raises(KubeconfigError, match="proxy-url of cluster 'c': a socks5 proxy") as raised:
+        from_kubeconfig(a_kubeconfig(tmp_path, cluster={"proxy-url": "socks5://me:hunter2@127.0.0.1:1080"}))
+
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_saved_on_windows_are_read(tmp_path, encoding):
+    file = a_kubeconfig(tmp_path, user={"tokenFile": "token"})
+    file.write_text(file.read_text(), encoding, newline="\r\n")
+    (tmp_path / "token").write_text("secret\r\n", encoding)
+
+    assert from_kubeconfig(file).tokens.token() == "secret"

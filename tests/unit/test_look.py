@@ -15,7 +15,7 @@ from sandberth.flags import Flags, read
 from sandberth.inspection.look import Look
 from sandberth.inspection.nodes import NodeRow, evenness_of, rows_of
 from sandberth.inspection.prospect import prospect
-from sandberth.inspection.wish import from_yaml, sized
+from sandberth.inspection.wish import manifest_of, sandbox_of, sized
 from sandberth.kube.building import ask_of
 from tests.builders import a_pod, a_size
 
@@ -192,7 +192,7 @@ async def test_nothing_in_a_manifest_writes_to_the_terminal(
         "kind: Sandbox\nspec: {image: x, resources: {cpu: 1, memory: 1Gi},"
         ' placement: {nodeSelector: {a: "\\e]0;title\\a"}}}'
     )
-    answer = await prospect(look, from_yaml(manifest.read_text(), "team"), 1)
+    answer = await prospect(look, sandbox_of(manifest_of(manifest.read_text(), "team")), 1)
     monkeypatch.setattr(what_if, "look_at", lambda *_, **__: (look, answer))
 
     what_if.show_forecast(file=manifest)

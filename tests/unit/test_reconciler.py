@@ -2,6 +2,7 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -531,3 +532,40 @@ async def test_what_there_is_to_do_has_its_own_lane_and_the_namespace_its_turn(b
     lanes.append(bench.reconciler._lane_of(uid))
 
     assert lanes == [("creates", "team"), ("starts", "team"), ("statuses", "team"), ("deletes", "team")]
+
+
+@pytest.mark.parametrize("obstacle", ["unreadable", "paused", "failing"])
+async def test_a_waiting_sandbox_that_cannot_be_tried_lets_the_next_one_go_first(obstacle):
+    bench = Bench()
+    first, second = (bench.apply(name, resources={"cpu": "1", "memory": "500Ti"}) for name in ("first", "second"))
+    await bench.step(first)
+    await bench.step(second)
+    tried = []
+    bench.reconciler.placer.waiting._enqueue = tried.append
+    if obstacle == "unreadable":
+        bench.put_sandbox(bench.sandbox("first") | {"spec": {}})
+    elif obstacle == "paused":
+        bench.state.tracks[first].next_attempt_at_s = bench.now_s + 60
+    else:
+        bench.state.streams.doubt_sandboxes()
+        bench.api.get = AsyncMock(side_effect=ApiError(500, "InternalError", "broken"))
+
+    await bench.step(first, 2)
+
+    assert tried == [second]
+
+
+async def test_a_resource_that_no_node_lists_goes_to_kube_scheduler_and_its_pod_may_be_deleted_there():
+    bench = Bench()
+    uid = bench.apply(resources={"cpu": "1", "memory": "1Gi", "extended": {"example.com/gpu": 1}})
+    await bench.step(uid)
+
+    assert "nodeName" not in bench.pod()["spec"]
+    assert bench.pod()["spec"]["nodeSelector"] == {"kubernetes.io/os": "linux"}
+    assert "no node lists example.com/gpu" in bench.status()["conditions"][0]["message"]
+
+    bench.pod()["metadata"]["deletionTimestamp"] = "2039-01-01T00:00:00Z"
+    bench.pod_becomes()
+    await bench.step(uid)
+
+    assert (bench.status()["phase"], bench.status()["conditions"][0]["reason"]) == ("Pending", "PodLost")

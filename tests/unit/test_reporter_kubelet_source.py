@@ -360,7 +360,7 @@ async def test_a_node_that_comes_back_is_reported_to_its_new_object_under_its_ne
     assert (report["nodeUID"], report["epoch"], report["sequence"]) == ("node-uid-2", 1, 1)
 
 
-async def test_a_reporter_that_is_outdone_stops_for_good(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_reporter_that_is_outdone_stops(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     await bench.tick()
     bench.server.report = {"epoch": 5, "sequence": 1}
@@ -373,6 +373,22 @@ async def test_a_reporter_that_is_outdone_stops_for_good(caplog: pytest.LogCaptu
     assert bench.reporter.not_ready() == "another reporter has taken over this node"
     assert bench.reporter.not_alive() is None
     assert caplog.text.count("has taken over node node-1") == 1
+
+
+async def test_a_reporter_resumes_when_the_other_has_been_silent_for_ten_intervals():
+    bench = Bench()
+    await bench.tick()
+    for sequence in (1, 2, 3, 3):
+        bench.now_s += 150
+        bench.server.report = {"epoch": 5, "sequence": sequence, "intervalSeconds": 20}
+        await bench.tick()
+    assert bench.server.accepted == [(1, 1)]
+
+    bench.now_s += 51
+    await bench.tick()
+
+    assert bench.server.accepted == [(1, 1), (6, 1)]
+    assert bench.reporter.not_ready() is None
 
 
 async def test_one_that_was_outdone_reports_again_to_a_new_object() -> None:

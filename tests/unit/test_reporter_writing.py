@@ -67,7 +67,7 @@ async def test_of_two_reporters_the_older_stops() -> None:
     await younger.write(server.capacity(), make)
 
     assert await older.write(seen, make) is Outcome.OUTDONE
-    assert older.is_outdone("uid-1")
+    assert older.is_outdone(server.capacity())
     assert await younger.write(server.capacity(), make) is Outcome.WRITTEN
     assert server.accepted == [(1, 1), (2, 1), (2, 2)]
 

@@ -215,17 +215,19 @@ def test_a_record_names_the_sampler_and_counts_all_that_were_compared(sampler: S
 def test_no_node_is_explained_by_counts_the_largest_first() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1, Rejection.NODE_NOT_READY: 4})
 
-    message = statuses.no_node_message(decision, 5, None)
+    message = statuses.no_node_message(decision, 5, an_ask())
 
     assert message.startswith("0 of 5 nodes are eligible: 4 ")
     assert f"1 {Rejection.CORDONED}" in message
-    assert statuses.no_node_message(decision, 0, None) == "the cluster has no nodes"
+    assert statuses.no_node_message(decision, 0, an_ask()) == "the cluster has no nodes"
 
 
 def test_a_preferred_node_that_does_not_exist_is_named() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
-    assert "the preferred node nowhere does not exist" in statuses.no_node_message(decision, 1, "nowhere")
+    assert "the preferred node nowhere does not exist" in statuses.no_node_message(
+        decision, 1, an_ask(preferred_node="nowhere")
+    )
 
 
 # --- the end ---

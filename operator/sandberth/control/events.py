@@ -43,7 +43,7 @@ class About:
     def to_api(self) -> dict[str, str]:
         """Return the reference; what has no UID (it is gone) is known by its name."""
         reference = {"apiVersion": self.api_version, "kind": self.kind, "name": self.name, "uid": self.uid}
-        if self.kind != "Node":
+        if self.kind not in {"Node", "NodeCapacity"}:
             reference["namespace"] = self.namespace
         return {key: value for key, value in reference.items() if value}
 

@@ -50,7 +50,7 @@ def _plain(word: str) -> Any:
     return float(digits) if _FLOAT.fullmatch(digits) and math.isfinite(float(digits)) else word
 
 
-_Loader.add_constructor("!plain", lambda _, node: _plain(node.value))
+_Loader.add_constructor("!plain", lambda loader, node: _plain(loader.construct_scalar(node)))
 
 
 def text_of(content: bytes) -> str:

@@ -7,6 +7,8 @@ import msgspec
 
 from sandberth.kube.store import Key
 
+_USUAL_INTERVAL_SECONDS = 20.0
+
 
 class _Slim(msgspec.Struct, rename="camel", gc=False):
     pass
@@ -27,7 +29,7 @@ class _Metadata(_Slim):
 class _Report(_Slim):
     epoch: int = 0
     sequence: int = 0
-    interval_seconds: float = 0.0
+    interval_seconds: float = _USUAL_INTERVAL_SECONDS
 
 
 class _Status(_Slim):
@@ -48,7 +50,7 @@ class Capacity(msgspec.Struct, frozen=True, gc=False):
     node_uid: str | None  # of the Node that owns it
     epoch: int
     sequence: int
-    interval_seconds: float = 0.0
+    interval_seconds: float = _USUAL_INTERVAL_SECONDS
 
 
 _DECODER = msgspec.json.Decoder(_NodeCapacity)

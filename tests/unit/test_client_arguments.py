@@ -1,0 +1,62 @@
+"""Mistakes in calls of the Python client are named before any request is sent."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from sandberth import AsyncClient, InvalidSandbox
+from sandberth.client.fields import SandboxFields, sandbox_body
+from sandberth.client.snapshot import Snapshot
+from tests.scripted_server import scripted_server
+
+SIZE = {"image": "busybox", "cpu": 1, "memory": "64Mi"}
+
+
+@pytest.fixture
+async def client():
+    async with scripted_server() as server, AsyncClient(access=server.access) as client:
+        yield client
+    assert server.seen == []
+
+
+def body(**fields):
+    return sandbox_body("team", "box", fields, now=datetime.now(UTC))
+
+
+@pytest.mark.parametrize(
+    ("argument", "value"),
+    [
+        *((argument, object()) for argument in SandboxFields.__annotations__),
+        ("image_pull_secrets", "regcred"),
+        ("ports", 8080),
+        ("env", ["A=b"]),
+        ("cpu", True),
+        ("template", {"containers": {object()}}),
+        ("shutdown_time", "2039-01-01T00:00:00Z"),
+        ("shutdown_after", float("nan")),
+        ("until", "Ready"),
+        ("timeout", "10s"),
+    ],
+)
+async def test_a_wrong_argument_is_named(client, argument, value):
+    with pytest.raises(InvalidSandbox, match=f"{argument}: must be"):
+        await client.sandbox(**SIZE | {argument: value}).__aenter__()
+
+
+async def test_an_empty_name_does_not_delete_the_whole_collection(client):
+    with pytest.raises(ValueError, match="name must not be"):
+        await client.delete("")
+
+
+def test_none_means_not_given_and_any_collection_is_a_list():
+    assert body(**dict.fromkeys(SandboxFields.__annotations__) | SIZE) == body(**SIZE)
+    assert body(ports=["8080"], args=iter("ab")) == body(ports=range(8080, 8081), args=("a", "b"))
+
+
+@pytest.mark.parametrize(("named", "chosen"), [("agent", "agent"), ("absent", "proxy")])
+def test_the_default_container_is_that_of_kubectl(named, chosen):
+    annotations = {"kubectl.kubernetes.io/default-container": named}
+    spec = {"containers": [{"name": "proxy"}, {"name": "agent"}]}
+
+    assert Snapshot(body(template=spec, annotations=annotations)).container == chosen
+    assert Snapshot(body(template={"metadata": {"annotations": annotations}, "spec": spec})).container == chosen

@@ -1,0 +1,70 @@
+"""From a Sandbox's spec to its node, or to a message that names what is missing."""
+
+import pytest
+
+from sandberth.core.node import Taint
+from tests.builders import a_fleet, a_node, an_allocatable
+from tests.unit.fake_api import Bench
+
+OS = "kubernetes.io/os"
+MARKED = (Taint("DeletionCandidateOfClusterAutoscaler", "1", "PreferNoSchedule"),)
+
+
+async def placed(bench, name="box", **pod):
+    template = {"spec": {"containers": [{"name": "main", "image": "busybox"}], **pod}}
+    await bench.step(bench.apply(name, image=None, podTemplate=template))
+    return bench.status(name).get("nodeName"), bench.status(name)["conditions"][0]["message"]
+
+
+@pytest.mark.parametrize(
+    ("pod", "node"),
+    [({}, "linux"), ({"os": {"name": "windows"}}, "windows"), ({"nodeSelector": {OS: "windows"}}, "windows")],
+)
+async def test_only_nodes_with_its_operating_system_are_used(pod, node):
+    bench = Bench(a_fleet(*(a_node(name, labels={OS: name}) for name in ("linux", "windows"))))
+
+    assert {(await placed(bench, f"box-{number}", **pod))[0] for number in range(6)} == {node}
+    assert bench.status("box-0")["placement"]["sampled"] == 1
+
+
+async def test_a_node_with_a_soft_taint_is_used_last_unless_the_taint_is_tolerated():
+    nodes = [a_node(f"marked-{number}", taints=MARKED) for number in range(9)]
+    bench = Bench(a_fleet(*nodes, a_node("plain", allocatable=an_allocatable(pods=3))))
+
+    assert [(await placed(bench, f"box-{number}"))[0] for number in range(3)] == ["plain"] * 3
+    assert "PreferNoSchedule, and no node without one" in (await placed(bench, "fourth"))[1]
+    assert "PreferNoSchedule" not in (await placed(bench, "tolerant", tolerations=[{"operator": "Exists"}]))[1]
+
+
+def asking(**limits):
+    return {"containers": [{"name": "main", "image": "busybox", "resources": {"limits": limits}}]}
+
+
+@pytest.mark.parametrize(
+    ("pod", "words"),
+    [
+        ({"nodeSelector": {"a": "b", "example.org/agents": True}}, "[example.org/agents]`; put the value in quotes"),
+        ({"nodeSelector": {"pool": "gpu"}}, "the label pool=gpu"),
+        ({"os": {"name": "windows"}}, "the operating system windows"),
+        (asking(**{"example.com/gpu": 2}), "2 free example.com/gpu"),
+        (asking(cpu=1, memory=["1Gi"]), "limits[memory]"),
+    ],
+)
+async def test_the_message_names_what_is_wrong_or_missing(pod, words):
+    node, message = await placed(
+        Bench(a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))), **pod
+    )
+
+    assert node is None
+    assert words in message
+
+
+async def test_the_message_names_the_container_that_failed():
+    bench = Bench()
+    await placed(bench)
+    ends = [{"name": name, "state": {"terminated": {"exitCode": code}}} for name, code in (("main", 0), ("upload", 3))]
+
+    bench.pod_becomes(phase="Failed", containerStatuses=ends)
+    await bench.step("uid-box")
+
+    assert bench.status()["conditions"][1]["message"] == "container upload ended with exit code 3"

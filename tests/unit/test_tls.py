@@ -1,0 +1,47 @@
+"""Which certificates of API servers and kubelets are accepted, in real handshakes."""
+
+import ssl
+
+import pytest
+
+from sandberth.kube.client import Client
+from sandberth.kube.errors import Unreachable
+from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.tls import client_context
+from sandberth.reporter import kubelet
+from tests.certificates import signed_by_a_ca
+from tests.scripted_server import scripted_server
+
+
+async def handshake(pair, context, name="node"):
+    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    serving.load_cert_chain(*pair)
+    async with (
+        scripted_server(serving) as server,
+        Client(ClusterAccess(server.url, context, server_hostname=name)) as client,
+    ):
+        server.answer({})
+        await client.get("/version")
+
+
+async def test_a_ca_without_key_identifiers_is_accepted_with_the_defaults_of_python_3_13(tmp_path, monkeypatch):
+    pair, ca = signed_by_a_ca(tmp_path, "node")
+    strict = ssl.create_default_context(cafile=ca)
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT
+    with pytest.raises(Unreachable, match="Key Identifier"):
+        await handshake(pair, strict)
+
+    monkeypatch.setattr(ssl, "create_default_context", lambda **_: strict)
+
+    await handshake(pair, client_context(ca))
+
+
+async def test_dates_are_ignored_only_for_the_nodes_own_certificate_and_names_never(tmp_path):
+    pair, ca = signed_by_a_ca(tmp_path, "node", expired=True)
+    own = kubelet._tls(str(pair.certificate), is_verified=True)
+
+    await handshake(pair, own)
+    with pytest.raises(Unreachable, match="mismatch"):
+        await handshake(pair, own, "other")
+    with pytest.raises(Unreachable, match="expired"):
+        await handshake(pair, kubelet._tls(str(ca), is_verified=True))
