@@ -52,14 +52,13 @@ spec:
                 has(self.image)
                 ? !has(self.podTemplate) && self.?resources.optMap(size, has(size.cpu) && has(size.memory)).orValue(false)
                 : has(self.podTemplate) && !(has(self.command) || has(self.args) || has(self.env) || has(self.ports) ||
-                has(self.imagePullSecrets) || has(self.serviceAccountName) || has(self.runAs))
+                has(self.imagePullSecrets) || has(self.serviceAccountName))
               message: >-
                 spec needs either image with resources.cpu and resources.memory, or podTemplate without command, args, env,
-                ports, imagePullSecrets, serviceAccountName and runAs
+                ports, imagePullSecrets and serviceAccountName
               messageExpression: >-
                 has(self.image) == has(self.podTemplate) ? 'exactly one of image and podTemplate must be set' :
                 has(self.image) ? 'resources.cpu and resources.memory are required with image' :
-                has(self.runAs) ? 'runAs belongs to image; with podTemplate set securityContext in podTemplate.spec' :
                 'command, args, env, ports, imagePullSecrets and serviceAccountName belong to image; ' +
                 'with podTemplate they stand in podTemplate.spec'
             properties:

@@ -35,6 +35,8 @@ spec:
     message: "metadata.labels: keys that start with sandberth.dev/ belong to Sandberth"
   - expression: "variables.deleting || variables.annotations.all(key, !key.startsWith('sandberth.dev/'))"
     message: "metadata.annotations: keys that start with sandberth.dev/ belong to Sandberth"
+  - expression: "size(variables.pod) == 0 || !has(variables.spec.runAs)"
+    message: "spec.runAs: runAs belongs to image; with podTemplate set securityContext in podTemplate.spec"
   - expression: "!has(variables.pod.nodeName)"
     message: "spec.podTemplate.spec.nodeName: nodeName is chosen by Sandberth; use spec.placement.preferredNode"
   - expression: "!has(variables.pod.schedulerName) || variables.pod.schedulerName in ['', 'default-scheduler']"

@@ -95,3 +95,15 @@ def test_misplaced_and_unlikely_settings_are_reported(sandberth, kubectl, object
     assert stray in shown
     for words in (stray, "hostpath is no host feature", f"namespace {home} has no effect", "set 400", "set 200"):
         assert words in found
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    ("spec", "words"),
+    [
+        ("{runAs: NonRoot, podTemplate: {spec: {containers: [{name: a, image: a}]}}}", "runAs belongs to image"),
+        ("{image: a, resources: {cpu: 1, memory: 1Gi, extended: {a.b/c: 1, tpu: 1}}}", "not tpu"),
+    ],
+)
+def test_apply_names_what_is_wrong(kubectl, objects, spec, words):
+    assert words in kubectl("create", "--dry-run=server", "-f", "-", input=f"{HEAD}spec: {spec}", check=False).stderr

@@ -77,7 +77,7 @@ _SPELLING = {  # argument -> (part of the spec, name there)
 _Type = tuple[TypeAdapter[Any], str]
 _TEXT: _Type = TypeAdapter(str), "a text"
 _TYPES: dict[str, _Type] = {  # of the arguments that are no text
-    argument: (TypeAdapter(kind, config={"defer_build": True}), wanted)
+    argument: (TypeAdapter(cast("Any", kind), config={"defer_build": True}), wanted)
     for arguments, kind, wanted in (
         (("command", "args"), list[str], "a list of words"),
         (("image_pull_secrets",), list[str], "a list of names"),

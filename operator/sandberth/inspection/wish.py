@@ -37,6 +37,8 @@ def manifest_of(text: str, namespace: str) -> dict[str, Any]:
         found = [document for document in _objects(read_documents(text)) if _is_sandbox(document)]
     except ValueError as error:
         raise BadWish(f"no YAML: {error}") from error
+    if any("apiVersion" not in document for document in found):
+        raise BadWish(f"apiVersion is missing; it is {names.API_VERSION}{paste_hint(text)}")
     if len(found) != 1:
         raise BadWish(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}{paste_hint(text)}")
     metadata = found[0].get("metadata") or {}
@@ -109,7 +111,10 @@ def _objects(documents: list[Any]) -> Iterator[Mapping[str, Any]]:
 
 def _is_sandbox(document: Mapping[str, Any]) -> bool:
     """Return whether this is a Sandbox, and of our group: others have kinds of that name."""
-    return document.get("kind") == names.SANDBOX_KIND and document.get("apiVersion") == names.API_VERSION
+    return (
+        document.get("kind") == names.SANDBOX_KIND
+        and document.get("apiVersion", names.API_VERSION) == names.API_VERSION
+    )
 
 
 def _sandbox(body: Mapping[str, Any]) -> Sandbox:
