@@ -8,6 +8,7 @@ import pytest
 from sandberth.kube import names
 from sandberth.kube.building import ask_of, base_pod_spec, build_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
+from tests.unit.test_run_as import ROOT
 
 RESTRICTED = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
 
@@ -176,7 +177,7 @@ def test_a_bare_image_is_restricted() -> None:
     assert spec["automountServiceAccountToken"] is False
     assert spec["securityContext"] == {"seccompProfile": {"type": "RuntimeDefault"}}
     assert spec["restartPolicy"] == "Never"
-    assert spec["containers"][0]["securityContext"] == RESTRICTED
+    assert spec["containers"][0]["securityContext"] == ROOT
 
 
 def test_a_template_gets_only_what_it_leaves_open() -> None:

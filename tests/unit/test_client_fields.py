@@ -29,6 +29,7 @@ EVERYTHING: SandboxFields = {
     "ttl_seconds_after_finished": 0,
     "start_deadline_seconds": 60,
     "recovery": "Never",
+    "run_as": "NonRoot",
     "labels": {"l": "1"},
     "annotations": {"a": "1"},
 }

@@ -48,7 +48,6 @@ FAILED = condition("Finished", holds=True, reason="Failed", message="the program
         (a_snapshot("Starting", PLACED), ("placed",)),
         (a_snapshot("Running", PLACED), ("placed", "running")),
         (a_snapshot("Running", PLACED, READY), ("placed", "running", "ready")),
-        (a_snapshot("Succeeded", PLACED), MILESTONES),
         (a_snapshot("Terminating", PLACED), ("placed",)),
     ],
 )
@@ -119,3 +118,13 @@ def test_the_first_container_is_the_one_that_is_meant() -> None:
 
     assert a_snapshot().container == "sandbox"
     assert Snapshot({"metadata": {}, "spec": {"podTemplate": template}}).container == "first"
+
+
+@pytest.mark.parametrize("milestone", ["running", "ready"])
+def test_one_that_succeeded_was_placed_and_is_finished_but_cannot_be_used(milestone):
+    snapshot = a_snapshot("Succeeded", PLACED, condition("Finished", reason="Completed") | {"message": "exit code 0"})
+
+    assert snapshot.has_come_to("placed")
+    assert snapshot.has_come_to("finished")
+    with pytest.raises(SandboxFailed, match=f"will not be {milestone}: Completed, exit code 0"):
+        snapshot.has_come_to(milestone)

@@ -158,6 +158,7 @@ def test_every_demand_but_tolerations_makes_constraints_selective() -> None:
         "affinity": (),
         "architecture": "amd64",
         "volumes": ((),),
+        "operating_system": "windows",
     }
     assert {*demands, "tolerations"} == {field.name for field in fields(Constraints)}
 

@@ -520,15 +520,19 @@ async def test_activity_is_any_answer_even_an_error(server: ScriptedServer, clie
     assert (silent, answered) == (50.0, 0.0)
 
 
-async def test_a_server_that_answers_all_but_watches_is_silent(server: ScriptedServer, client: Client) -> None:
+async def test_a_watch_without_bookmarks_is_followed_by_a_list_as_a_sign_of_life(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(a_list(version=10))
     for _ in range(100):
         server.answer(a_list(version=10))
 
     async with following(server, client, idle_seconds=0.1, clock=time.monotonic) as follower:
-        await until(lambda: follower.informer.errors == 2)
+        await until(lambda: follower.informer.errors >= 1)
+        silent_at, lists = time.monotonic(), follower.informer.lists
+        await until(lambda: follower.informer.lists > lists)
 
-        assert follower.informer.seconds_since_activity() > 0.2
+        assert follower.informer.seconds_since_activity() < time.monotonic() - silent_at
 
 
 async def test_cancelling_leaves_no_task_behind(server: ScriptedServer, client: Client) -> None:
@@ -575,15 +579,3 @@ async def test_catching_up_fails_where_the_server_does_not_answer(server: Script
 
         with pytest.raises(ApiError):
             await follower.informer.catch_up()
-
-
-async def test_a_list_is_a_sign_of_life_where_the_watch_brings_no_bookmark():
-    now_s = 0.0
-    async with scripted_server() as server, Client(server.access) as client:
-        informer = Informer(client, "/api/v1/pods", Store(), bytes, clock=lambda: now_s)
-        server.answer({"metadata": {"resourceVersion": "10"}})
-        now_s = 400.0
-
-        await informer._look_back()
-
-    assert informer.seconds_since_activity() == 0

@@ -249,9 +249,13 @@ def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> No
         ("kind: Pod", "one Sandbox of sandberth.dev/v1alpha1, not 0"),
         (MANIFEST.replace("sandberth.dev/v1alpha1", "agents.x-k8s.io/v1alpha1"), "v1alpha1, not 0"),
         (MANIFEST + "---" + MANIFEST, "v1alpha1, not 2"),
-        ("{kind: Sandbox, metadata: x}", "metadata is not a map"),
-        ("{kind: Sandbox, spec: {image: a}}", "resources.cpu and resources.memory are required"),
-        ("{kind: Sandbox}", "spec"),
+        ("{apiVersion: sandberth.dev/v1alpha1, kind: Sandbox, metadata: x}", "metadata is not a map"),
+        (
+            "{apiVersion: sandberth.dev/v1alpha1, kind: Sandbox, spec: {image: a}}",
+            "resources.cpu and resources.memory are required",
+        ),
+        ("{apiVersion: sandberth.dev/v1alpha1, kind: Sandbox}", "spec"),
+        ("kind: Sandbox", "apiVersion is missing"),
         ("- 1\\n- 2", "v1alpha1, not 0"),
     ],
 )

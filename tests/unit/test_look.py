@@ -189,7 +189,7 @@ async def test_nothing_in_a_manifest_writes_to_the_terminal(
     node(look, "n1", labels={"a": "\x1b]0;title\x07"})
     manifest = tmp_path / "sandbox.yaml"
     manifest.write_text(
-        "kind: Sandbox\nspec: {image: x, resources: {cpu: 1, memory: 1Gi},"
+        "apiVersion: sandberth.dev/v1alpha1\nkind: Sandbox\nspec: {image: x, resources: {cpu: 1, memory: 1Gi},"
         ' placement: {nodeSelector: {a: "\\e]0;title\\a"}}}'
     )
     answer = await prospect(look, sandbox_of(manifest_of(manifest.read_text(), "team")), 1)

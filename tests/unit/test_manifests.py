@@ -250,7 +250,8 @@ def test_program_fits_the_restricted_pod_security_level(kind: str, name: str) ->
     assert pod["serviceAccountName"] == name
     assert pod["securityContext"]["runAsNonRoot"]
     assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
-    assert not {"hostNetwork", "hostPID", "hostIPC", "volumes"} & pod.keys()
+    assert not {"hostNetwork", "hostPID", "hostIPC"} & pod.keys()
+    assert [set(volume) for volume in pod["volumes"]] == [{"name", "projected"}]
     assert container["securityContext"] == {
         "allowPrivilegeEscalation": False,
         "readOnlyRootFilesystem": True,

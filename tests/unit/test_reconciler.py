@@ -224,7 +224,7 @@ async def test_a_final_status_is_stored_before_the_pod_goes(bench: Bench) -> Non
     await bench.step(uid, times=3)
 
     assert bench.api.verbs() == ["status", "delete"]
-    assert bench.status()["phase"] == "Succeeded"
+    assert bench.status()["phase"] == "Failed"
 
 
 async def test_a_lost_pod_is_replaced_at_once_and_the_next_lost_one_after_a_pause(bench: Bench) -> None:

@@ -28,6 +28,7 @@ READY = a_sandbox("Running", PLACED, ("Ready", "True", "PodReady", ""))
 PENDING = a_sandbox("Pending", ("Placed", "False", "NoEligibleNode", "0 of 3 nodes are eligible: 3 Full"))
 FAILED = a_sandbox("Failed", PLACED, ("Finished", "True", "Failed", "exit code 3; Error"))
 EXPIRED = a_sandbox("Succeeded", PLACED, ("Finished", "True", "Expired", ""))
+EXPIRED["status"]["startedAt"] = "2026-12-01T00:00:00Z"
 LEAVING = a_sandbox("Running", PLACED, ("Ready", "True", "PodReady", ""), deletionTimestamp="2030-01-01T11:59:00Z")
 NEW = a_sandbox(None)
 

@@ -122,7 +122,7 @@ async def test_a_pod_bound_to_another_node_takes_its_room_along_and_the_status_s
 
     assert held(bench) == {other: 1000}
     assert bench.status()["nodeName"] == bench.status()["placement"]["node"] == other
-    assert placed(bench)["message"] == f"runs on {other}"
+    assert placed(bench)["message"].startswith(f"runs on {other};")
 
 
 async def test_what_the_scheduler_says_is_told_and_the_node_given_up_only_after_its_time(bench: Bench) -> None:
@@ -401,7 +401,7 @@ async def test_a_sandbox_without_room_for_long_is_left_to_kube_scheduler_and_pla
     spec = bench.pod()["spec"]
     assert "nodeName" not in spec
     assert "affinity" not in spec
-    assert spec["nodeSelector"] == {"kubernetes.io/arch": "arm64"}
+    assert spec["nodeSelector"] == {"kubernetes.io/arch": "arm64", "kubernetes.io/os": "linux"}
     assert spec["containers"][0]["resources"]["requests"]["cpu"] == "250m"
     assert held(bench) == {}
     cannot_be_bound(bench)

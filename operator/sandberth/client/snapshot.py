@@ -82,7 +82,7 @@ class Snapshot:
         """
         status = self.status
         if status.phase is not None and status.phase.is_terminal:
-            was_placed = status.phase is names.Phase.SUCCEEDED and status.node_name is not None
+            was_placed = status.phase is names.Phase.SUCCEEDED and (status.node_name is not None or self.is_placed())
             if milestone == "finished" or (milestone == "placed" and was_placed):
                 return True
             raise self._failure(milestone)

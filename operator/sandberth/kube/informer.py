@@ -202,7 +202,9 @@ class Informer(Generic[T]):
         if self._was_unreachable and not is_unreachable:
             self._failures = 1  # the server is back, and its first word is often 410: don't wait as long again
         self._was_unreachable = is_unreachable
-        if not (isinstance(error, SandberthError) and _keeps_place(error)):
+        # The API does not promise bookmarks. Only a list shows whether a silent watch has missed anything.
+        is_silent = self.seconds_since_activity() >= self._idle_seconds
+        if is_silent or not (isinstance(error, SandberthError) and _keeps_place(error)):
             self._position = None
         if self._position is None:
             self.is_unserved = isinstance(error, ApiError) and error.not_found
@@ -230,6 +232,7 @@ class Informer(Generic[T]):
         passed = self.store.resource_version
         while True:
             page = await self._page(params)
+            self._active_at = self._clock()
             for raw in page.items or ():
                 item = self._decoded_or_known(bytes(raw))
                 if item is not None:
@@ -248,11 +251,9 @@ class Informer(Generic[T]):
     async def _page(self, params: Params, *, timeout_seconds: float = _LIST_SECONDS) -> _Page:
         content = await self._client.list(self.path, params, timeout_seconds=timeout_seconds)
         try:
-            page = _PAGES.decode(content)
+            return _PAGES.decode(content)
         except msgspec.MsgspecError as error:
             raise BrokenStream(f"no list: {error}") from error
-        self._active_at = self._clock()  # the API does not promise bookmarks, so a quiet watch proves nothing
-        return page
 
     async def _newest_version(self, *, timeout_seconds: float = _LIST_SECONDS) -> int:
         """Ask for the server's newest version, of whatever kind. Raises WentBack where the stream is past it."""

@@ -35,7 +35,7 @@ LOG = logging.getLogger(__name__)
 _FEWEST_AT_ONCE = 4
 _NODES_TO_EACH = 250
 _LONGEST_REQUEST_SECONDS = 10.0
-_SILENT_SECONDS = 120.0  # a quiet watch is opened again sooner, with a list that shows that the server answers
+_SILENT_SECONDS = 120.0  # a silent watch is followed by a list sooner than this
 _DEAD_SECONDS = 300.0
 
 
