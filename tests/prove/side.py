@@ -112,10 +112,10 @@ class Side:
 
     # --- the API, as Creator calls it ---
 
-    async def create_pod(self, body: Mapping[str, Any]) -> PodFacts:
+    async def create_pod(self, body: Mapping[str, Any]):
         pod: Pod = body["pod"]
         attempt_id = pod.attempt_id or ""
-        return cast("PodFacts", await _Wire(Request("create", pod.name, pod=pod, attempt_id=attempt_id)))
+        return cast("PodFacts", await _Wire(Request("create", pod.name, pod=pod, attempt_id=attempt_id))), ()
 
     async def get(self, path: str) -> PodFacts | None:
         return cast("PodFacts | None", await _Wire(Request("get", path.rpartition("/")[2])))

@@ -251,13 +251,13 @@ async def test_a_connection_cut_inside_a_line_goes_on_from_the_last_event(
     assert follower.informer.lists == 1
 
 
-async def test_a_silent_watch_is_opened_again_from_the_same_place(server: ScriptedServer, client: Client) -> None:
-    server.answer(a_list(version=10))
+async def test_a_silent_watch_is_opened_again_after_a_list(server: ScriptedServer, client: Client) -> None:
+    server.answer(a_list(version=10)).answer(a_list(version=10))
     server.watch(then="hang")
     server.watch(line("ADDED", a_pod("a", 11)), then="hang")
 
-    async with following(server, client, idle_seconds=0.2) as follower:
-        await server.until_seen(2)
+    async with following(server, client, idle_seconds=0.2, clock=time.monotonic) as follower:
+        await server.until_seen(3)
         follower.informer._idle_seconds = DEADLINE_SECONDS  # the next one has the time that a stalled machine needs
         await follower.until_told("+a")
 
