@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.capacities import Capacities
+from sandberth.control.nodes.capacities import Capacities
 from sandberth.kube import names
 from sandberth.kube.paths import node_path
 from tests.unit.fake_api import Bench, Object

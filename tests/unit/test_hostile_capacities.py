@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.capacities import report_of
+from sandberth.control.nodes.capacities import report_of
 from sandberth.control.streams import Streams, sandbox_seen
 from sandberth.kube.nodecapacity import Report
 

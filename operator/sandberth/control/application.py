@@ -10,11 +10,10 @@ from random import Random
 
 from prometheus_client import generate_latest
 
-from sandberth.control import nodemetrics, shell
+from sandberth.control import shell
 from sandberth.control.access import BLIND_SECONDS
 from sandberth.control.api import Api
 from sandberth.control.backoff import pause_seconds
-from sandberth.control.capacities import Capacities
 from sandberth.control.election import Election
 from sandberth.control.flag_source import FlagSource
 from sandberth.control.gauges import Gauges
@@ -23,6 +22,9 @@ from sandberth.control.intake import CapacityTaken, Intake, is_set_free
 from sandberth.control.leadership import Leadership
 from sandberth.control.lease import Timing
 from sandberth.control.metrics import DELETED, Metrics
+from sandberth.control.nodes import metrics as nodemetrics
+from sandberth.control.nodes.capacities import Capacities
+from sandberth.control.nodes.statuswriter import ViewWriter
 from sandberth.control.notices import tell_low_overcommit, tell_waits
 from sandberth.control.page.snapshot import Queues
 from sandberth.control.page.view import Page
@@ -34,7 +36,6 @@ from sandberth.control.settings import Settings
 from sandberth.control.standing import Standing
 from sandberth.control.state import State
 from sandberth.control.streams import NEW, SandboxSeen, lived_seconds
-from sandberth.control.viewwriter import ViewWriter
 from sandberth.kube.client import Client
 from sandberth.kube.informer import Informer
 from sandberth.kube.kubeconfig import ClusterAccess

@@ -7,9 +7,9 @@ from typing import Any
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from sandberth.control.capacities import Capacities
 from sandberth.control.flag_source import FlagSource
 from sandberth.control.leadership import Leadership
+from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.page.history import shares_of
 from sandberth.control.reconciler import Reconciler
 from sandberth.control.standing import Standing

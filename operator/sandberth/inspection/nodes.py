@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from sandberth.control.capacities import schedulable_reason
+from sandberth.control.nodes.capacities import schedulable_reason
 from sandberth.core.constraints import Rejection
 from sandberth.core.evenness import Evenness, evenness
 from sandberth.core.fit import Ask

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from sandberth.control.capacities import fresh_reason, schedulable_reason
+from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
 from sandberth.core.account import Account
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.report import Report

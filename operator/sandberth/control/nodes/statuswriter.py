@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 
-from sandberth.control.capacities import Capacities
+from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.notices import tell_zombies
 from sandberth.control.state import State
 from sandberth.control.status import utc

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from sandberth.control.capacities import schedulable_reason
+from sandberth.control.nodes.capacities import schedulable_reason
 from sandberth.core.account import Account
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.placement import Parameters

@@ -1,0 +1,1 @@
+"""Controller for NodeCapacities: one for each Node, with its status."""
