@@ -15,7 +15,7 @@ from unittest.mock import patch
 from sandberth.control import creating
 from sandberth.control.creating import Creator, NameTaken, Refused, Unanswered
 from sandberth.control.intake import Intake
-from sandberth.control.pace import Pace
+from sandberth.control.queue.limiter import Pace
 from sandberth.control.state import State
 from sandberth.control.tracks import Attempt, Track
 from sandberth.core.errors import SandberthError

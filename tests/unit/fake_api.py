@@ -6,7 +6,7 @@ from typing import Any
 
 from sandberth.control.intake import Intake
 from sandberth.control.metrics import Metrics
-from sandberth.control.pace import Pace
+from sandberth.control.queue.limiter import Pace
 from sandberth.control.reconciler import Reconciler
 from sandberth.control.review import Review
 from sandberth.control.settings import Settings

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.control.lines import FairLine
+from sandberth.control.queue.roundrobin import FairLine
 
 
 def drained(line: FairLine[str]) -> list[str]:

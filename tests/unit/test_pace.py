@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from sandberth.control.pace import Pace
+from sandberth.control.queue.limiter import Pace
 
 
 class Clock:

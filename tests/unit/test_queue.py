@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from sandberth.control import queue as queues
-from sandberth.control.pace import Pace
-from sandberth.control.queue import Lane, WorkQueue
+from sandberth.control.queue import workqueue as queues
+from sandberth.control.queue.limiter import Pace
+from sandberth.control.queue.workqueue import Lane, WorkQueue
 
 
 class Gate:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sandberth.control.waiting import Waiting
+from sandberth.control.queue.unschedulable import Waiting
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from sandberth.control.nodes.statuswriter import ViewWriter
 from sandberth.control.notices import tell_low_overcommit, tell_waits
 from sandberth.control.page.snapshot import Queues
 from sandberth.control.page.view import Page
-from sandberth.control.queue import Lane
+from sandberth.control.queue.workqueue import Lane
 from sandberth.control.reconciler import Reconciler
 from sandberth.control.review import Review
 from sandberth.control.server import Server

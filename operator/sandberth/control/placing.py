@@ -10,13 +10,13 @@ from sandberth.control import status as statuses
 from sandberth.control.creating import Creator, NameTaken, Refused, Unanswered
 from sandberth.control.failures import Failure, failure_of, pause_after, pause_of
 from sandberth.control.outcomes import refusal_reason
-from sandberth.control.queue import WorkQueue
-from sandberth.control.quota import QuotaLines
+from sandberth.control.queue.quota import QuotaLines
+from sandberth.control.queue.unschedulable import Waiting
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.review import Review
 from sandberth.control.state import State
 from sandberth.control.tracks import Track
-from sandberth.control.waiting import Waiting
 from sandberth.control.work import Work
 from sandberth.control.writing import StatusWriter
 from sandberth.core.errors import SandberthError

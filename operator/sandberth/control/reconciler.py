@@ -16,7 +16,7 @@ from sandberth.control.creating import NameTaken, Refused, Unanswered
 from sandberth.control.endings import Ending, ending_of
 from sandberth.control.failures import failure_of, pause_after
 from sandberth.control.placing import Placer
-from sandberth.control.queue import Lane, WorkQueue
+from sandberth.control.queue.workqueue import Lane, WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.removing import Remover
 from sandberth.control.review import Review

@@ -1,6 +1,6 @@
 """Deleting Pods: by UID, once each, and never on the word of a stale cache."""
 
-from sandberth.control.queue import WorkQueue
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.state import State
 from sandberth.control.tracks import Track

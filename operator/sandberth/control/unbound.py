@@ -2,7 +2,7 @@
 
 from sandberth.control import status as statuses
 from sandberth.control.backoff import pause_seconds
-from sandberth.control.queue import WorkQueue
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.removing import Remover
 from sandberth.control.state import State

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from sandberth.control import status as statuses
 from sandberth.control.notices import tell_attempt_ended
-from sandberth.control.queue import WorkQueue
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.state import State
 from sandberth.control.streams import SandboxSeen

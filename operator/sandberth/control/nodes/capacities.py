@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any
 
 from sandberth.control.failures import failure_of, pause_after
-from sandberth.control.queue import WorkQueue
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.state import State
 from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection

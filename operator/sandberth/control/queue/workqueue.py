@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from sandberth.control.lines import FairLine
+from sandberth.control.queue.roundrobin import FairLine
 
 K = TypeVar("K", bound=Hashable)
 
