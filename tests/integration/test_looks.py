@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from sandberth.cluster.local import LocalCluster
-from sandberth.control.api import Api
 from sandberth.control.flag_source import FlagSource
 from sandberth.control.healing import Healing
-from sandberth.control.metrics import Metrics
 from sandberth.control.settings import Settings
 from sandberth.control.state import State
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
 from sandberth.kube.paths import pod_path, sandbox_path

@@ -22,9 +22,9 @@ from typer.main import get_command
 import sandberth
 from sandberth.cli.completion import VARIABLE
 from sandberth.cli.root import app
-from sandberth.control.metrics import Metrics
 from sandberth.control.nodes.metrics import NODE_METRICS
 from sandberth.control.notices import ZOMBIES
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.constraints import Rejection
 from sandberth.flags import Flags, read
 from sandberth.kube import names

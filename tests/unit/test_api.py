@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.api import Api
-from sandberth.control.metrics import Metrics
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.paths import pod_path

@@ -11,7 +11,7 @@ from sandberth.control import election as elections
 from sandberth.control.election import Election
 from sandberth.control.leadership import Leadership
 from sandberth.control.lease import Timing
-from sandberth.control.metrics import Metrics
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError, Unreachable
 

@@ -5,10 +5,10 @@ from typing import Any, cast
 
 import pytest
 
-from sandberth.control.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
-from sandberth.control.metrics import Metrics
 from sandberth.control.notices import TOLD_AFTER_SECONDS, tell_waits, tell_zombies
 from sandberth.control.standing import Standing
+from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Node
 from sandberth.kube.errors import ApiError
 from tests.builders import a_fleet, a_node, a_report, a_size

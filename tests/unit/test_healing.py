@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.api import Api
 from sandberth.control.flag_source import FlagSource
 from sandberth.control.healing import Healing
-from sandberth.control.metrics import Metrics
 from sandberth.control.settings import Settings
 from sandberth.control.state import State
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
 from sandberth.kube.client import Client
 from tests.scripted_server import ScriptedServer, scripted_server, status
 

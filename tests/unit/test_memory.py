@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.control.memory import trimmer
+from sandberth.control.telemetry.trim import trimmer
 
 BLOCK, BLOCKS, KEPT = 2000, 50_000, 100
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.control.metrics import Metrics
+from sandberth.control.telemetry.metrics import Metrics
 from tests.exposition import metrics_in
 
 ROOT = Path(__file__).parents[2]

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from sandberth.control.repeats import EVERY_ONE, Repeats
+from sandberth.control.telemetry.logfilter import EVERY_ONE, Repeats
 
 
 class Clock:

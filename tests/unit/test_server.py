@@ -6,8 +6,8 @@ from collections.abc import Callable
 import aiohttp
 import pytest
 
-from sandberth.control import server as module
-from sandberth.control.server import Server
+from sandberth.control.telemetry import server as module
+from sandberth.control.telemetry.server import Server
 
 
 class Figures:

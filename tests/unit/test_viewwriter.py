@@ -2,10 +2,10 @@
 
 from collections import Counter
 
-from sandberth.control.metrics import Metrics
 from sandberth.control.nodes.statuswriter import TICK_SECONDS, ViewWriter
 from sandberth.control.settings import Settings
 from sandberth.control.state import State
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.errors import ApiError
 from tests.builders import a_node
 

@@ -12,7 +12,6 @@ from prometheus_client import generate_latest
 
 from sandberth.control import shell
 from sandberth.control.access import BLIND_SECONDS
-from sandberth.control.api import Api
 from sandberth.control.backoff import pause_seconds
 from sandberth.control.election import Election
 from sandberth.control.flag_source import FlagSource
@@ -21,7 +20,6 @@ from sandberth.control.healing import Healing
 from sandberth.control.intake import CapacityTaken, Intake, is_set_free
 from sandberth.control.leadership import Leadership
 from sandberth.control.lease import Timing
-from sandberth.control.metrics import DELETED, Metrics
 from sandberth.control.nodes import metrics as nodemetrics
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.statuswriter import ViewWriter
@@ -31,11 +29,13 @@ from sandberth.control.page.view import Page
 from sandberth.control.queue.workqueue import Lane
 from sandberth.control.reconciler import Reconciler
 from sandberth.control.review import Review
-from sandberth.control.server import Server
 from sandberth.control.settings import Settings
 from sandberth.control.standing import Standing
 from sandberth.control.state import State
 from sandberth.control.streams import NEW, SandboxSeen, lived_seconds
+from sandberth.control.telemetry.metrics import DELETED, Metrics
+from sandberth.control.telemetry.requests import Api
+from sandberth.control.telemetry.server import Server
 from sandberth.kube.client import Client
 from sandberth.kube.informer import Informer
 from sandberth.kube.kubeconfig import ClusterAccess

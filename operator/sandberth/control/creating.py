@@ -8,9 +8,9 @@ import logging
 from collections.abc import Callable
 
 from sandberth.control.outcomes import Outcome, outcome_of
-from sandberth.control.repeats import EVERY_ONE
 from sandberth.control.state import State
 from sandberth.control.status import decision_record, placed_message, utc
+from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.control.tracks import Attempt, Record, Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask

@@ -14,7 +14,7 @@ from uuid import uuid4
 
 from sandberth.control.leadership import Leadership, clock
 from sandberth.control.lease import Candidate, Leave, Read, Record, Timing, Wait, Write
-from sandberth.control.metrics import Metrics
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.watchdog import leave_at_once, watch
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names

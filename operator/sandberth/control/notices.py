@@ -4,10 +4,10 @@ import logging
 
 from pydantic import ValidationError
 
-from sandberth.control.events import About
 from sandberth.control.standing import Standing
 from sandberth.control.state import State
 from sandberth.control.streams import SandboxSeen
+from sandberth.control.telemetry.events import About
 from sandberth.core.fleet import Node
 from sandberth.flags import low_overcommit
 from sandberth.kube import names

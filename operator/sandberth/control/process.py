@@ -15,10 +15,10 @@ import uvloop
 from sandberth.control.application import Operator
 from sandberth.control.leadership import Leadership
 from sandberth.control.lease import Timing
-from sandberth.control.memory import give_back
-from sandberth.control.metrics import Metrics
-from sandberth.control.repeats import Repeats
 from sandberth.control.settings import Settings
+from sandberth.control.telemetry.logfilter import Repeats
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.trim import give_back
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import cluster_access

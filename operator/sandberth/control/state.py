@@ -6,12 +6,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from random import Random
 
-from sandberth.control.api import Api
-from sandberth.control.events import Events
-from sandberth.control.journal import Journal
-from sandberth.control.metrics import Metrics
 from sandberth.control.settings import Settings
 from sandberth.control.streams import Streams
+from sandberth.control.telemetry.decisions import Journal
+from sandberth.control.telemetry.events import Events
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
 from sandberth.control.tracks import Track
 from sandberth.core.fleet import Fleet
 from sandberth.core.ledger import Ledger

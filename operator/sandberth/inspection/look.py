@@ -11,14 +11,14 @@ from contextlib import asynccontextmanager
 from random import Random
 from typing import Any
 
-from sandberth.control.api import Api
 from sandberth.control.intake import Intake
-from sandberth.control.metrics import Metrics
 from sandberth.control.review import Review
 from sandberth.control.settings import Settings
 from sandberth.control.state import State
 from sandberth.control.status import moment
 from sandberth.control.streams import SandboxSeen, decode_sandbox
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
 from sandberth.core.fleet import Fleet
 from sandberth.core.placement import Parameters
 from sandberth.flags import Flags, Reading, read_configmap

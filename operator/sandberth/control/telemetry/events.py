@@ -11,8 +11,8 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any
 
-from sandberth.control.api import Api
-from sandberth.control.metrics import Metrics
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.errors import ApiError

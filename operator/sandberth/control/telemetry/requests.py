@@ -5,8 +5,8 @@ from collections.abc import Awaitable
 from typing import Any, TypeVar
 
 from sandberth.control.failures import Failure, failure_of
-from sandberth.control.metrics import Metrics
 from sandberth.control.queue.limiter import Pace
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client, Params, whole_object
 from sandberth.kube.errors import ApiError

@@ -1,0 +1,1 @@
+"""Metrics, Events, probes, logs, and the counted requests to the API server."""
