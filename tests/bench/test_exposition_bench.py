@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.application import Operator
-from sandberth.control.leadership import Leadership
+from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.settings import Settings
 from sandberth.control.streams import sandbox_seen
 from sandberth.kube.client import Client

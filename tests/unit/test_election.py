@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from sandberth.control import election as elections
-from sandberth.control.election import Election
-from sandberth.control.leadership import Leadership
-from sandberth.control.lease import Timing
+from sandberth.control.leaderelection import election as elections
+from sandberth.control.leaderelection.candidate import Timing
+from sandberth.control.leaderelection.election import Election
+from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError, Unreachable

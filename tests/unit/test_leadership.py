@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.control.leadership import Leadership, NotLeading
+from sandberth.control.leaderelection.leadership import Leadership, NotLeading
 from sandberth.kube.client import Client
 from tests.scripted_server import scripted_server
 
 WATCHED = """
 import sys, threading, time
-from sandberth.control.leadership import Leadership, clock
-from sandberth.control.watchdog import watch
+from sandberth.control.leaderelection.leadership import Leadership, clock
+from sandberth.control.leaderelection.watchdog import watch
 leadership = Leadership(elected=True)
 leadership.extend(clock() + 3600)
 watch(leadership)

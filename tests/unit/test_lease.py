@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.lease import Candidate, Leave, Read, Record, Step, Timing, Wait, Write
+from sandberth.control.leaderelection.candidate import Candidate, Leave, Read, Record, Step, Timing, Wait, Write
 
 TIMING = Timing(15.0)
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.application import Operator
-from sandberth.control.leadership import Leadership
+from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.settings import Settings
 from sandberth.control.standing import Standing
 from sandberth.control.streams import NEW, OTHER, SandboxSeen, lived_seconds, sandbox_seen

@@ -13,13 +13,13 @@ from prometheus_client import generate_latest
 from sandberth.control import shell
 from sandberth.control.access import BLIND_SECONDS
 from sandberth.control.backoff import pause_seconds
-from sandberth.control.election import Election
 from sandberth.control.flag_source import FlagSource
 from sandberth.control.gauges import Gauges
 from sandberth.control.healing import Healing
 from sandberth.control.intake import CapacityTaken, Intake, is_set_free
-from sandberth.control.leadership import Leadership
-from sandberth.control.lease import Timing
+from sandberth.control.leaderelection.candidate import Timing
+from sandberth.control.leaderelection.election import Election
+from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes import metrics as nodemetrics
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.statuswriter import ViewWriter

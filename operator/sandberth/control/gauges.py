@@ -8,7 +8,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from sandberth.control.flag_source import FlagSource
-from sandberth.control.leadership import Leadership
+from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.page.history import shares_of
 from sandberth.control.reconciler import Reconciler

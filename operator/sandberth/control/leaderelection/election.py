@@ -12,10 +12,10 @@ from math import ceil
 from typing import Any
 from uuid import uuid4
 
-from sandberth.control.leadership import Leadership, clock
-from sandberth.control.lease import Candidate, Leave, Read, Record, Timing, Wait, Write
+from sandberth.control.leaderelection.candidate import Candidate, Leave, Read, Record, Timing, Wait, Write
+from sandberth.control.leaderelection.leadership import Leadership, clock
+from sandberth.control.leaderelection.watchdog import leave_at_once, watch
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.control.watchdog import leave_at_once, watch
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.client import Client, whole_object

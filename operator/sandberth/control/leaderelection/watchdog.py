@@ -9,7 +9,7 @@ import os
 import threading
 import time
 
-from sandberth.control.leadership import Leadership
+from sandberth.control.leaderelection.leadership import Leadership
 
 LOG = logging.getLogger(__name__)
 _LOOK_SECONDS = 0.25
