@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from sandberth.control.application import Operator
+from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.settings import Settings
-from sandberth.control.streams import sandbox_seen
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import ClusterAccess
 from tests.builders import a_node, a_pod, a_report, a_size

@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import aiohttp
 import pytest
 
-from sandberth.control import shell
-from sandberth.control.kopfsession import session_for
+from sandberth.control.cache import kopfrunner as shell
+from sandberth.control.cache.kopfsession import session_for
+from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
-from sandberth.control.streams import Streams
 from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
 from tests.integration.bed import wait_for
 from tests.integration.boxes import Boxes

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from sandberth.cluster.local import LocalCluster
-from sandberth.control.flag_source import FlagSource
-from sandberth.control.healing import Healing
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.resync import Healing
 from sandberth.control.settings import Settings
-from sandberth.control.state import State
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
 from sandberth.kube.client import Client

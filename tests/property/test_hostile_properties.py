@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
+from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.nodes.capacities import report_of
-from sandberth.control.streams import sandbox_seen
 from sandberth.kube.building import ask_of, build_pod
 from sandberth.kube.nodecapacity import NodeCapacity, readable
 from sandberth.kube.nodes import node_facts

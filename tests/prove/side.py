@@ -13,10 +13,10 @@ from typing import Any, cast
 from unittest.mock import patch
 
 from sandberth.control import creating
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.creating import Creator, NameTaken, Refused, Unanswered
-from sandberth.control.intake import Intake
 from sandberth.control.queue.limiter import Pace
-from sandberth.control.state import State
 from sandberth.control.tracks import Attempt, Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger

@@ -4,13 +4,13 @@ import copy
 from math import inf
 from typing import Any
 
-from sandberth.control.intake import Intake
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import Intake
+from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.queue.limiter import Pace
 from sandberth.control.reconciler import Reconciler
 from sandberth.control.review import Review
 from sandberth.control.settings import Settings
-from sandberth.control.state import State
-from sandberth.control.streams import sandbox_seen
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Fleet
 from sandberth.kube.errors import ApiError, Unreachable

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.access import Access
+from sandberth.control.cache.access import Access
 from sandberth.kube.errors import ApiError, Unreachable
 
 FORBIDDEN = ApiError(403, "Forbidden", "no")

@@ -9,9 +9,9 @@ import pytest
 
 from sandberth.control import application
 from sandberth.control.application import Operator
+from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.settings import Settings
-from sandberth.control.streams import sandbox_seen
 from sandberth.control.telemetry.events import About
 from sandberth.control.tracks import Attempt
 from sandberth.kube.client import Client

@@ -4,7 +4,7 @@ from typing import Any, cast
 
 import pytest
 
-from sandberth.control.flag_source import FlagSource
+from sandberth.control.cache.flags import FlagSource
 from sandberth.kube import names
 from sandberth.kube.errors import ApiError
 from tests.unit.fake_api import Bench

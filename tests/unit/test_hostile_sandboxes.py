@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.streams import sandbox_seen
+from sandberth.control.cache.streams import sandbox_seen
 from sandberth.kube.building import base_pod_spec
 from sandberth.kube.client import decoded
 from sandberth.kube.sandbox import SandboxSpec

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from sandberth.control.application import Operator
+from sandberth.control.cache.phases import Standing
+from sandberth.control.cache.streams import NEW, OTHER, SandboxSeen, lived_seconds, sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.settings import Settings
-from sandberth.control.standing import Standing
-from sandberth.control.streams import NEW, OTHER, SandboxSeen, lived_seconds, sandbox_seen
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision
 from sandberth.core.views import View

@@ -2,9 +2,9 @@
 
 from collections import Counter
 
+from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.statuswriter import TICK_SECONDS, ViewWriter
 from sandberth.control.settings import Settings
-from sandberth.control.state import State
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.errors import ApiError
 from tests.builders import a_node

@@ -10,13 +10,16 @@ from random import Random
 
 from prometheus_client import generate_latest
 
-from sandberth.control import shell
-from sandberth.control.access import BLIND_SECONDS
 from sandberth.control.backoff import pause_seconds
-from sandberth.control.flag_source import FlagSource
+from sandberth.control.cache import kopfrunner as shell
+from sandberth.control.cache.access import BLIND_SECONDS
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import CapacityTaken, Intake, is_set_free
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.phases import Standing
+from sandberth.control.cache.resync import Healing
+from sandberth.control.cache.streams import NEW, SandboxSeen, lived_seconds
 from sandberth.control.gauges import Gauges
-from sandberth.control.healing import Healing
-from sandberth.control.intake import CapacityTaken, Intake, is_set_free
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.election import Election
 from sandberth.control.leaderelection.leadership import Leadership
@@ -30,9 +33,6 @@ from sandberth.control.queue.workqueue import Lane
 from sandberth.control.reconciler import Reconciler
 from sandberth.control.review import Review
 from sandberth.control.settings import Settings
-from sandberth.control.standing import Standing
-from sandberth.control.state import State
-from sandberth.control.streams import NEW, SandboxSeen, lived_seconds
 from sandberth.control.telemetry.metrics import DELETED, Metrics
 from sandberth.control.telemetry.requests import Api
 from sandberth.control.telemetry.server import Server

@@ -7,8 +7,8 @@ body, until the server says created, refused, or exists: never is another one st
 import logging
 from collections.abc import Callable
 
+from sandberth.control.cache.cluster import State
 from sandberth.control.outcomes import Outcome, outcome_of
-from sandberth.control.state import State
 from sandberth.control.status import decision_record, placed_message, utc
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.control.tracks import Attempt, Record, Track

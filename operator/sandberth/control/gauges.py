@@ -7,14 +7,14 @@ from typing import Any
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from sandberth.control.flag_source import FlagSource
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.phases import Standing
+from sandberth.control.cache.streams import NEW
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.page.history import shares_of
 from sandberth.control.reconciler import Reconciler
-from sandberth.control.standing import Standing
-from sandberth.control.state import State
-from sandberth.control.streams import NEW
 from sandberth.core.evenness import evenness
 from sandberth.core.report import Freshness
 from sandberth.core.views import View

@@ -4,9 +4,9 @@ import logging
 
 from pydantic import ValidationError
 
-from sandberth.control.standing import Standing
-from sandberth.control.state import State
-from sandberth.control.streams import SandboxSeen
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.phases import Standing
+from sandberth.control.cache.streams import SandboxSeen
 from sandberth.control.telemetry.events import About
 from sandberth.core.fleet import Node
 from sandberth.flags import low_overcommit

@@ -1,8 +1,8 @@
 """Deleting Pods: by UID, once each, and never on the word of a stale cache."""
 
+from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
-from sandberth.control.state import State
 from sandberth.control.tracks import Track
 from sandberth.control.work import Work
 from sandberth.kube.pods import PodFacts

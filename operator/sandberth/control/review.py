@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from sandberth.control.state import State
+from sandberth.control.cache.cluster import State
 from sandberth.control.tracks import Track
 from sandberth.core.constraints import Term
 from sandberth.core.fit import Ask

@@ -2,10 +2,10 @@
 
 from sandberth.control import status as statuses
 from sandberth.control.backoff import pause_seconds
+from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.removing import Remover
-from sandberth.control.state import State
 from sandberth.control.tracks import LONGEST_EXCLUSION_SECONDS, Exclusion
 from sandberth.control.work import Work
 from sandberth.control.writing import StatusWriter

@@ -8,11 +8,11 @@ import orjson
 from pydantic import ValidationError
 
 from sandberth.control import status as statuses
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.streams import SandboxSeen
 from sandberth.control.notices import tell_attempt_ended
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
-from sandberth.control.state import State
-from sandberth.control.streams import SandboxSeen
 from sandberth.control.work import Work
 from sandberth.core.fit import Ask
 from sandberth.kube.errors import ApiError

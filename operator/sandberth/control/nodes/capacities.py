@@ -5,9 +5,9 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
+from sandberth.control.cache.cluster import State
 from sandberth.control.failures import failure_of, pause_after
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.state import State
 from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection
 from sandberth.core.errors import SandberthError

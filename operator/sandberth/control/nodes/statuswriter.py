@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 
+from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.notices import tell_zombies
-from sandberth.control.state import State
 from sandberth.control.status import utc
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from sandberth.control.state import State
+from sandberth.control.cache.cluster import State
 from sandberth.control.telemetry.events import About
 from sandberth.flags import KEYS, OVERCOMMIT, Flags, Reading, read_configmap, short
 from sandberth.kube import names

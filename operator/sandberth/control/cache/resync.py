@@ -15,9 +15,9 @@ from typing import Any
 
 import msgspec
 
-from sandberth.control.access import Access
-from sandberth.control.flag_source import FlagSource
-from sandberth.control.state import State
+from sandberth.control.cache.access import Access
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.flags import FlagSource
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.client import decoded

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from random import Random
 
+from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
-from sandberth.control.streams import Streams
 from sandberth.control.telemetry.decisions import Journal
 from sandberth.control.telemetry.events import Events
 from sandberth.control.telemetry.metrics import Metrics

@@ -10,11 +10,11 @@ from typing import Any
 import kopf
 from kopf._core.reactor.inventory import ResourceMemories, ResourceMemory  # `spawn_tasks` takes it; it is not exported
 
-from sandberth.control.flag_source import FlagSource
-from sandberth.control.handlers import registry_for
-from sandberth.control.kopfsession import session_for
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.handlers import registry_for
+from sandberth.control.cache.kopfsession import session_for
+from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
-from sandberth.control.streams import Streams
 from sandberth.kube import names
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.listing import PAGE_SIZE

@@ -8,8 +8,8 @@ from typing import Any
 
 import kopf
 
-from sandberth.control.flag_source import FlagSource
-from sandberth.control.streams import Streams
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.streams import Streams
 from sandberth.kube.names import GROUP, NODECAPACITIES, SANDBOXES, VERSION
 
 

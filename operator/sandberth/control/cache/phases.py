@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from sandberth.control.streams import SandboxSeen
+from sandberth.control.cache.streams import SandboxSeen
 
 _AT_ONCE = 10  # waits of one reason that are told of in one go
 

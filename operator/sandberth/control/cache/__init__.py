@@ -1,0 +1,1 @@
+"""The local copy of the cluster, and the watches that keep it current."""
