@@ -12,11 +12,11 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
-from sandberth.control import creating
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
-from sandberth.control.creating import Creator, NameTaken, Refused, Unanswered
 from sandberth.control.queue.limiter import Pace
+from sandberth.control.scheduling import binder as creating
+from sandberth.control.scheduling.binder import Creator, NameTaken, Refused, Unanswered
 from sandberth.control.tracks import Attempt, Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger

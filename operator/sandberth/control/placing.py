@@ -8,7 +8,6 @@ from pydantic import ValidationError
 
 from sandberth.control import status as statuses
 from sandberth.control.cache.cluster import State
-from sandberth.control.creating import Creator, NameTaken, Refused, Unanswered
 from sandberth.control.failures import Failure, failure_of, pause_after, pause_of
 from sandberth.control.outcomes import refusal_reason
 from sandberth.control.queue.quota import QuotaLines
@@ -16,6 +15,7 @@ from sandberth.control.queue.unschedulable import Waiting
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.review import Review
+from sandberth.control.scheduling.binder import Creator, NameTaken, Refused, Unanswered
 from sandberth.control.tracks import Track
 from sandberth.control.work import Work
 from sandberth.control.writing import StatusWriter

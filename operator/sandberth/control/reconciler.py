@@ -13,7 +13,6 @@ from pydantic import ValidationError
 from sandberth.control import status as statuses
 from sandberth.control.backoff import pause_seconds
 from sandberth.control.cache.cluster import State
-from sandberth.control.creating import NameTaken, Refused, Unanswered
 from sandberth.control.endings import Ending, ending_of
 from sandberth.control.failures import failure_of, pause_after
 from sandberth.control.placing import Placer
@@ -21,6 +20,7 @@ from sandberth.control.queue.workqueue import Lane, WorkQueue
 from sandberth.control.reading import Reader
 from sandberth.control.removing import Remover
 from sandberth.control.review import Review
+from sandberth.control.scheduling.binder import NameTaken, Refused, Unanswered
 from sandberth.control.tracks import LONGEST_EXCLUSION_SECONDS, Exclusion, Track
 from sandberth.control.unbound import Unbound
 from sandberth.control.work import Work

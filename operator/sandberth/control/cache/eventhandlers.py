@@ -10,8 +10,8 @@ from typing import TypeGuard
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import SandboxSeen
-from sandberth.control.creating import holding_of
 from sandberth.control.nodes.capacities import report_of
+from sandberth.control.scheduling.binder import holding_of
 from sandberth.core.fleet import Node as FleetNode
 from sandberth.core.node import NodeSettings
 from sandberth.kube.nodecapacity import NodeCapacity

@@ -1,0 +1,1 @@
+"""The only path to a node: choose it, reserve capacity, and carry out the decision."""
