@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from sandberth.control.tracks import Track
+from sandberth.control.sandboxes.memory import Track
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.pods import PodFacts
 from tests.prove.side import Box, Side

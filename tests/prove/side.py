@@ -15,9 +15,9 @@ from unittest.mock import patch
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.queue.limiter import Pace
+from sandberth.control.sandboxes.memory import Attempt, Track
 from sandberth.control.scheduling import binder as creating
 from sandberth.control.scheduling.binder import Creator, NameTaken, Refused, Unanswered
-from sandberth.control.tracks import Attempt, Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import Resources

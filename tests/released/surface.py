@@ -23,7 +23,7 @@ import sandberth
 from sandberth.cli.completion import VARIABLE
 from sandberth.cli.root import app
 from sandberth.control.nodes.metrics import NODE_METRICS
-from sandberth.control.notices import ZOMBIES
+from sandberth.control.sandboxes.events import ZOMBIES
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.constraints import Rejection
 from sandberth.flags import Flags, read

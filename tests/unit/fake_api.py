@@ -8,8 +8,8 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.queue.limiter import Pace
-from sandberth.control.reconciler import Reconciler
-from sandberth.control.review import Review
+from sandberth.control.sandboxes.controller import Reconciler
+from sandberth.control.sandboxes.requirements import Review
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Fleet

@@ -11,9 +11,9 @@ from sandberth.control import application
 from sandberth.control.application import Operator
 from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
+from sandberth.control.sandboxes.memory import Attempt
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import About
-from sandberth.control.tracks import Attempt
 from sandberth.kube.client import Client
 from sandberth.kube.nodes import Metadata, Node
 from sandberth.kube.store import Key

@@ -428,7 +428,7 @@ async def test_a_finished_sandbox_is_deleted_in_the_version_that_was_looked_at_a
 async def test_a_create_that_is_refused_after_a_long_time_says_why(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sandberth.control.placing._TELL_SILENCE_AFTER_SECONDS", 0.01)
+    monkeypatch.setattr("sandberth.control.sandboxes.placing._TELL_SILENCE_AFTER_SECONDS", 0.01)
     create = bench.api.create_pod
 
     async def slowly(body: dict[str, Any]) -> dict[str, Any]:

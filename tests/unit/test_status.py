@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control import status as statuses
+from sandberth.control.sandboxes import status as statuses
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision, Parameters, choose
 from sandberth.core.sampling import Sampler

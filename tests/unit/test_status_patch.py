@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.control import status as statuses
+from sandberth.control.sandboxes import status as statuses
 from sandberth.kube.sandbox import SandboxStatus
 
 VALUES = st.recursive(

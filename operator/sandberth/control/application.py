@@ -26,12 +26,12 @@ from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes import metrics as nodemetrics
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.statuswriter import ViewWriter
-from sandberth.control.notices import tell_low_overcommit, tell_waits
 from sandberth.control.page.snapshot import Queues
 from sandberth.control.page.view import Page
 from sandberth.control.queue.workqueue import Lane
-from sandberth.control.reconciler import Reconciler
-from sandberth.control.review import Review
+from sandberth.control.sandboxes.controller import Reconciler
+from sandberth.control.sandboxes.events import tell_low_overcommit, tell_waits
+from sandberth.control.sandboxes.requirements import Review
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import DELETED, Metrics
 from sandberth.control.telemetry.requests import Api

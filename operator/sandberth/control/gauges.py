@@ -14,7 +14,7 @@ from sandberth.control.cache.streams import NEW
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.page.history import shares_of
-from sandberth.control.reconciler import Reconciler
+from sandberth.control.sandboxes.controller import Reconciler
 from sandberth.core.evenness import evenness
 from sandberth.core.report import Freshness
 from sandberth.core.views import View

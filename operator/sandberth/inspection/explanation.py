@@ -6,7 +6,7 @@ from http import HTTPStatus
 from pydantic import ValidationError
 
 from sandberth.control.cache.streams import sandbox_seen
-from sandberth.control.tracks import Track
+from sandberth.control.sandboxes.memory import Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask
 from sandberth.core.placement import Candidate, survey

@@ -14,9 +14,9 @@ from typing import Any
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.cache.streams import SandboxSeen, decode_sandbox
-from sandberth.control.review import Review
+from sandberth.control.sandboxes.requirements import Review
+from sandberth.control.sandboxes.status import moment
 from sandberth.control.settings import Settings
-from sandberth.control.status import moment
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
 from sandberth.core.fleet import Fleet

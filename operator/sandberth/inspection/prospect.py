@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from sandberth.control.tracks import Track
+from sandberth.control.sandboxes.memory import Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask
 from sandberth.core.placement import survey

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from random import Random
 
 from sandberth.control.cache.streams import Streams
+from sandberth.control.sandboxes.memory import Track
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.decisions import Journal
 from sandberth.control.telemetry.events import Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
-from sandberth.control.tracks import Track
 from sandberth.core.fleet import Fleet
 from sandberth.core.ledger import Ledger
 from sandberth.flags import Flags

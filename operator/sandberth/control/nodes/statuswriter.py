@@ -12,8 +12,8 @@ from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.notices import tell_zombies
-from sandberth.control.status import utc
+from sandberth.control.sandboxes.events import tell_zombies
+from sandberth.control.sandboxes.status import utc
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.outcomes import Outcome, outcome_of
-from sandberth.control.status import decision_record, placed_message, utc
+from sandberth.control.sandboxes.memory import Attempt, Record, Track
+from sandberth.control.sandboxes.status import decision_record, placed_message, utc
 from sandberth.control.telemetry.logfilter import EVERY_ONE
-from sandberth.control.tracks import Attempt, Record, Track
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask
 from sandberth.core.ledger import PodHolding

@@ -6,19 +6,19 @@ from math import inf
 
 from pydantic import ValidationError
 
-from sandberth.control import status as statuses
 from sandberth.control.cache.cluster import State
 from sandberth.control.failures import Failure, failure_of, pause_after, pause_of
 from sandberth.control.outcomes import refusal_reason
 from sandberth.control.queue.quota import QuotaLines
 from sandberth.control.queue.unschedulable import Waiting
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.reading import Reader
-from sandberth.control.review import Review
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.requirements import Review
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.binder import Creator, NameTaken, Refused, Unanswered
-from sandberth.control.tracks import Track
-from sandberth.control.work import Work
-from sandberth.control.writing import StatusWriter
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask
 from sandberth.kube.errors import ApiError

@@ -4,7 +4,7 @@ What a read finds enters the streams like anything else, so the next look sees i
 """
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.work import Work
+from sandberth.control.sandboxes.work import Work
 from sandberth.kube.paths import node_path, pod_path, sandbox_path
 from sandberth.kube.pods import PodFacts, convert_pod
 

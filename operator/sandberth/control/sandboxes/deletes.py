@@ -2,9 +2,9 @@
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.reading import Reader
-from sandberth.control.tracks import Track
-from sandberth.control.work import Work
+from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.work import Work
 from sandberth.kube.pods import PodFacts
 
 _STREAM_IS_LATE_SECONDS = 10.0

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from sandberth.control.endings import UNSEEN_EXITS
+from sandberth.control.sandboxes.podends import UNSEEN_EXITS
 from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Ask
 from sandberth.core.placement import Decision, Parameters

@@ -10,21 +10,21 @@ import logging
 from msgspec.structs import replace
 from pydantic import ValidationError
 
-from sandberth.control import status as statuses
 from sandberth.control.backoff import pause_seconds
 from sandberth.control.cache.cluster import State
-from sandberth.control.endings import Ending, ending_of
 from sandberth.control.failures import failure_of, pause_after
-from sandberth.control.placing import Placer
 from sandberth.control.queue.workqueue import Lane, WorkQueue
-from sandberth.control.reading import Reader
-from sandberth.control.removing import Remover
-from sandberth.control.review import Review
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.memory import LONGEST_EXCLUSION_SECONDS, Exclusion, Track
+from sandberth.control.sandboxes.placing import Placer
+from sandberth.control.sandboxes.podends import Ending, ending_of
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.requirements import Review
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.unbound import Unbound
+from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.binder import NameTaken, Refused, Unanswered
-from sandberth.control.tracks import LONGEST_EXCLUSION_SECONDS, Exclusion, Track
-from sandberth.control.unbound import Unbound
-from sandberth.control.work import Work
-from sandberth.control.writing import StatusWriter
 from sandberth.core.errors import SandberthError
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.objects import describe

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.tracks import Track
+from sandberth.control.sandboxes.memory import Track
 from sandberth.core.constraints import Term
 from sandberth.core.fit import Ask
 from sandberth.kube import names

@@ -1,14 +1,14 @@
 """A Pod that kube-scheduler has yet to bind: what is told of it, and when its node is given up."""
 
-from sandberth.control import status as statuses
 from sandberth.control.backoff import pause_seconds
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.reading import Reader
-from sandberth.control.removing import Remover
-from sandberth.control.tracks import LONGEST_EXCLUSION_SECONDS, Exclusion
-from sandberth.control.work import Work
-from sandberth.control.writing import StatusWriter
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.memory import LONGEST_EXCLUSION_SECONDS, Exclusion
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.pods import PodFacts
 

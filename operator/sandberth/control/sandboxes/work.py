@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sandberth.control.cache.streams import SandboxSeen
-from sandberth.control.tracks import Track
+from sandberth.control.sandboxes.memory import Track
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, Sandbox, SandboxStatus
 

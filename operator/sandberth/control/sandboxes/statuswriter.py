@@ -7,13 +7,13 @@ from typing import Any
 import orjson
 from pydantic import ValidationError
 
-from sandberth.control import status as statuses
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import SandboxSeen
-from sandberth.control.notices import tell_attempt_ended
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.reading import Reader
-from sandberth.control.work import Work
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.events import tell_attempt_ended
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Ask
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, SandboxCondition
