@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.application import Operator
 from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
+from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import ClusterAccess

@@ -6,10 +6,10 @@ from typing import Any
 import orjson
 import pytest
 
-from sandberth.control.page.history import LENGTH as POINTS
-from sandberth.control.page.history import shares_of, spread_of
-from sandberth.control.page.rows import Rows
-from sandberth.control.page.snapshot import Process, Queues, snapshot
+from sandberth.control.dashboard.history import LENGTH as POINTS
+from sandberth.control.dashboard.history import shares_of, spread_of
+from sandberth.control.dashboard.rows import Rows
+from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 from sandberth.control.telemetry.decisions import LENGTH, Journal
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources

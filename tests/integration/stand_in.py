@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from threading import Event, Thread
 from typing import Any
 
-from sandberth.control.page.rows import FIELDS
-from sandberth.control.page.server import PageServer
+from sandberth.control.dashboard.rows import FIELDS
+from sandberth.control.dashboard.server import PageServer
 from sandberth.flags import Flags
 
 Snapshot = dict[str, Any]

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from sandberth.control import application
-from sandberth.control.application import Operator
+from sandberth.control import manager as application
 from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
+from sandberth.control.manager import Operator
 from sandberth.control.sandboxes.memory import Attempt
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import About

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from sandberth.control.failures import Failure, failure_of, pause_after
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.retries import Failure, failure_of, pause_after
 
 NO_ANSWER = Unreachable("PATCH", "/x", TimeoutError())
 

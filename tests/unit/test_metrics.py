@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.application import Operator
 from sandberth.control.cache.phases import Standing
 from sandberth.control.cache.streams import NEW, OTHER, SandboxSeen, lived_seconds, sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
+from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision

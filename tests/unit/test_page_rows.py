@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 import orjson
 import pytest
 
-from sandberth.control.page import rows as module
-from sandberth.control.page.history import History, Spread, shares_of, spread_of
-from sandberth.control.page.rows import Row, Rows
-from sandberth.control.page.snapshot import Process, Queues, snapshot
+from sandberth.control.dashboard import rows as module
+from sandberth.control.dashboard.history import History, Spread, shares_of, spread_of
+from sandberth.control.dashboard.rows import Row, Rows
+from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 from sandberth.control.telemetry.decisions import Journal
 from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection

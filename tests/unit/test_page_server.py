@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Callable
 import aiohttp
 import pytest
 
-from sandberth.control.page import server as module
-from sandberth.control.page.newest import Newest
-from sandberth.control.page.server import MOST_WATCHERS, PageServer, is_own_host, page_text, policy_of
+from sandberth.control.dashboard import server as module
+from sandberth.control.dashboard.newest import Newest
+from sandberth.control.dashboard.server import MOST_WATCHERS, PageServer, is_own_host, page_text, policy_of
 from sandberth.core.errors import SandberthError
 
 Url = Callable[[str], str]

@@ -11,9 +11,9 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.phases import Standing
 from sandberth.control.cache.streams import NEW
+from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.page.history import shares_of
 from sandberth.control.sandboxes.controller import Reconciler
 from sandberth.core.evenness import evenness
 from sandberth.core.report import Freshness

@@ -5,10 +5,10 @@ Source: design rule "an attempt whose outcome is unknown is never followed by an
 
 from enum import StrEnum
 
-from sandberth.control.failures import Failure, failure_of
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import PlacedReason
+from sandberth.kube.retries import Failure, failure_of
 
 _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 

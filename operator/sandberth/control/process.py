@@ -12,9 +12,9 @@ import time
 
 import uvloop
 
-from sandberth.control.application import Operator
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.leadership import Leadership
+from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.logfilter import Repeats
 from sandberth.control.telemetry.metrics import Metrics

@@ -6,7 +6,6 @@ from datetime import datetime
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.failures import failure_of, pause_after
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection
@@ -24,6 +23,7 @@ from sandberth.kube.nodecapacity import Report as ReportModel
 from sandberth.kube.objects import next_condition
 from sandberth.kube.paths import capacity_path, node_path
 from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
+from sandberth.kube.retries import failure_of, pause_after
 
 LOG = logging.getLogger(__name__)
 _SCHEDULABLE = {

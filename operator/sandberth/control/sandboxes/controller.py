@@ -12,7 +12,6 @@ from pydantic import ValidationError
 
 from sandberth.control.backoff import pause_seconds
 from sandberth.control.cache.cluster import State
-from sandberth.control.failures import failure_of, pause_after
 from sandberth.control.queue.workqueue import Lane, WorkQueue
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
@@ -29,6 +28,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.objects import describe
 from sandberth.kube.pods import PodFacts
+from sandberth.kube.retries import failure_of, pause_after
 
 LOG = logging.getLogger(__name__)
 MAX_FAILED_STARTS = 3

@@ -7,7 +7,6 @@ from math import inf
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.failures import Failure, failure_of, pause_after, pause_of
 from sandberth.control.outcomes import refusal_reason
 from sandberth.control.queue.quota import QuotaLines
 from sandberth.control.queue.unschedulable import Waiting
@@ -24,6 +23,7 @@ from sandberth.core.fit import Ask
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.pods import PodFacts, PodSpecError
+from sandberth.kube.retries import Failure, failure_of, pause_after, pause_of
 
 _LOOK_AGAIN_SECONDS = 60.0  # at volumes and RuntimeClasses, whose changes nobody tells us
 _TELL_AFTER_TRIES = 3

@@ -4,7 +4,6 @@ import time
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-from sandberth.control.failures import Failure, failure_of
 from sandberth.control.queue.limiter import Pace
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
@@ -12,6 +11,7 @@ from sandberth.kube.client import Client, Params, whole_object
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import API_VERSION, SANDBOX_KIND
 from sandberth.kube.paths import capacity_path, path_of, pod_path, sandbox_path
+from sandberth.kube.retries import Failure, failure_of
 
 R = TypeVar("R")
 

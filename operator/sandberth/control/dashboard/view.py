@@ -8,10 +8,10 @@ import orjson
 
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
-from sandberth.control.page.history import INTERVAL_SECONDS, History, shares_of, spread_of
-from sandberth.control.page.rows import Rows
-from sandberth.control.page.server import PageServer
-from sandberth.control.page.snapshot import Process, Queues, snapshot
+from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, shares_of, spread_of
+from sandberth.control.dashboard.rows import Rows
+from sandberth.control.dashboard.server import PageServer
+from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 
 
 class Page:

@@ -19,6 +19,8 @@ from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.phases import Standing
 from sandberth.control.cache.resync import Healing
 from sandberth.control.cache.streams import NEW, SandboxSeen, lived_seconds
+from sandberth.control.dashboard.snapshot import Queues
+from sandberth.control.dashboard.view import Page
 from sandberth.control.gauges import Gauges
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.election import Election
@@ -26,8 +28,6 @@ from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes import metrics as nodemetrics
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.statuswriter import ViewWriter
-from sandberth.control.page.snapshot import Queues
-from sandberth.control.page.view import Page
 from sandberth.control.queue.workqueue import Lane
 from sandberth.control.sandboxes.controller import Reconciler
 from sandberth.control.sandboxes.events import tell_low_overcommit, tell_waits

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from sandberth.control.page.newest import Newest
+from sandberth.control.dashboard.newest import Newest
 from sandberth.core.errors import SandberthError
 
 MOST_WATCHERS = 16
@@ -112,7 +112,7 @@ class PageServer:
 
 def page_text() -> str:
     """Return the page: one file with its style and its script."""
-    return resources.files("sandberth.control.page").joinpath("page.html").read_text(encoding="utf-8")
+    return resources.files("sandberth.control.dashboard").joinpath("page.html").read_text(encoding="utf-8")
 
 
 def policy_of(page: str) -> str:

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sandberth.control.page.history import Spread
-from sandberth.control.page.rows import FIELDS, Row
+from sandberth.control.dashboard.history import Spread
+from sandberth.control.dashboard.rows import FIELDS, Row
 from sandberth.control.telemetry.decisions import Entry
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
