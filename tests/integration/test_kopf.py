@@ -8,9 +8,11 @@ from unittest.mock import Mock
 import aiohttp
 import pytest
 
-from sandberth.control.cache import kopfrunner as shell
+from sandberth.control.cache import kopfrunner
+from sandberth.control.cache.cluster import State
 from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
+from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
 from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
 from tests.integration.bed import wait_for
@@ -22,7 +24,9 @@ pytestmark = pytest.mark.integration
 
 @asynccontextmanager
 async def running_kopf(access, streams):
-    task = asyncio.create_task(shell.run(streams, Mock(), access, Settings(), started=Mock(), listed=Mock()))
+    state = State(Settings(), Mock(), Mock(), streams)
+    handlers = [SandboxController(state, Mock()).register]
+    task = asyncio.create_task(kopfrunner.run(streams, handlers, access, Settings(), started=Mock(), listed=Mock()))
     try:
         yield
     finally:

@@ -8,9 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
+from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.streams import sandbox_seen
-from sandberth.control.nodes.capacities import report_of
-from sandberth.kube.building import ask_of, build_pod
+from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.kube.building import build_pod
 from sandberth.kube.nodecapacity import NodeCapacity, readable
 from sandberth.kube.nodes import node_facts
 from sandberth.kube.pods import PodSpecError, convert_pod

@@ -59,7 +59,7 @@ def _nothing_without_a_reason(side: Side, account: Account, pending: dict[str, B
             raise Broken("I10", f"{key} holds room on {name} and on {homes[holding.attempt_id]}")
         if holding.pod_uid is None:
             box = pending.get(key.removeprefix(BESIDE))
-            asked = None if box is None or box.attempt is None else box.attempt.body["pod"]
+            asked = None if box is None or box.attempt is None else box.attempt.binding.body["pod"]
             if asked is None or asked.node_name != name:
                 raise Broken("I3", f"{key} holds room on {name} without an open create or a Pod")
             size = asked.size
@@ -87,7 +87,7 @@ def _never_under(world: World, side: Side, account: Account, pending: dict[str, 
         if pod.expected or pod.uid in known.pods:
             raise Broken("I1", f"{pod.uid} of {pod.attempt_id} is on {name} and holds no room")
     for aimed, box in pending.items():
-        if box.attempt is None or box.attempt.body["pod"].node_name != name:
+        if box.attempt is None or box.attempt.binding.body["pod"].node_name != name:
             continue
         if aimed not in keys and BESIDE + aimed not in keys:
             raise Broken("I1", f"the create of {aimed} may still succeed on {name} and holds no room")

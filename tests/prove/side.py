@@ -1,6 +1,6 @@
 """The operator's side: a ledger, driven by the very code that drives it in production.
 
-The Pod cache is the production store, a create goes through `Creator.send` (suspended wherever it waits for the
+The Pod cache is the production store, a create goes through `Binder.send` (suspended wherever it waits for the
 server), and a change of a Pod reaches the ledger through `Intake.pod`. What is left out is everything that
 never touches the ledger: statuses, queues, metrics, JSON.
 """
@@ -12,12 +12,14 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
+from sandberth.control.cache.accounting import holding_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.queue.limiter import Pace
-from sandberth.control.sandboxes.memory import Attempt, Track
-from sandberth.control.scheduling import binder as creating
-from sandberth.control.scheduling.binder import Creator, NameTaken, Refused, Unanswered
+from sandberth.control.sandboxes.memory import Track
+from sandberth.control.scheduling import bindings
+from sandberth.control.scheduling.attempt import Attempt
+from sandberth.control.scheduling.binder import Binder, NameTaken, Refused, Unanswered
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import Resources
@@ -56,7 +58,7 @@ class _Uncounted:
 @contextmanager
 def facts_as_answers() -> Iterator[None]:
     """Let the server answer with facts, not JSON, for as long as schedules run."""
-    with patch.object(creating, "convert_pod", lambda facts: facts):
+    with patch.object(bindings, "convert_pod", lambda facts: facts):
         yield
 
 
@@ -99,7 +101,7 @@ class Side:
             quietly=lambda _: nullcontext(),
             now_s=lambda: self.now_s,
         )
-        self.creator = Creator(cast("State", state), lambda: None)
+        self.binder = Binder(cast("State", state), lambda: None)
         self._intake = Intake(cast("State", state))
         self.pods.subscribe(self._pod_changed)
 
@@ -110,7 +112,7 @@ class Side:
             self.fault = self.fault or error
             raise
 
-    # --- the API, as Creator calls it ---
+    # --- the API, as Binder calls it ---
 
     async def create_pod(self, body: Mapping[str, Any]):
         pod: Pod = body["pod"]
@@ -157,7 +159,7 @@ class Side:
 
     def pod_event_of_a_trip(self, facts: PodFacts, order: int) -> None:
         """Let a Pod that no other rule touches be answered, shown and ended, in one of the possible orders."""
-        ledger, holding = self.ledger, creating.holding_of(facts)
+        ledger, holding = self.ledger, holding_of(facts)
         assert facts.attempt_id is not None
         if order == 0:
             ledger.pod_observed(holding)
@@ -170,7 +172,11 @@ class Side:
 
     def held(self, boxes: list[Box]) -> dict[str, str]:
         """Return the node on which each attempt holds room, for all the operator knows."""
-        held = {box.attempt.attempt_id: box.attempt.body["pod"].node_name for box in boxes if box.attempt is not None}
+        held = {
+            box.attempt.attempt_id: box.attempt.binding.body["pod"].node_name
+            for box in boxes
+            if box.attempt is not None
+        }
         for pod in self.knowledge.pods.values():
             if pod.attempt_id is not None and not pod.terminal:
                 held[pod.attempt_id] = pod.node_name
@@ -203,12 +209,12 @@ class Side:
             "metadata": {"namespace": NAMESPACE, "name": box.name},
             "pod": asked,
         }
-        box.track.attempt = Attempt(number, attempt_id, node_name, body)
+        box.track.attempt = Attempt(number, attempt_id, node_name, bindings.CreatePod(self, body))
         self.send(box)
 
     def send(self, box: Box) -> None:
         """Send the create of the attempt under way: the first time, or again."""
-        box.flight = self.creator.send(box.uid, box.track)
+        box.flight = self.binder.send(box.uid, box.track)
         self._step(box, lambda flight: flight.send(None))
 
     def answer(self, box: Box, answer: PodFacts | SandberthError | None) -> None:
@@ -227,11 +233,11 @@ class Side:
     def answer_again(self, facts: PodFacts) -> None:
         """An answer that was taken in is heard once more; nothing may come of it."""
         self.ledger.pods_passed(self.pods.resource_version)
-        self.ledger.create_answered(creating.holding_of(facts), facts.resource_version)
+        self.ledger.create_answered(holding_of(facts), facts.resource_version)
 
     def _settle(self, box: Box, attempt: Attempt) -> None:
         if box.attempt is not attempt:
-            self.knowledge.settled(attempt.attempt_id, attempt.body["pod"].node_name)
+            self.knowledge.settled(attempt.attempt_id, attempt.binding.body["pod"].node_name)
 
     def _step(self, box: Box, resume: Callable[[Any], Any]) -> None:
         try:
@@ -252,7 +258,7 @@ class Side:
         pod = self.pod_of(box)
         if pod is not None and box.attempt is not None and box.flight is None:
             attempt = box.attempt
-            pod = self.creator.seen(box.track, pod)
+            pod = self.binder.seen(box.track, pod)
             self._settle(box, attempt)
         return pod
 

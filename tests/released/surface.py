@@ -22,8 +22,8 @@ from typer.main import get_command
 import sandberth
 from sandberth.cli.completion import VARIABLE
 from sandberth.cli.root import app
+from sandberth.control.nodes.events import ZOMBIES
 from sandberth.control.nodes.metrics import NODE_METRICS
-from sandberth.control.sandboxes.events import ZOMBIES
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.constraints import Rejection
 from sandberth.flags import Flags, read

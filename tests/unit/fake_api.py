@@ -8,8 +8,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.queue.limiter import Pace
-from sandberth.control.sandboxes.controller import Reconciler
-from sandberth.control.sandboxes.requirements import Review
+from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Fleet
@@ -93,12 +92,12 @@ class Bench:
         api: Any = self.api
         self.now_s = 1000.0
         self.state = State(Settings(), api, Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
-        self.reconciler = Reconciler(self.state, Review(self.state))
+        self.reconciler = SandboxController(self.state, Intake(self.state))
         self.state.streams.pods.subscribe(Intake(self.state).pod)
         self._pauses: dict[str, float] = {}
         self._note_pauses(self.reconciler.queue)
         self.woken: list[str] = []
-        self.reconciler.placer.creator._room_given_back = lambda: self.woken.append("all")
+        self.reconciler.placer.binder._room_given_back = lambda: self.woken.append("all")
 
     def apply(self, name: str = "box", **spec: Any) -> str:
         uid = f"uid-{name}"

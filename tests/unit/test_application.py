@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from sandberth.control import manager as application
+from sandberth.control import manager
 from sandberth.control.cache.streams import sandbox_seen
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
-from sandberth.control.sandboxes.memory import Attempt
+from sandberth.control.scheduling.attempt import Attempt
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import About
 from sandberth.kube.client import Client
@@ -117,8 +117,8 @@ async def test_a_foreign_pod_that_is_seen_before_the_sandbox_it_names_is_not_its
 
 
 async def test_a_pod_that_follows_its_sandbox_out_is_looked_at_again_when_it_is_gone(operator: Operator) -> None:
-    operator._works = True
-    pods, queue = operator.state.streams.pods, operator.reconciler.queue
+    operator.sandboxes._works = True
+    pods, queue = operator.state.streams.pods, operator.sandboxes.queue
     told = [len(queue)]
 
     for version in (7, 8, 9):
@@ -133,10 +133,10 @@ async def test_a_pod_that_follows_its_sandbox_out_is_looked_at_again_when_it_is_
 async def test_a_pod_that_goes_is_looked_at_where_its_sandbox_stays_or_its_create_is_not_answered(
     operator: Operator,
 ) -> None:
-    streams, queue = operator.state.streams, operator.reconciler.queue
+    streams, queue = operator.state.streams, operator.sandboxes.queue
     streams.sandboxes.observe(sandbox_seen(a_sandbox("uid-stays")))
-    operator.state.track("uid-asked").attempt = Attempt(1, "uid-asked.1", "node-a", {})
-    operator._works = True
+    operator.sandboxes.tracks.of("uid-asked").attempt = Attempt(1, "uid-asked.1", "node-a", {})
+    operator.sandboxes._works = True
     told = [len(queue)]
 
     for owner, namespace in (("uid-stays", "team"), ("uid-asked", "other")):
@@ -206,8 +206,8 @@ async def test_an_event_that_cannot_be_made_does_not_end_the_operator(
     async def create(*_: Any) -> None:
         sent.set()
 
-    monkeypatch.setattr(application, "tell_waits", tell)
-    monkeypatch.setattr(application, "_EVENTS_SECONDS", 0.01)
+    monkeypatch.setattr(manager, "tell_waits", tell)
+    monkeypatch.setattr(manager, "_EVENTS_SECONDS", 0.01)
     monkeypatch.setattr(state.api, "create_event", create)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.tell(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
@@ -238,7 +238,7 @@ async def test_an_api_server_that_takes_no_events_holds_up_no_view(
         return False
 
     monkeypatch.setattr(state.api, "create_event", hangs)
-    monkeypatch.setattr(operator.capacities, "write_view", looks)
+    monkeypatch.setattr(operator.nodes.capacities, "write_view", looks)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.tell(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
@@ -260,4 +260,4 @@ async def test_a_standby_remembers_no_node_that_is_gone(operator: Operator) -> N
         nodes.observe(node, deleted=True)
 
     assert operator.state.fleet.nodes == {}
-    assert operator._views._changed == set()
+    assert operator.nodes._views._changed == set()

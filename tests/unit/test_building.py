@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
+from sandberth.control.sandboxes.requirements import ask_of
 from sandberth.kube import names
-from sandberth.kube.building import ask_of, base_pod_spec, build_pod
+from sandberth.kube.building import base_pod_spec, build_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 from tests.unit.test_run_as import ROOT
 

@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
+from sandberth.control.sandboxes.requirements import ask_of
 from sandberth.core.resources import Requests, Resources
-from sandberth.kube.building import ask_of, base_pod_spec
+from sandberth.kube.building import base_pod_spec
 from sandberth.kube.constraints import RuntimeClass
 from sandberth.kube.pods import PodSpecError
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image

@@ -6,7 +6,8 @@ from typing import Any, cast
 import pytest
 
 from sandberth.control.cache.phases import Standing
-from sandberth.control.sandboxes.events import TOLD_AFTER_SECONDS, tell_waits, tell_zombies
+from sandberth.control.nodes.events import tell_zombies
+from sandberth.control.sandboxes.events import TOLD_AFTER_SECONDS, tell_waits
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Node

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.streams import Streams, sandbox_seen
-from sandberth.control.nodes.capacities import report_of
 from sandberth.kube.nodecapacity import Report
 
 AMOUNTS = {"cpu": "1", "memory": "1Gi"}

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from sandberth.control.sandboxes.requirements import ask_of
 from sandberth.core.constraints import Constraints, Rejection
 from sandberth.core.fleet import Fleet
 from sandberth.core.node import Taint
@@ -15,7 +16,6 @@ from sandberth.inspection.nodes import natural
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.wish import BadWish, manifest_of, sandbox_of, sized
 from sandberth.inspection.wording import in_words
-from sandberth.kube.building import ask_of
 from sandberth.kube.names import FinishedReason, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.objects import Condition
 from tests.builders import (

@@ -9,6 +9,7 @@ import pytest
 from sandberth.cli import what_if
 from sandberth.cli.output import Output
 from sandberth.cli.top import Bars, Sorting, View
+from sandberth.control.sandboxes.requirements import ask_of
 from sandberth.core.constraints import Rejection
 from sandberth.core.report import Freshness
 from sandberth.flags import Flags, read
@@ -16,7 +17,6 @@ from sandberth.inspection.look import Look
 from sandberth.inspection.nodes import NodeRow, evenness_of, rows_of
 from sandberth.inspection.prospect import prospect
 from sandberth.inspection.wish import manifest_of, sandbox_of, sized
-from sandberth.kube.building import ask_of
 from tests.builders import a_pod, a_size
 
 NOW_S, WALL_S = 5_000.0, datetime(2026, 11, 30, tzinfo=UTC).timestamp()

@@ -51,7 +51,7 @@ async def test_the_page_tells_of_every_metric_with_its_labels_and_of_no_other(op
     state, metrics = operator.state, operator.state.metrics
     state.fleet.observe_node(a_node())
     state.fleet.accept_report(a_report(used=a_size()), state.now_s())
-    operator.reconciler.queue.add("uid")
+    operator.sandboxes.queue.add("uid")
     metrics.answered("get", "/api/v1/namespaces/team/pods/box", 200, 0.1)
     metrics.api_errors.labels("create", "pods", "Forbidden").inc()
     metrics.events.labels("NoEligibleNode", "sent").inc()

@@ -2,9 +2,10 @@
 
 import pytest
 
-from sandberth.control.outcomes import Outcome, outcome_of, refusal_reason
+from sandberth.control.sandboxes.placing import refusal_reason
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.names import PlacedReason
+from sandberth.kube.retries import Outcome, outcome_of
 
 
 @pytest.mark.parametrize(

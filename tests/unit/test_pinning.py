@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 
+from sandberth.control.sandboxes.requirements import ask_of
 from sandberth.core.constraints import Constraints
 from sandberth.kube import names
-from sandberth.kube.building import ask_of, build_pod
+from sandberth.kube.building import build_pod
 from sandberth.kube.constraints import constraints_of
 from sandberth.kube.pinning import pin
 from tests.builders import a_node

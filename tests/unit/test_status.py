@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision, Parameters, choose
 from sandberth.core.sampling import Sampler
@@ -204,30 +205,28 @@ def test_a_record_names_the_sampler_and_counts_all_that_were_compared(sampler: S
     parameters = Parameters(12, sampler=sampler)
     decision = choose(fleet, an_ask(), parameters=parameters, rng=Random(0), now_s=NOW_S)
 
-    record = statuses.decision_record(decision, 1, parameters, NOW)
+    record = decision_record(decision, 1, parameters, NOW)
 
     assert record.flags is not None
     assert record.flags.sampler == sampler.value
     assert (record.sampled, len(record.candidates)) == (12, 10)
-    assert "of 12 compared" in statuses.placed_message(decision, parameters, an_ask(), [])
+    assert "of 12 compared" in placed_message(decision, parameters, an_ask(), [])
 
 
 def test_no_node_is_explained_by_counts_the_largest_first() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1, Rejection.NODE_NOT_READY: 4})
 
-    message = statuses.no_node_message(decision, 5, an_ask())
+    message = no_node_message(decision, 5, an_ask())
 
     assert message.startswith("0 of 5 nodes are eligible: 4 ")
     assert f"1 {Rejection.CORDONED}" in message
-    assert statuses.no_node_message(decision, 0, an_ask()) == "the cluster has no nodes"
+    assert no_node_message(decision, 0, an_ask()) == "the cluster has no nodes"
 
 
 def test_a_preferred_node_that_does_not_exist_is_named() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
-    assert "the preferred node nowhere does not exist" in statuses.no_node_message(
-        decision, 1, an_ask(preferred_node="nowhere")
-    )
+    assert "the preferred node nowhere does not exist" in no_node_message(decision, 1, an_ask(preferred_node="nowhere"))
 
 
 # --- the end ---

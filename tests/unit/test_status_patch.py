@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth.control.sandboxes import status as statuses
+from sandberth.kube.objects import moment, utc
 from sandberth.kube.sandbox import SandboxStatus
 
 VALUES = st.recursive(
@@ -43,5 +44,5 @@ def test_what_a_patch_does_not_name_stays() -> None:
 
 
 def test_an_instant_is_kept_to_the_second_as_the_api_stores_it() -> None:
-    assert statuses.utc(1_767_323_045.987) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-    assert statuses.moment("2026-01-02T03:04:05Z") == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+    assert utc(1_767_323_045.987) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+    assert moment("2026-01-02T03:04:05Z") == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)

@@ -14,7 +14,7 @@ from sandberth.control.cache.streams import NEW
 from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.sandboxes.controller import Reconciler
+from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.core.evenness import evenness
 from sandberth.core.report import Freshness
 from sandberth.core.views import View
@@ -29,7 +29,7 @@ class Gauges(Collector):
     """Everything that one operator's state says, but for its single nodes."""
 
     state: State
-    reconciler: Reconciler
+    reconciler: SandboxController
     capacities: Capacities
     leadership: Leadership
     flags: FlagSource

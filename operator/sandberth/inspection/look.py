@@ -15,7 +15,6 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import Intake
 from sandberth.control.cache.streams import SandboxSeen, decode_sandbox
 from sandberth.control.sandboxes.requirements import Review
-from sandberth.control.sandboxes.status import moment
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -28,6 +27,7 @@ from sandberth.kube.informer import Informer
 from sandberth.kube.listing import list_objects
 from sandberth.kube.names import Phase
 from sandberth.kube.nodecapacity import Report
+from sandberth.kube.objects import moment
 from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, sandbox_path
 from sandberth.kube.pods import PodFacts
 
@@ -46,10 +46,7 @@ class Look:
         self.now_s = self.state.now_s()
         self._client = client
         streams, intake = self.state.streams, Intake(self.state, self._first_seen_s)
-        streams.nodes.subscribe(intake.node)
-        streams.capacities.subscribe(lambda _, new: intake.capacity(new))
-        streams.pods.subscribe(intake.pod)
-        streams.sandboxes.subscribe(intake.sandbox)
+        intake.connect()
         self._sandboxes: Informer[SandboxSeen] = Informer(
             client, sandbox_path(), streams.sandboxes, decode_sandbox, page_size=_PAGE_SIZE
         )

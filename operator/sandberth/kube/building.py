@@ -1,4 +1,4 @@
-"""From a Sandbox to its Pod: the body that is POSTed, and what that Pod asks of a node.
+"""From a Sandbox to its Pod: the body that is POSTed.
 
 A bare image gets the user of `runAs`. In a template only what is absent is filled in, so whoever needs more says so.
 """
@@ -6,15 +6,14 @@ A bare image gets the user of `runAs`. In a template only what is absent is fill
 from collections.abc import Mapping
 from typing import Any
 
-from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL, Term
+from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL
 from sandberth.core.fit import Ask
-from sandberth.core.quantity import cpu_millicores, format_bytes, format_cpu, whole_bytes
-from sandberth.core.resources import Requests, Resources
+from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
-from sandberth.kube.constraints import RuntimeClass, constraints_of, merged_selector
+from sandberth.kube.constraints import merged_selector
 from sandberth.kube.names import RunAs
 from sandberth.kube.pinning import pin
-from sandberth.kube.pods import PodSpecError, spec_requests
+from sandberth.kube.pods import PodSpecError
 from sandberth.kube.sandbox import Sandbox, SandboxSpec
 from sandberth.kube.template import scheduler_features
 
@@ -26,51 +25,6 @@ _USERS: Mapping[RunAs, Mapping[str, Any]] = {
     RunAs.ROOT_WITHOUT_CAPABILITIES: {},
 }
 _ESCALATING_CAPABILITIES = frozenset({"SYS_ADMIN", "CAP_SYS_ADMIN"})
-
-
-def ask_of(
-    spec: SandboxSpec, runtime_class: RuntimeClass | None = None, volumes: tuple[tuple[Term, ...], ...] = ()
-) -> Ask:
-    """Return what a Sandbox asks of a node; `volumes` says of each that it claims where it can be mounted.
-
-    With a template the nominal size is, where it is not given, the effective request.
-    Raises PodSpecError, whose text names the field.
-    """
-    pod_spec = base_pod_spec(spec)
-    counted = pod_spec
-    if runtime_class is not None and runtime_class.pod_overhead and not pod_spec.get("overhead"):
-        counted = {**pod_spec, "overhead": runtime_class.pod_overhead}  # one that is given must be the same
-    try:
-        requests = spec_requests(counted)
-    except PodSpecError as error:
-        raise PodSpecError(f"podTemplate.spec: {error}") from error
-    _refuse_negative(requests)
-    cpu, memory = spec.resources.cpu, spec.resources.memory
-    return Ask(
-        nominal=Resources(
-            requests.cpu_millicores if cpu is None else cpu_millicores(cpu),
-            requests.memory_bytes if memory is None else whole_bytes(memory),
-        ),
-        requests=requests,
-        divides_cpu=spec.image is not None,
-        constraints=constraints_of(
-            pod_spec, architecture=spec.placement.architecture, runtime_class=runtime_class, volumes=volumes
-        ),
-        preferred_node=spec.placement.preferred_node,
-    )
-
-
-def _refuse_negative(requests: Requests) -> None:
-    """Raise PodSpecError for a request below zero: the server refuses it, but it must not even be reserved."""
-    amounts = {
-        "cpu": requests.cpu_millicores,
-        "memory": requests.memory_bytes,
-        "ephemeral-storage": requests.ephemeral_storage_bytes,
-        **dict(requests.extended),
-    }
-    for name, amount in amounts.items():
-        if amount < 0:
-            raise PodSpecError(f"podTemplate.spec: the request for {name} is negative")
 
 
 def base_pod_spec(spec: SandboxSpec, run_as: RunAs = RunAs.ROOT) -> dict[str, Any]:

@@ -178,6 +178,10 @@ class ApiObject(ApiModel):
         """Return when the deletion was asked for, None while nobody did."""
         return self.metadata.deletion_timestamp
 
+    def attempt_id(self, attempt: int) -> str:
+        """Return the ID of this object's n-th attempt to get a Pod."""
+        return f"{self.uid}.{attempt}"
+
 
 def describe(error: ValidationError) -> str:
     """Return what is wrong as one line for a condition or an event: `spec.resources.cpu: cpu must be ...`."""
@@ -186,3 +190,16 @@ def describe(error: ValidationError) -> str:
         field = ".".join(str(part) for part in item["loc"]) or "object"
         lines.append(f"{field}: {item['msg'].removeprefix('Value error, ')}")
     return "; ".join(lines)
+
+
+def moment(text: str | None) -> datetime | None:
+    """Return an instant from the API's text; None for none, and for one beyond the years that there are here."""
+    try:
+        return datetime.fromisoformat(text) if text else None
+    except ValueError:
+        return None
+
+
+def utc(seconds: float) -> datetime:
+    """Return an instant from seconds since the epoch, to the second as the API stores it."""
+    return datetime.fromtimestamp(int(seconds), UTC)

@@ -15,7 +15,6 @@ Pauses double for each failure in a row of one object, with jitter, so no rate g
 from enum import StrEnum
 from random import Random
 
-from sandberth.control.backoff import pause_seconds
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 
@@ -63,3 +62,25 @@ def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
         return pause
     # Not all at once: the server has told many the same.
     return max(pause, min(asked_for, _LONGEST_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
+
+
+def pause_seconds(failures: int, rng: Random, *, first: float = 1.0, longest: float = 60.0) -> float:
+    """Return how long to wait after the `failures`-th failure in a row (from 1): doubled each time, +-20 %."""
+    pause = min(longest, first * 2.0 ** min(max(failures - 1, 0), 16))
+    return pause * rng.uniform(0.8, 1.2)
+
+
+class Outcome(StrEnum):
+    """What became of a create."""
+
+    CREATED = "created"
+    EXISTS = "exists"  # the name is taken: by our own earlier try, or by somebody else
+    REFUSED = "refused"  # definitely not created
+    UNKNOWN = "unknown"  # perhaps created: only the same create, sent again, tells
+
+
+def outcome_of(error: SandberthError) -> Outcome:
+    """Return what a failed create means for its attempt."""
+    if isinstance(error, ApiError) and error.already_exists:
+        return Outcome.EXISTS
+    return Outcome.REFUSED if failure_of(error) is Failure.REFUSED else Outcome.UNKNOWN

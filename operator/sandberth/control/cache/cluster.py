@@ -1,4 +1,4 @@
-"""The operator's whole state in one place: streams, fleet, flags, and what it remembers of each Sandbox."""
+"""The operator's whole state in one place: streams, fleet, flags."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from random import Random
 
 from sandberth.control.cache.streams import Streams
-from sandberth.control.sandboxes.memory import Track
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.decisions import Journal
 from sandberth.control.telemetry.events import Events
@@ -30,7 +29,6 @@ class State:
     fleet: Fleet = field(default_factory=lambda: Fleet(Ledger()))
     flags: Flags = field(default_factory=Flags)
     events: Events = field(default_factory=Events)
-    tracks: dict[str, Track] = field(default_factory=dict)  # Sandbox UID -> memory
     pods_of: dict[str, set[str]] = field(default_factory=dict)  # Sandbox UID -> UIDs of its Pods
     journal: Journal = field(default_factory=Journal)
     quiet: str | None = None  # UID of the Sandbox whose own write is being taken in: no reason to look at it again
@@ -51,13 +49,6 @@ class State:
     def ledger(self) -> Ledger:
         """What every node holds."""
         return self.fleet.ledger
-
-    def track(self, uid: str) -> Track:
-        """Return the memory of a Sandbox, a fresh one at first sight."""
-        track = self.tracks.get(uid)
-        if track is None:
-            track = self.tracks[uid] = Track(first_seen_s=self.now_s())
-        return track
 
     def pod_of(self, uid: str) -> PodFacts | None:
         """Return the Pod of a Sandbox, None where the cache shows none."""

@@ -1,17 +1,16 @@
 """What a change in one stream means for what is known: the fleet, the ledger, and whose Pod is whose.
 
-Nothing here queues, wakes or writes. The operator does that by what is returned; who only looks at a cluster does not.
+Nothing here queues, wakes or writes. Controllers subscribe for that.
 """
 
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeGuard
+from typing import Protocol, TypeGuard
 
+from sandberth.control.cache.accounting import holding_of, report_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import SandboxSeen
-from sandberth.control.nodes.capacities import report_of
-from sandberth.control.scheduling.binder import holding_of
 from sandberth.core.fleet import Node as FleetNode
 from sandberth.core.node import NodeSettings
 from sandberth.kube.nodecapacity import NodeCapacity
@@ -34,12 +33,27 @@ class CapacityTaken:
 
 @dataclass(frozen=True, slots=True)
 class NodeTaken:
-    """A Node that is new or fares differently than before; `capacity` is what a new one found waiting for it."""
+    """A Node that is new or fares differently than before."""
 
     node: FleetNode
     is_new: bool
     readiness_changed: bool
-    capacity: CapacityTaken | None = None
+
+
+class Subscriber(Protocol):
+    """Is called after a change was applied to the fleet."""
+
+    def node_changed(self, change: NodeTaken) -> None:
+        """A Node was added, or changed in a way that matters for placement."""
+
+    def node_deleted(self, node: Node) -> None:
+        """A Node was deleted."""
+
+    def capacity_changed(self, change: CapacityTaken) -> None:
+        """The NodeCapacity of a known Node changed."""
+
+    def flags_changed(self) -> None:
+        """Other flags are in force."""
 
 
 class Intake:
@@ -51,34 +65,54 @@ class Intake:
     def __init__(self, state: State, seen_s: Callable[[ReportModel], float] | None = None) -> None:
         self._state = state
         self._seen_s = seen_s or (lambda _: state.now_s())
+        self._subscribers: list[Subscriber] = []
+
+    def connect(self) -> None:
+        """Follow the streams. Call it before anything else subscribes to them."""
+        streams = self._state.streams
+        streams.nodes.subscribe(self.node)
+        streams.capacities.subscribe(lambda _, new: self.capacity(new))
+        streams.pods.subscribe(self.pod)
+        streams.sandboxes.subscribe(self.sandbox)
+
+    def subscribe(self, subscriber: Subscriber) -> None:
+        """Add a controller."""
+        self._subscribers.append(subscriber)
+
+    def flags(self) -> None:
+        """Pass on that the flags have changed."""
+        for subscriber in self._subscribers:
+            subscriber.flags_changed()
 
     # --- Nodes and NodeCapacities ---
 
-    def node(self, old: Node | None, new: Node | None) -> NodeTaken | None:
-        """Take in a Node; None where it is gone, or nothing about it matters."""
+    def node(self, old: Node | None, new: Node | None) -> None:
+        """Take in a Node."""
         fleet = self._state.fleet
         if new is None:
             if old is not None:
                 fleet.forget_node(old.metadata.uid)
-            return None
+                for subscriber in self._subscribers:
+                    subscriber.node_deleted(old)
+            return
         facts = node_facts(new)
         known = fleet.nodes.get(facts.uid)
         was_ready = known is not None and known.facts.ready
         if not fleet.observe_node(facts):
-            return None
-        capacity = None
+            return
         if known is None:
-            capacity = self.capacity(self._state.streams.capacities.by_name("", facts.name))
-        return NodeTaken(fleet.nodes[facts.uid], known is None, was_ready != facts.ready, capacity)
+            self.capacity(self._state.streams.capacities.by_name("", facts.name))
+        for subscriber in self._subscribers:
+            subscriber.node_changed(NodeTaken(fleet.nodes[facts.uid], known is None, was_ready != facts.ready))
 
-    def capacity(self, capacity: NodeCapacity | None) -> CapacityTaken | None:
-        """Give a node its administrator's settings and its newest report; None where it is not this Node's."""
+    def capacity(self, capacity: NodeCapacity | None) -> None:
+        """Give a node its administrator's settings and its newest report."""
         if capacity is None:
-            return None
+            return
         fleet = self._state.fleet
         node = fleet.by_name(capacity.name)
         if node is None or capacity.owner_node_uid != node.facts.uid:
-            return None
+            return
         spec, status = capacity.spec, capacity.status
         settings = NodeSettings(spec.overcommit_percent, spec.max_sandboxes, spec.max_starting, spec.unschedulable)
         settings_changed, last = fleet.set_settings(node.facts.uid, settings), node.account.report
@@ -86,7 +120,8 @@ class Intake:
             self._report(capacity, status.report, node)
         has_new_report = node.account.report is not last
         view_is_due = status.view is None or (has_new_report and last is None)
-        return CapacityTaken(node, settings_changed, view_is_due, has_new_report)
+        for subscriber in self._subscribers:
+            subscriber.capacity_changed(CapacityTaken(node, settings_changed, view_is_due, has_new_report))
 
     def _report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> None:
         last, reports = node.account.report, self._state.metrics.reports

@@ -4,6 +4,8 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import kopf
+
 from sandberth.control.cache.cluster import State
 from sandberth.control.telemetry.events import About
 from sandberth.flags import KEYS, OVERCOMMIT, Flags, Reading, read_configmap, short
@@ -26,6 +28,16 @@ class FlagSource:
         self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # keys of the ConfigMap as it is now, by what is wrong
         self.is_read = False
         self._show(state.flags)
+
+    def register(self, registry: kopf.OperatorRegistry) -> None:
+        """Add the kopf handler for the ConfigMap."""
+
+        @kopf.on.event("", "v1", "configmaps", registry=registry)
+        async def flags_event(event: kopf.RawEvent, **_: Any) -> None:
+            if event["type"] == "DELETED":
+                self.deleted(event["object"])
+            else:
+                self.observe(event["object"])
 
     def observe(self, body: Mapping[str, Any] | None) -> None:
         """Take in the ConfigMap as it is now, None where it does not exist; older versions have no effect."""

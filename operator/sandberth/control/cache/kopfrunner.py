@@ -1,17 +1,18 @@
-"""Runs kopf with the handlers of `handlers.py`, set up so that it writes nothing and keeps nothing for an object."""
+"""Runs kopf, set up so that it writes nothing and keeps nothing for an object.
+
+The controllers use only `on.event` handlers: the others write annotations or finalizers for each object.
+"""
 
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
 import kopf
 from kopf._core.reactor.inventory import ResourceMemories, ResourceMemory  # `spawn_tasks` takes it; it is not exported
 
-from sandberth.control.cache.flags import FlagSource
-from sandberth.control.cache.handlers import registry_for
 from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
@@ -115,7 +116,7 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
 
 async def run(
     streams: Streams,
-    flags: FlagSource,
+    handlers: Iterable[Callable[[kopf.OperatorRegistry], None]],
     access: ClusterAccess,
     settings: Settings,
     *,
@@ -127,7 +128,9 @@ async def run(
     `started` is called once kopf has set its signal handlers, which are not wanted here.
     """
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
-    registry = registry_for(streams, flags)
+    registry = kopf.OperatorRegistry()
+    for register in handlers:
+        register(registry)
 
     @kopf.on.login(registry=registry)
     async def login(**_: Any) -> kopf.AiohttpSession:

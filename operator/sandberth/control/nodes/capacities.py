@@ -1,7 +1,6 @@
 """NodeCapacities: one for each Node, owned by it; and the operator's view of the node, written when it changed."""
 
 import logging
-from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
@@ -11,18 +10,15 @@ from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection
 from sandberth.core.errors import SandberthError
 from sandberth.core.fleet import Node
-from sandberth.core.quantity import QuantityError, cpu_millicores, format_bytes, format_cpu, whole_bytes
-from sandberth.core.report import Freshness, Report
-from sandberth.core.resources import Resources
+from sandberth.core.quantity import format_bytes, format_cpu
+from sandberth.core.report import Freshness
 from sandberth.core.views import View
 from sandberth.kube import names
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import FreshReason, NodeCapacityCondition, SchedulableReason
 from sandberth.kube.nodecapacity import Amounts, NodeCapacityView
-from sandberth.kube.nodecapacity import Report as ReportModel
 from sandberth.kube.objects import next_condition
 from sandberth.kube.paths import capacity_path, node_path
-from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
 from sandberth.kube.retries import failure_of, pause_after
 
 LOG = logging.getLogger(__name__)
@@ -32,46 +28,6 @@ _SCHEDULABLE = {
     Rejection.DISABLED: SchedulableReason.DISABLED,
     Rejection.NO_ALLOCATABLE_CPU: SchedulableReason.FULL,
 }
-
-
-def report_of(history: str, report: ReportModel) -> Report:
-    """Return a report in the core's terms. Raises ValueError, naming the field, where one cannot be read."""
-    sandboxes: dict[str, Resources] = {}
-    for index, line in enumerate(report.sandboxes):
-        try:
-            attempt_id, cpu, memory = parse_line(line)
-        except ValueError as error:
-            raise ValueError(f"status.report.sandboxes[{index}]: {error}") from error
-        if attempt_id in sandboxes:
-            raise ValueError(f"status.report.sandboxes[{index}]: {attempt_id} is listed twice")
-        sandboxes[attempt_id] = Resources(cpu, memory)
-    return Report(
-        history=history,
-        epoch=report.epoch,
-        sequence=report.sequence,
-        node_uid=report.node_uid,
-        interval_seconds=report.interval_seconds,
-        complete=report.complete,
-        allocated=_resources("allocated", report.allocated),
-        used=None if report.used is None else _resources("used", report.used),
-        sandboxes=sandboxes,
-    )
-
-
-def _resources(field: str, amounts: Amounts) -> Resources:
-    return Resources(
-        _amount(cpu_millicores, f"{field}.cpu", amounts.cpu), _amount(whole_bytes, f"{field}.memory", amounts.memory)
-    )
-
-
-def _amount(parse: Callable[[str], int], field: str, text: str) -> int:
-    try:
-        amount = parse(text)
-    except QuantityError as error:
-        raise ValueError(f"status.report.{field}: {error}") from error
-    if not 0 <= amount <= MAX_AMOUNT:
-        raise ValueError(f"status.report.{field}: {text!r} is {'below zero' if amount < 0 else 'more than 2^63 - 1'}")
-    return amount
 
 
 class Capacities:

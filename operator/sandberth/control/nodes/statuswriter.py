@@ -12,10 +12,10 @@ from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.sandboxes.events import tell_zombies
-from sandberth.control.sandboxes.status import utc
+from sandberth.control.nodes.events import tell_zombies
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
+from sandberth.kube.objects import utc
 
 LOG = logging.getLogger(__name__)
 TICK_SECONDS = 0.25

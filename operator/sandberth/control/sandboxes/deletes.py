@@ -2,7 +2,7 @@
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.memory import Track, Tracks
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.pods import PodFacts
@@ -13,8 +13,9 @@ _STREAM_IS_LATE_SECONDS = 10.0
 class Remover:
     """Removes the Pods of Sandboxes. The room of a Pod is free when it is gone, not at the delete's answer."""
 
-    def __init__(self, state: State, reader: Reader, queue: WorkQueue[str]) -> None:
+    def __init__(self, state: State, tracks: Tracks, reader: Reader, queue: WorkQueue[str]) -> None:
         self._state = state
+        self._tracks = tracks
         self._reader = reader
         self._queue = queue
 
@@ -39,7 +40,7 @@ class Remover:
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
         """Delete the Pod of a Sandbox that is gone, unless it was set free (`--cascade=orphan`) since it was seen."""
-        if not pod.deleting and self._state.track(uid).delete_sent != pod.uid:
+        if not pod.deleting and self._tracks.of(uid).delete_sent != pod.uid:
             await self._delete_as_seen(uid, pod)
 
     async def _delete_as_seen(self, uid: str, pod: PodFacts) -> None:
@@ -48,7 +49,7 @@ class Remover:
         In a mass delete that is every second Pod: the garbage collector deletes them too.
         """
         if await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
-            self._note_sent(self._state.track(uid), pod)
+            self._note_sent(self._tracks.of(uid), pod)
         else:
             self._queue.add_after(uid, _STREAM_IS_LATE_SECONDS)
 

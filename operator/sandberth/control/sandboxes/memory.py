@@ -3,52 +3,14 @@
 All of it may be lost at any moment: a restart finds everything that matters in the Sandbox's status and its Pod.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Self
 
+from sandberth.control.scheduling.attempt import Attempts
 from sandberth.core.fit import Ask
-from sandberth.kube.sandbox import Decision
 
 LONGEST_EXCLUSION_SECONDS = 300.0
-
-
-@dataclass(slots=True)
-class Attempt:
-    """A create whose outcome is not known yet; the same body is sent until it is.
-
-    `node_name` is the node that it is aimed at: bound to it, or pinned for kube-scheduler to bind; "" for any.
-    `tries` counts the sends that had no definite answer: each of them may have been carried out.
-    """
-
-    number: int
-    attempt_id: str
-    node_name: str
-    body: dict[str, Any]
-    tries: int = 0
-    began_s: float | None = None  # when it was sent first
-    not_before_s: float = 0.0  # when the server wants to hear of it again
-
-
-@dataclass(frozen=True, slots=True)
-class Record:
-    """How an attempt's node was chosen, until the status tells it: as JSON, an eighth of the model's size.
-
-    In a burst thousands wait for that, and what they leave between what stays is not given back.
-    """
-
-    number: int
-    content: bytes
-    message: str
-
-    @classmethod
-    def of(cls, number: int, decision: Decision, message: str) -> Self:
-        """Return the record of one attempt."""
-        return cls(number, decision.model_dump_json(by_alias=True, exclude_none=True).encode(), message)
-
-    def decision(self) -> Decision:
-        """Return the decision."""
-        return Decision.model_validate_json(self.content)
 
 
 @dataclass(slots=True)
@@ -75,19 +37,14 @@ class Exclusion:
 
 
 @dataclass(slots=True)
-class Track:
+class Track(Attempts):
     """The memory of one Sandbox."""
 
-    first_seen_s: float
     has_run: bool = False
     ended_s: float | None = None  # when its TTL began
     waits_since_s: float | None = None  # since when no node was found for it
-    attempt: Attempt | None = None
-    record: Record | None = None  # of the last create
     made_from: tuple[int, int] | None = None  # generation and substance of the spec that the last create was made from
-    warnings: tuple[str, ...] = ()  # of the API server about the last create, until the status has them
     root_is_forbidden: bool = False  # by the Pod Security level of its namespace
-    last_number: int = 0  # the largest attempt number seen in its Pods
     refusals: int = 0  # definite refusals in a row by namespace or policy
     refused_reason: str = ""
     refused_generation: int = 0
@@ -108,7 +65,18 @@ class Track:
     taken_by: str | None = None  # who or what takes its Pod away, as far as that is told
     next_attempt_at_s: float = 0.0  # not before this moment is a lost Pod replaced
     ask: tuple[int, Ask] | None = None  # (generation, what it asks for)
-    pod_made: tuple[str, float] | None = None  # UID of the Pod, and when it was made by our own clock
-    made_beside: int = 0  # how many creates were under way, or wanted to be, when it was made
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
     pending_written_s: float = 0.0
+
+
+class Tracks(dict[str, Track]):
+    """The memory of all Sandboxes, by UID."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+
+    def of(self, uid: str) -> Track:
+        """Return the memory of a Sandbox, a new one at first sight."""
+        if uid not in self:
+            self[uid] = Track(first_seen_s=self._now_s())
+        return self[uid]

@@ -3,28 +3,35 @@
 import asyncio
 from contextlib import suppress
 from math import inf
+from typing import Any
 
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.outcomes import refusal_reason
 from sandberth.control.queue.quota import QuotaLines
 from sandberth.control.queue.unschedulable import Waiting
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.memory import Track, Tracks
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.requirements import Review
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.binder import Creator, NameTaken, Refused, Unanswered
+from sandberth.control.scheduling.attempt import Attempt, Record
+from sandberth.control.scheduling.binder import Binder, NameTaken, Refused, Unanswered
+from sandberth.control.scheduling.bindings import CreatePod
+from sandberth.control.scheduling.explanation import decision_record, no_node_message
+from sandberth.control.scheduling.scheduler import schedule
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Ask
+from sandberth.core.placement import Decision
+from sandberth.kube.building import build_pod, build_unplaced_pod
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.pods import PodFacts, PodSpecError
 from sandberth.kube.retries import Failure, failure_of, pause_after, pause_of
+from sandberth.kube.template import ignored_preferences, scheduler_features
 
+_POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 _LOOK_AGAIN_SECONDS = 60.0  # at volumes and RuntimeClasses, whose changes nobody tells us
 _TELL_AFTER_TRIES = 3
 _TELL_FAILURES_AFTER_SECONDS = 0.75
@@ -35,20 +42,21 @@ class Placer:
     """Chooses nodes and makes Pods; keeps what waits, for room or for a quota."""
 
     def __init__(
-        self, state: State, review: Review, reader: Reader, writer: StatusWriter, queue: WorkQueue[str]
+        self, state: State, tracks: Tracks, reader: Reader, writer: StatusWriter, queue: WorkQueue[str]
     ) -> None:
         self._state = state
-        self._review = review
+        self._tracks = tracks
+        self._review = Review(state)
         self._reader = reader
         self._writer = writer
         self._queue = queue
         self.waiting = Waiting(queue.add)
         self.quota = QuotaLines(self._try_within_quota)
-        self.creator = Creator(state, self.waiting.wake_soon)
+        self.binder = Binder(state, self.waiting.wake_soon)
 
     def cause_is_gone(self, uid: str, reason: PlacedReason) -> None:
         """What a Sandbox was refused for is no more: try it at once."""
-        track = self._state.tracks.get(uid)
+        track = self._tracks.get(uid)
         if track is not None and track.refused_reason == reason and track.retry_at_s:
             track.retry_at_s = 0.0
             self._queue.add(uid)
@@ -78,7 +86,7 @@ class Placer:
             self._queue.add(work.uid)  # it changed while something was read
             return None
         excluded = self._excluded(work)
-        decision = self.creator.start(work.sandbox, track, verdict.ask, excluded)
+        decision = self._start(work, verdict.ask, excluded)
         if decision.chosen is not None:
             track.retry_at_s = 0.0
             self.waiting.placed(work.uid)
@@ -90,24 +98,60 @@ class Placer:
         self.waiting.add(work.uid, (verdict.ask, excluded))
         if track.ask is None or track.ask[0] != work.sandbox.generation:
             self._queue.add_after(work.uid, _LOOK_AGAIN_SECONDS)
-        message = statuses.no_node_message(decision, len(self._state.fleet.nodes), verdict.ask)
+        message = no_node_message(decision, len(self._state.fleet.nodes), verdict.ask)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if self._retry_unbindable_nodes(work):
             reason = PlacedReason.UNSCHEDULABLE
         if excluded and track.last_node_refusal:
             message += f"; the last was {track.last_node_refusal}"
-        record = statuses.decision_record(decision, work.stored_attempt, self._state.flags.parameters, work.now)
+        record = decision_record(decision, work.stored_attempt, self._state.flags.parameters, work.now)
         if is_new:  # one that waits is tried again and again
             self._state.journal.add(work.sandbox.namespace, work.sandbox.name, record, message)
         await self._writer.write_waiting(work, reason, message, record=record, ask=verdict.ask)
         return None
+
+    def _start(self, work: Work, ask: Ask, excluded: frozenset[str]) -> Decision:
+        """Choose a node. If there is one, the attempt is ready to be sent."""
+        sandbox, number = work.sandbox, work.next_attempt
+        decision, record = schedule(
+            self._state,
+            sandbox,
+            number,
+            ask,
+            excluded=excluded,
+            ignored=ignored_preferences(sandbox.spec),
+            left_to_scheduler=scheduler_features(sandbox.spec),
+        )
+        if decision.chosen is not None:
+            node = decision.chosen.node
+            body = build_pod(
+                sandbox,
+                number,
+                ask,
+                node_name=node.facts.name,
+                node_uid=node.facts.uid,
+                overcommit_percent=node.overcommit_percent(self._state.flags.best_of_k_max_overcommit),
+                run_as=self._user_of(work),
+            )
+            self._open_attempt(work, node.facts.name, body, record)
+        return decision
+
+    def _open_attempt(self, work: Work, node_name: str, body: dict[str, Any], record: Record | None) -> None:
+        sandbox, number, track = work.sandbox, work.next_attempt, work.track
+        track.attempt = Attempt(number, sandbox.attempt_id(number), node_name, CreatePod(self._state.api, body))
+        track.record, track.made_from = record, (sandbox.generation, sandbox.spec.substance)
+
+    def _user_of(self, work: Work) -> RunAs:
+        if work.track.root_is_forbidden:
+            return RunAs.NON_ROOT
+        return RunAs(work.sandbox.spec.run_as or self._state.settings.run_as)
 
     async def send(self, work: Work) -> PodFacts | None:
         """Send the attempt's create; return the Pod where it was made and the Sandbox is still as it was seen."""
         try:
             pod = await self._sent(work)
         except Refused as refused:
-            is_root = work.sandbox.spec.image and self.creator.user_of(work.sandbox, work.track) is RunAs.ROOT
+            is_root = work.sandbox.spec.image and self._user_of(work) is RunAs.ROOT
             if is_root and "violates PodSecurity" in refused.error.message:
                 work.track.root_is_forbidden = True
                 self._queue.add(work.uid)
@@ -130,7 +174,7 @@ class Placer:
         """Send the attempt's create once, and say meanwhile that it takes long, where it does."""
         if work.track.attempt is not None and work.track.attempt.began_s is None:
             work.track.attempt.began_s = work.now_s
-        sending = asyncio.ensure_future(self.creator.send(work.uid, work.track))
+        sending = asyncio.ensure_future(self.binder.send(work.uid, work.track))
         try:
             done, _ = await asyncio.wait({sending}, timeout=_TELL_SILENCE_AFTER_SECONDS)
             if not done and not work.track.refusals:  # the last refusal says more than that this create takes long
@@ -187,7 +231,7 @@ class Placer:
 
     def _try_within_quota(self, uid: str) -> None:
         # The server counts the quota anew a moment later, so the pauses between further tries are short again.
-        track = self._state.tracks.get(uid)
+        track = self._tracks.get(uid)
         if track is not None:
             track.refusals = 0
         self.cause_is_gone(uid, PlacedReason.QUOTA_EXCEEDED)
@@ -222,9 +266,13 @@ class Placer:
             self._queue.add_after(work.uid, left)
             return False
         try:
-            self.creator.start_anywhere(work.sandbox, track, ask)
+            percent = self._state.flags.parameters.overcommit_percent
+            body = build_unplaced_pod(
+                work.sandbox, work.next_attempt, ask, overcommit_percent=percent, run_as=self._user_of(work)
+            )
         except PodSpecError:
             return False  # no node will ever do
+        self._open_attempt(work, "", body, None)
         return True
 
     def _retry_unbindable_nodes(self, work: Work) -> bool:
@@ -253,3 +301,14 @@ class Placer:
         self._queue.add_after(work.uid, pause)
         ask = track.ask[1] if track.ask is not None else None
         await self._writer.write_waiting(work, reason, message, ask=ask)
+
+
+def refusal_reason(error: ApiError) -> PlacedReason:
+    """Return the condition reason for a definite refusal by namespace or policy."""
+    if any(sign in error.message for sign in _POLICY_SIGNS):  # policies and webhooks choose reason and code at will
+        return PlacedReason.REFUSED_BY_POLICY
+    if error.reason in {"Invalid", "BadRequest"} or error.status in {400, 413, 422}:
+        return PlacedReason.INVALID_POD
+    if "exceeded quota" in error.message:
+        return PlacedReason.QUOTA_EXCEEDED
+    return PlacedReason.REFUSED_BY_POLICY

@@ -14,13 +14,15 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.memory import Track
 from sandberth.core.constraints import Term
 from sandberth.core.fit import Ask
+from sandberth.core.quantity import cpu_millicores, whole_bytes
+from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
-from sandberth.kube.building import ask_of
-from sandberth.kube.constraints import RuntimeClass, volume_terms
+from sandberth.kube.building import base_pod_spec
+from sandberth.kube.constraints import RuntimeClass, constraints_of, volume_terms
 from sandberth.kube.errors import ApiError
 from sandberth.kube.paths import claim_path, namespace_path, runtime_class_path, volume_path
-from sandberth.kube.pods import PodSpecError
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.pods import PodSpecError, spec_requests
+from sandberth.kube.sandbox import Sandbox, SandboxSpec
 from sandberth.kube.template import claims_of, parse_host_features, sandbox_refusals
 
 _MOST_CLAIMS = 16  # looked up for one placement; of the others kube-scheduler tells
@@ -95,3 +97,48 @@ class Review:
         if found is None:
             raise PodSpecError(f"podTemplate.spec.runtimeClassName: there is no RuntimeClass {name}")
         return msgspec.convert(found, RuntimeClass)
+
+
+def ask_of(
+    spec: SandboxSpec, runtime_class: RuntimeClass | None = None, volumes: tuple[tuple[Term, ...], ...] = ()
+) -> Ask:
+    """Return what a Sandbox asks of a node; `volumes` says of each that it claims where it can be mounted.
+
+    With a template the nominal size is, where it is not given, the effective request.
+    Raises PodSpecError, whose text names the field.
+    """
+    pod_spec = base_pod_spec(spec)
+    counted = pod_spec
+    if runtime_class is not None and runtime_class.pod_overhead and not pod_spec.get("overhead"):
+        counted = {**pod_spec, "overhead": runtime_class.pod_overhead}  # one that is given must be the same
+    try:
+        requests = spec_requests(counted)
+    except PodSpecError as error:
+        raise PodSpecError(f"podTemplate.spec: {error}") from error
+    _refuse_negative(requests)
+    cpu, memory = spec.resources.cpu, spec.resources.memory
+    return Ask(
+        nominal=Resources(
+            requests.cpu_millicores if cpu is None else cpu_millicores(cpu),
+            requests.memory_bytes if memory is None else whole_bytes(memory),
+        ),
+        requests=requests,
+        divides_cpu=spec.image is not None,
+        constraints=constraints_of(
+            pod_spec, architecture=spec.placement.architecture, runtime_class=runtime_class, volumes=volumes
+        ),
+        preferred_node=spec.placement.preferred_node,
+    )
+
+
+def _refuse_negative(requests: Requests) -> None:
+    """Raise PodSpecError for a request below zero: the server refuses it, but it must not even be reserved."""
+    amounts = {
+        "cpu": requests.cpu_millicores,
+        "memory": requests.memory_bytes,
+        "ephemeral-storage": requests.ephemeral_storage_bytes,
+        **dict(requests.extended),
+    }
+    for name, amount in amounts.items():
+        if amount < 0:
+            raise PodSpecError(f"podTemplate.spec: the request for {name} is negative")

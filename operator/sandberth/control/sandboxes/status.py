@@ -1,13 +1,11 @@
 """From what is known of a Sandbox to its status, and from two statuses to the smallest patch between them."""
 
-from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 from sandberth.control.sandboxes.podends import UNSEEN_EXITS
-from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Ask
-from sandberth.core.placement import Decision, Parameters
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import (
@@ -16,10 +14,10 @@ from sandberth.kube.names import (
     ReadyReason,
     SandboxCondition,
 )
-from sandberth.kube.objects import next_condition
+from sandberth.kube.objects import moment, next_condition
 from sandberth.kube.pods import ORDINARY_WAITS, PodFacts
-from sandberth.kube.sandbox import MAX_CANDIDATES, Candidate, DecisionFlags, NominalSize, SandboxStatus
 from sandberth.kube.sandbox import Decision as DecisionStatus
+from sandberth.kube.sandbox import NominalSize, SandboxStatus
 
 _TELLING_WAITS = {  # a container's own reason -> the Sandbox's
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
@@ -245,108 +243,7 @@ def loss_message(pod: PodFacts) -> str:
     )
 
 
-# --- decisions ---
-
-
-def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> DecisionStatus:
-    """Return a decision as it stands in the status."""
-    chosen = decision.chosen
-    k = "all" if parameters.sample_size is None else str(parameters.sample_size)
-    overcommit = parameters.overcommit_percent
-    if chosen is not None:
-        overcommit = chosen.node.overcommit_percent(overcommit)
-    return DecisionStatus(
-        attempt=attempt,
-        node=chosen.node.facts.name if chosen else None,
-        score=round(chosen.score, 6) if chosen else None,
-        view=parameters.view.value,
-        flags=DecisionFlags(
-            k=k, overcommit_percent=overcommit, alpha=parameters.alpha_percent, sampler=parameters.sampler.value
-        ),
-        sampled=decision.compared,
-        candidates=tuple(
-            Candidate(
-                node=candidate.node.facts.name,
-                score=round(candidate.score, 6),
-                accounted=format_cpu(candidate.accounted_cpu),
-                in_progress=candidate.in_progress,
-                report_age_seconds=None
-                if candidate.report_age_seconds is None
-                else max(0, int(candidate.report_age_seconds)),
-            )
-            for candidate in decision.candidates[:MAX_CANDIDATES]
-        ),
-        rejected={str(why): count for why, count in sorted(decision.rejected.items())},
-        decided_at=now,
-    )
-
-
-def placed_message(
-    decision: Decision, parameters: Parameters, ask: Ask, ignored: Sequence[str], left_to_scheduler: Sequence[str] = ()
-) -> str:
-    """Return why this node, in a sentence or two, and what leaves the binding to kube-scheduler."""
-    chosen = decision.chosen
-    if chosen is None:
-        return ""
-    name = chosen.node.facts.name
-    if decision.preferred:
-        parts = [f"{name} is the preferred node and has room"]
-    else:
-        count = decision.compared
-        tied = sum(candidate.score == chosen.score for candidate in decision.candidates)
-        how = "lowest load" if tied == 1 else f"lowest load (as {tied - 1} more, chosen by chance)"
-        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} view"]
-    if decision.preferred is False:
-        why = decision.preferred_rejection or "there is no such node"
-        parts.append(f"the preferred node {ask.preferred_node} was not eligible: {why}")
-    if decision.second_choice:
-        parts.append("it has no fresh report, and no node that has one was eligible")
-    if left_to_scheduler:
-        parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
-    avoided = ask.constraints.avoided_taints(chosen.node.facts)
-    if avoided and not decision.preferred:
-        parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
-    if ignored:
-        parts.append(f"not scored: {', '.join(ignored)}")
-    return "; ".join(parts)
-
-
-def no_node_message(decision: Decision, node_count: int, ask: Ask) -> str:
-    """Return why no node could take a Sandbox, by counts."""
-    if node_count == 0:
-        return "the cluster has no nodes"
-    counts = sorted(decision.rejected.items(), key=lambda item: (-item[1], item[0]))
-    text = ", ".join(f"{count} {why}" for why, count in counts)
-    message = f"0 of {node_count} nodes are eligible: {text}"
-    if decision.preferred is False and decision.preferred_rejection is None:
-        message += f"; the preferred node {ask.preferred_node} does not exist"
-    constraints, requests = ask.constraints, ask.requests
-    needs = {
-        Rejection.NODE_SELECTOR: [f"the label {key}={value}" for key, value in constraints.node_selector],
-        Rejection.ARCHITECTURE: [f"the architecture {constraints.architecture}"],
-        Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],
-        Rejection.EXTENDED: [f"{amount} free {name}" for name, amount in requests.extended],
-        Rejection.HOST_PORT: [f"{protocol} port {port} free" for _, protocol, port in requests.host_ports],
-    }
-    if missing := [need for why, _ in counts for need in needs.get(why, ())]:
-        message += f"; it needs a node with {', '.join(missing)}: add one, or change the Sandbox"
-    return message
-
-
 # --- patches ---
-
-
-def moment(text: str | None) -> datetime | None:
-    """Return an instant from the API's text; None for none, and for one beyond the years that there are here."""
-    try:
-        return datetime.fromisoformat(text) if text else None
-    except ValueError:
-        return None
-
-
-def utc(seconds: float) -> datetime:
-    """Return an instant from seconds since the epoch, to the second as the API stores it."""
-    return datetime.fromtimestamp(int(seconds), UTC)
 
 
 def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Ask
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, SandboxCondition
-from sandberth.kube.objects import Condition
+from sandberth.kube.objects import Condition, utc
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, SandboxStatus
 
@@ -133,7 +133,7 @@ class StatusWriter:
             status="True" if status.get("nodeName") else "False",
             reason=PlacedReason.INVALID_POD,
             message=message,
-            last_transition_time=statuses.utc(self._state.wall_s()),
+            last_transition_time=utc(self._state.wall_s()),
             observed_generation=generation,
         )
         changes = {"conditions": [condition.to_api(), *others], "observedGeneration": generation}

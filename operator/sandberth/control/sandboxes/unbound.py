@@ -1,6 +1,5 @@
 """A Pod that kube-scheduler has yet to bind: what is told of it, and when its node is given up."""
 
-from sandberth.control.backoff import pause_seconds
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
@@ -11,6 +10,7 @@ from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.pods import PodFacts
+from sandberth.kube.retries import pause_seconds
 
 _NODES_BEFORE_A_REST = 3  # that many nodes in a row are tried where kube-scheduler cannot bind a Pod
 _TELL_AFTER_SECONDS = 1.5

@@ -32,6 +32,11 @@ class Work:
         """The number of the last attempt that stands in the status, 0 before the first."""
         return self.status.placement.attempt if self.status.placement is not None else 0
 
+    @property
+    def next_attempt(self) -> int:
+        """The number of the attempt that is due."""
+        return 1 + max(self.track.last_number, self.stored_attempt)
+
     def number_of(self, pod: PodFacts) -> int:
         """Return the n of a Pod's attempt ID `<uid>.<n>`; 1 where the label was tampered with.
 

@@ -16,13 +16,12 @@ from prometheus_client import (
 )
 
 from sandberth import __version__
-from sandberth.control.outcomes import Outcome
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision
 from sandberth.core.views import View
 from sandberth.kube.names import FinishedReason, PlacedReason
 from sandberth.kube.paths import resource_of
-from sandberth.kube.retries import Failure
+from sandberth.kube.retries import Failure, Outcome
 
 disable_created_metrics()  # type: ignore[no-untyped-call]  # when a counter began: as many series again, which nobody asks for
 _DECISION_BUCKETS = (25e-6, 50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 100e-3)

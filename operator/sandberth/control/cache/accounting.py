@@ -1,0 +1,68 @@
+"""Converts Pods and node reports to the values that the ledger counts."""
+
+from collections.abc import Callable
+
+from sandberth.core.ledger import PodHolding
+from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
+from sandberth.core.report import Report
+from sandberth.core.resources import Resources
+from sandberth.kube.nodecapacity import Amounts
+from sandberth.kube.nodecapacity import Report as ReportModel
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
+
+
+def holding_of(pod: PodFacts) -> PodHolding:
+    """Return what a Pod holds on its node, as the ledger counts it; a Pod that is not ours holds its requests.
+
+    A Sandbox's Pod that is not bound yet holds its room where it is to be bound.
+    """
+    own = pod.attempt_id is not None
+    return PodHolding(
+        pod_uid=pod.uid,
+        attempt_id=pod.attempt_id,
+        node_name=pod.node_name,
+        nominal=pod.nominal,  # also of a Sandbox's Pod that lost its label: it is the requests where no Sandbox owns it
+        requests=pod.requests,
+        starting=own and pod.phase == "Pending",
+    )
+
+
+def report_of(history: str, report: ReportModel) -> Report:
+    """Return a report in the core's terms. Raises ValueError, naming the field, where one cannot be read."""
+    sandboxes: dict[str, Resources] = {}
+    for index, line in enumerate(report.sandboxes):
+        try:
+            attempt_id, cpu, memory = parse_line(line)
+        except ValueError as error:
+            raise ValueError(f"status.report.sandboxes[{index}]: {error}") from error
+        if attempt_id in sandboxes:
+            raise ValueError(f"status.report.sandboxes[{index}]: {attempt_id} is listed twice")
+        sandboxes[attempt_id] = Resources(cpu, memory)
+    return Report(
+        history=history,
+        epoch=report.epoch,
+        sequence=report.sequence,
+        node_uid=report.node_uid,
+        interval_seconds=report.interval_seconds,
+        complete=report.complete,
+        allocated=_resources("allocated", report.allocated),
+        used=None if report.used is None else _resources("used", report.used),
+        sandboxes=sandboxes,
+    )
+
+
+def _resources(field: str, amounts: Amounts) -> Resources:
+    return Resources(
+        _amount(cpu_millicores, f"{field}.cpu", amounts.cpu), _amount(whole_bytes, f"{field}.memory", amounts.memory)
+    )
+
+
+def _amount(parse: Callable[[str], int], field: str, text: str) -> int:
+    try:
+        amount = parse(text)
+    except QuantityError as error:
+        raise ValueError(f"status.report.{field}: {error}") from error
+    if not 0 <= amount <= MAX_AMOUNT:
+        raise ValueError(f"status.report.{field}: {text!r} is {'below zero' if amount < 0 else 'more than 2^63 - 1'}")
+    return amount

@@ -1,0 +1,31 @@
+"""Events about nodes: orphaned sandboxes, and an overcommitment that looks like a mistake."""
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.telemetry.events import About
+from sandberth.core.fleet import Node
+from sandberth.flags import low_overcommit
+from sandberth.kube import names
+
+ZOMBIES = "Zombies"
+
+
+def tell_zombies(state: State, node: Node) -> None:
+    """Tell of a node that still runs sandboxes whose Pods are gone; one beyond what may be told now comes later."""
+    count = node.account.zombies
+    if not count:
+        return
+    about, now_s = About("v1", "Node", "default", node.facts.name, node.facts.uid), state.now_s()
+    if state.events.has_room(about, ZOMBIES, now_s):
+        message = (
+            f"still runs {count} sandboxes whose Pods are gone, as after a force-delete; only its report shows them"
+        )
+        state.events.tell(state.metrics, now_s, about, ZOMBIES, message)
+
+
+def tell_low_overcommit(state: State, node: Node) -> None:
+    """Warn of a NodeCapacity whose overcommitPercent looks like a factor."""
+    capacity = state.streams.capacities.by_name("", node.facts.name)
+    message = low_overcommit("spec.overcommitPercent", node.settings.overcommit_percent)
+    if capacity is not None and message is not None:
+        about = About(names.API_VERSION, names.NODECAPACITY_KIND, "default", capacity.name, capacity.uid)
+        state.events.tell(state.metrics, state.now_s(), about, names.LOW_OVERCOMMIT, message, case=message)

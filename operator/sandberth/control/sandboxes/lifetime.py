@@ -1,0 +1,104 @@
+"""Ends Sandboxes: start deadline, shutdown time, final status, and removal after the TTL."""
+
+from dataclasses import dataclass
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.queue.workqueue import WorkQueue
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.placing import Placer
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.work import Work
+from sandberth.kube.names import FinishedReason, Phase, SandboxCondition
+from sandberth.kube.pods import PodFacts
+
+_MOST_CLOCK_SKEW_SECONDS = 86_400.0
+
+
+@dataclass(frozen=True, slots=True)
+class Lifetime:
+    """Applies `spec.lifetime`."""
+
+    _state: State
+    _reader: Reader
+    _writer: StatusWriter
+    _remover: Remover
+    _placer: Placer
+    _queue: WorkQueue[str]
+
+    async def start_deadline_passed(self, work: Work, pod: PodFacts) -> bool:
+        """End a Sandbox whose Pod did not run in time; return False while there is time."""
+        if pod.phase != "Pending" or pod.deleting or not pod.created_at:
+            return False
+        deadline = work.sandbox.spec.lifetime.start_deadline_seconds
+        left = deadline - self.age_seconds(work, pod)
+        if left > 0:
+            self._queue.add_after(work.uid, left)
+            return False
+        message = f"the Pod did not run within {deadline} s"
+        if not pod.bound:
+            message += ": kube-scheduler did not bind it"
+        if pod.waiting_reason:
+            message += f": {pod.waiting_reason} {pod.waiting_message}".rstrip()
+        await self.finish(work, Phase.FAILED, FinishedReason.START_DEADLINE_EXCEEDED, message, pod=pod)
+        return True
+
+    def age_seconds(self, work: Work, pod: PodFacts) -> float:
+        """Return how long this process has known a Pod. Its creationTimestamp comes from another clock."""
+        track = work.track
+        if track.pod_made is None or track.pod_made[0] != pod.uid:
+            track.pod_made = (pod.uid, work.now_s)
+        return work.now_s - track.pod_made[1]
+
+    async def expired(self, work: Work, pod: PodFacts | None) -> bool:
+        """End a Sandbox whose shutdown time has come; False while there is time, or if it has ended by itself."""
+        shutdown = work.sandbox.spec.lifetime.shutdown_time
+        if shutdown is None or (pod is not None and pod.terminal):
+            return False
+        left = shutdown.timestamp() - self._state.wall_s()
+        if left > 0:
+            self._queue.add_after(work.uid, left)
+            return False
+        if work.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
+            phase, message = Phase.SUCCEEDED, "the shutdown time has come"
+        else:
+            phase, message = Phase.FAILED, statuses.never_started_message(work.status)
+        await self.finish(work, phase, FinishedReason.EXPIRED, message, pod=pod)
+        return True
+
+    async def finish(
+        self, work: Work, phase: Phase, reason: FinishedReason, message: str, *, pod: PodFacts | None = None
+    ) -> None:
+        """Write the final status."""
+        self._placer.waits_no_more(work)
+        await self._writer.write_finished(work, phase, reason, message, pod=pod)
+
+    async def after_end(self, work: Work, pod: PodFacts | None) -> None:
+        """A final Sandbox: a Pod that still runs goes, and the object goes when its time has come."""
+        self._placer.waits_no_more(work)
+        if pod is not None and not pod.terminal:
+            await self._remover.remove(work, pod)
+        ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, self._seconds_since_end(work)
+        if ttl is None:
+            return
+        left = ttl - age
+        if left > 0:
+            self._queue.add_after(work.uid, left)
+        elif not await self._reader.is_current(work):
+            self._queue.add(work.uid)
+        elif not await self._state.api.delete_sandbox(
+            work.sandbox.namespace, work.sandbox.name, work.uid, work.seen.resource_version
+        ):
+            await self._reader.reread(work)  # its time may have been changed
+
+    def _seconds_since_end(self, work: Work) -> float:
+        """Return how long this process has known that a Sandbox has ended. Its finishedAt comes from a node's clock.
+
+        An age that no clock skew explains counts too: else a TTL longer than the time between restarts would never end.
+        """
+        if work.track.ended_s is None:
+            finished = work.status.condition(SandboxCondition.FINISHED)
+            age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
+            work.track.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
+        return work.now_s - work.track.ended_s

@@ -1,0 +1,204 @@
+"""Follows a Sandbox's Pod: writes its state to the status, and decides what follows when it ends or is lost."""
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.queue.workqueue import WorkQueue
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.lifetime import Lifetime
+from sandberth.control.sandboxes.memory import LONGEST_EXCLUSION_SECONDS, Exclusion
+from sandberth.control.sandboxes.placing import Placer
+from sandberth.control.sandboxes.podends import Ending, ending_of
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.unbound import Unbound
+from sandberth.control.sandboxes.work import Work
+from sandberth.kube.names import FinishedReason, Phase, PlacedReason
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.retries import pause_seconds
+
+MAX_FAILED_STARTS = 3
+_LOSSES_FORGOTTEN_SECONDS = 600.0
+_FIRST_BLIND_RETRY_SECONDS = 15.0
+_START_UNTOLD_SECONDS = 0.05
+_START_UNTOLD_SECONDS_A_CREATE = 0.2  # for each other create that was under way
+_LONGEST_START_UNTOLD_SECONDS = 10.0  # clients give up on Sandboxes without a node
+
+
+@dataclass(frozen=True, slots=True)
+class Pods:
+    """Reconciles Sandboxes that have a Pod, or had one."""
+
+    _state: State
+    _reader: Reader
+    _writer: StatusWriter
+    _remover: Remover
+    _placer: Placer
+    _queue: WorkQueue[str]
+    _unbound: Unbound
+    _lifetime: Lifetime
+
+    async def follow(self, work: Work, pod: PodFacts) -> None:
+        """There is a Pod: the status says what it does."""
+        self._placer.waits_no_more(work)
+        number = work.number_of(pod)
+        work.track.last_number = max(work.track.last_number, number)
+        if _is_outdated(work, pod):
+            await self._remover.remove(work, pod)
+            return
+        if pod.terminal:
+            await self._ended(work, pod)
+            return
+        if not pod.bound:
+            if await self._unbound.gives_up(work, pod):
+                return
+            if not self._unbound.is_worth_telling(work, pod):
+                pod = replace(pod, unschedulable=None)
+        if self._may_soon_run(work, pod):
+            return
+        node_is_gone = await self._reader.node_is_gone(pod)
+        work.track.taken_by = pod.disruption
+        if node_is_gone:
+            work.track.taken_by = f"node {pod.node_name} is gone"
+            await self._remover.remove(work, pod)  # the Pod is lost, whatever it says
+        elif await self._lifetime.start_deadline_passed(work, pod):
+            return
+        node = self._state.fleet.by_name(pod.node_name)
+        record, message = work.record_of(pod)
+        await self._writer.write(
+            work,
+            statuses.pod_status(
+                work.status,
+                pod,
+                attempt=number,
+                generation=work.sandbox.generation,
+                now=work.now,
+                node_ready=node_is_gone or node is None or node.facts.ready,
+                taken_by=work.track.taken_by,
+                placed_message=message,
+                record=record,
+            ),
+        )
+        work.track.record = work.track.ask = None  # it stands in the status from here, and they are large
+        work.track.warnings = ()
+        if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
+            work.track.refusals = work.track.failed_starts = work.track.node_refusals = work.track.unschedulables = 0
+            self._count_start(work, pod)
+
+    def _count_start(self, work: Work, pod: PodFacts) -> None:
+        metrics, made, now_s = self._state.metrics, work.track.pod_made, self._state.now_s()
+        if made is not None and made[0] == pod.uid:
+            metrics.pod_start_seconds.observe(now_s - made[1])
+        if not work.track.has_run:
+            work.track.has_run = True
+            metrics.start_seconds.observe(now_s - work.track.first_seen_s)
+
+    def _may_soon_run(self, work: Work, pod: PodFacts) -> bool:
+        """Return whether the first status of a new Pod waits a moment for its start: one write then says both.
+
+        In a burst the start is seen later, by as much as there is to do, and a status less is worth more.
+        """
+        is_new = pod.bound and pod.phase == "Pending" and not pod.deleting and not pod.waiting_message
+        if not is_new or work.status.node_name is not None or work.stored_attempt >= work.number_of(pod):
+            return False
+        others = max(0, work.track.made_beside - 1)
+        patience = _START_UNTOLD_SECONDS + _START_UNTOLD_SECONDS_A_CREATE * others
+        longest = min(_LONGEST_START_UNTOLD_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)
+        left = min(patience, longest) - self._lifetime.age_seconds(work, pod)
+        if left > 0:
+            self._queue.add_after(work.uid, left)
+        return left > 0
+
+    async def lost(self, work: Work) -> bool:
+        """No Pod where one was: store that the attempt ended, or end the Sandbox; False if none was ever there."""
+        placed = work.status.node_name is not None
+        number = max(work.track.last_number, work.stored_attempt)
+        if not placed and number == work.stored_attempt:
+            return False
+        if not await self._reader.pod_is_gone(work):
+            return True
+        why = f": {work.track.taken_by}" if work.track.taken_by else ""
+        if placed and work.sandbox.spec.recovery == "Never":
+            message = f"the Pod on {work.status.node_name} is gone, and recovery is Never{why}"
+            await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, message)
+            return True
+        gone = f"the Pod on {work.status.node_name} is gone" if placed else "the Pod went before it was recorded"
+        message = gone + why
+        self._count_loss(work, number)
+        await self._writer.write_attempt_ended(work, number, PlacedReason.POD_LOST, message)
+        return True
+
+    def _count_loss(self, work: Work, number: int) -> None:
+        """Have a lost Pod replaced at once, and one of many in a row after a growing pause: something removes them."""
+        track = work.track
+        if number <= track.lost_attempt:
+            return
+        recent = track.losses and work.now_s - track.lost_at_s < _LOSSES_FORGOTTEN_SECONDS
+        track.losses = track.losses + 1 if recent else 1
+        track.lost_attempt, track.lost_at_s = number, work.now_s
+        if track.losses > 1:
+            track.next_attempt_at_s = work.now_s + pause_seconds(track.losses - 1, self._state.rng)
+
+    async def _ended(self, work: Work, pod: PodFacts) -> None:
+        """The Pod is terminal: the program's own end is final, everything else is made good."""
+        number = work.number_of(pod)
+        if work.status.node_name is None and work.stored_attempt >= number:
+            await self._remover.remove(work, pod)  # its end is stored
+            return
+        ending = ending_of(pod)
+        why = statuses.loss_message(pod) if ending is Ending.LOST else statuses.exit_message(pod)
+        if ending is Ending.COMPLETED:
+            await self._lifetime.finish(work, Phase.SUCCEEDED, FinishedReason.COMPLETED, why, pod=pod)
+        elif ending is Ending.FAILED:
+            await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, why, pod=pod)
+        elif ending is Ending.LOST and work.sandbox.spec.recovery == "Never":
+            message = f"the Pod was lost on {pod.node_name}, and recovery is Never: {why}"
+            await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, message, pod=pod)
+        elif ending is Ending.LOST:
+            self._count_loss(work, number)
+            message = f"the Pod was lost on {pod.node_name}: {why}"
+            await self._writer.write_attempt_ended(work, number, PlacedReason.POD_LOST, message)
+        elif self._count_refusal(work, pod, ending) >= MAX_FAILED_STARTS:
+            message = f"{MAX_FAILED_STARTS} Pods failed before they ran; the last on {pod.node_name}: {why}"
+            await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, message, pod=pod)
+        else:
+            message = work.track.last_node_refusal = f"refused by {pod.node_name}: {why}"
+            await self._writer.write_attempt_ended(work, number, PlacedReason.NODES_REFUSED, message)
+
+    def _count_refusal(self, work: Work, pod: PodFacts, ending: Ending) -> int:
+        """Keep the Sandbox from the node that did not run its Pod; return how many Pods failed before they ran."""
+        track = work.track
+        if track.counted_pod == pod.uid:
+            return track.failed_starts
+        track.counted_pod = pod.uid
+        if ending is Ending.NEVER_RAN:
+            track.failed_starts += 1
+        node = self._state.fleet.by_name(pod.node_name)
+        if node is not None:
+            track.node_refusals += 1
+            count, rng, longest = track.node_refusals, self._state.rng, LONGEST_EXCLUSION_SECONDS
+            pause = pause_seconds(count, rng, longest=longest)
+            # A kubelet may lack what the API does not show, and then nothing shows that it has it again either.
+            blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
+            track.excluded[node.facts.uid] = Exclusion(
+                work.now_s + pause, node.changes, expires_s=work.now_s + blind_pause
+            )
+        return track.failed_starts
+
+
+def _is_outdated(work: Work, pod: PodFacts) -> bool:
+    """Return whether the spec was corrected after this Pod was made and before Placed was written.
+
+    A Pod of a later generation than the Sandbox's says that we have not seen the newest Sandbox yet. Another lifetime
+    changes no Pod; whether that is all that changed is known only to the process that made it.
+    """
+    return (
+        work.status.node_name is None
+        and work.stored_attempt < work.number_of(pod)  # else Placed was written, and somebody cleared the node's name
+        and pod.generation is not None
+        and pod.generation < work.sandbox.generation
+        and work.track.made_from != (pod.generation, work.sandbox.spec.substance)
+    )

@@ -1,0 +1,58 @@
+"""An attempt to get a Pod onto a node, and what is remembered between attempts."""
+
+from dataclasses import dataclass
+from typing import Self
+
+from sandberth.control.scheduling.bindings import Binding
+from sandberth.kube.sandbox import Decision
+
+
+@dataclass(slots=True)
+class Attempt:
+    """A create whose outcome is not known yet; the same body is sent until it is.
+
+    `node_name` is the node that it is aimed at: bound to it, or pinned for kube-scheduler to bind; "" for any.
+    `tries` counts the sends that had no definite answer: each of them may have been carried out.
+    """
+
+    number: int
+    attempt_id: str
+    node_name: str
+    binding: Binding
+    tries: int = 0
+    began_s: float | None = None  # when it was sent first
+    not_before_s: float = 0.0  # when the server wants to hear of it again
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """How an attempt's node was chosen, until the status tells it: as JSON, an eighth of the model's size.
+
+    In a burst thousands wait for that, and what they leave between what stays is not given back.
+    """
+
+    number: int
+    content: bytes
+    message: str
+
+    @classmethod
+    def of(cls, number: int, decision: Decision, message: str) -> Self:
+        """Return the record of one attempt."""
+        return cls(number, decision.model_dump_json(by_alias=True, exclude_none=True).encode(), message)
+
+    def decision(self) -> Decision:
+        """Return the decision."""
+        return Decision.model_validate_json(self.content)
+
+
+@dataclass(slots=True)
+class Attempts:
+    """The attempts of one owner of a Pod. At most one is open at a time."""
+
+    first_seen_s: float
+    attempt: Attempt | None = None
+    record: Record | None = None  # of the last create
+    warnings: tuple[str, ...] = ()  # of the API server about the last create, until the status has them
+    last_number: int = 0  # the largest attempt number seen in its Pods
+    pod_made: tuple[str, float] | None = None  # UID of the Pod, and when it was made by our own clock
+    made_beside: int = 0  # how many creates were under way, or wanted to be, when it was made

@@ -1,0 +1,96 @@
+"""Describes a placement decision for the status: its numbers, and a message."""
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from sandberth.core.constraints import Rejection
+from sandberth.core.fit import Ask
+from sandberth.core.placement import Decision, Parameters
+from sandberth.core.quantity import format_cpu
+from sandberth.kube.sandbox import MAX_CANDIDATES, Candidate, DecisionFlags
+from sandberth.kube.sandbox import Decision as DecisionStatus
+
+
+def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> DecisionStatus:
+    """Return a decision as it stands in the status."""
+    chosen = decision.chosen
+    k = "all" if parameters.sample_size is None else str(parameters.sample_size)
+    overcommit = parameters.overcommit_percent
+    if chosen is not None:
+        overcommit = chosen.node.overcommit_percent(overcommit)
+    return DecisionStatus(
+        attempt=attempt,
+        node=chosen.node.facts.name if chosen else None,
+        score=round(chosen.score, 6) if chosen else None,
+        view=parameters.view.value,
+        flags=DecisionFlags(
+            k=k, overcommit_percent=overcommit, alpha=parameters.alpha_percent, sampler=parameters.sampler.value
+        ),
+        sampled=decision.compared,
+        candidates=tuple(
+            Candidate(
+                node=candidate.node.facts.name,
+                score=round(candidate.score, 6),
+                accounted=format_cpu(candidate.accounted_cpu),
+                in_progress=candidate.in_progress,
+                report_age_seconds=None
+                if candidate.report_age_seconds is None
+                else max(0, int(candidate.report_age_seconds)),
+            )
+            for candidate in decision.candidates[:MAX_CANDIDATES]
+        ),
+        rejected={str(why): count for why, count in sorted(decision.rejected.items())},
+        decided_at=now,
+    )
+
+
+def placed_message(
+    decision: Decision, parameters: Parameters, ask: Ask, ignored: Sequence[str], left_to_scheduler: Sequence[str] = ()
+) -> str:
+    """Return why this node, in a sentence or two, and what leaves the binding to kube-scheduler."""
+    chosen = decision.chosen
+    if chosen is None:
+        return ""
+    name = chosen.node.facts.name
+    if decision.preferred:
+        parts = [f"{name} is the preferred node and has room"]
+    else:
+        count = decision.compared
+        tied = sum(candidate.score == chosen.score for candidate in decision.candidates)
+        how = "lowest load" if tied == 1 else f"lowest load (as {tied - 1} more, chosen by chance)"
+        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} view"]
+    if decision.preferred is False:
+        why = decision.preferred_rejection or "there is no such node"
+        parts.append(f"the preferred node {ask.preferred_node} was not eligible: {why}")
+    if decision.second_choice:
+        parts.append("it has no fresh report, and no node that has one was eligible")
+    if left_to_scheduler:
+        parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
+    avoided = ask.constraints.avoided_taints(chosen.node.facts)
+    if avoided and not decision.preferred:
+        parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
+    if ignored:
+        parts.append(f"not scored: {', '.join(ignored)}")
+    return "; ".join(parts)
+
+
+def no_node_message(decision: Decision, node_count: int, ask: Ask) -> str:
+    """Return why no node could take a Sandbox, by counts."""
+    if node_count == 0:
+        return "the cluster has no nodes"
+    counts = sorted(decision.rejected.items(), key=lambda item: (-item[1], item[0]))
+    text = ", ".join(f"{count} {why}" for why, count in counts)
+    message = f"0 of {node_count} nodes are eligible: {text}"
+    if decision.preferred is False and decision.preferred_rejection is None:
+        message += f"; the preferred node {ask.preferred_node} does not exist"
+    constraints, requests = ask.constraints, ask.requests
+    needs = {
+        Rejection.NODE_SELECTOR: [f"the label {key}={value}" for key, value in constraints.node_selector],
+        Rejection.ARCHITECTURE: [f"the architecture {constraints.architecture}"],
+        Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],
+        Rejection.EXTENDED: [f"{amount} free {name}" for name, amount in requests.extended],
+        Rejection.HOST_PORT: [f"{protocol} port {port} free" for _, protocol, port in requests.host_ports],
+    }
+    if missing := [need for why, _ in counts for need in needs.get(why, ())]:
+        message += f"; it needs a node with {', '.join(missing)}: add one, or change the Sandbox"
+    return message
