@@ -15,21 +15,13 @@ LINK = re.compile(r"(?<=\]\()([^)#\s:]+)(?=[)#])")  # a relative one, without it
 
 
 def navigation(index: str) -> list[dict[str, list[str]]]:
-    """Return the sections of the index page, each with the pages it links to; a README.md stands for its folder."""
+    """Return the sections of the index page, each with the pages it links to."""
     sections = []
     for section in index.split("\n## ")[1:]:
         heading, _, body = section.partition("\n")
-        pages = [page for link in LINK.findall(body) for page in _pages(link)]
+        pages = [_in_site(PurePosixPath("README.md"), link) for link in LINK.findall(body)]
         sections.append({heading.strip(): pages})
     return sections
-
-
-def _pages(link: str) -> list[str]:
-    page = PurePosixPath(link)
-    if page.name != "README.md" or ".." in page.parts:
-        return [_in_site(PurePosixPath("README.md"), link)]
-    others = sorted(path.name for path in (DOCS / page.parent).glob("*.md") if path.name != page.name)
-    return [link, *(str(page.parent / name) for name in others)]
 
 
 def _in_site(page: PurePosixPath, link: str) -> str:

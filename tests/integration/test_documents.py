@@ -1,4 +1,4 @@
-"""The commands of README, tutorial and how-to pages, run as a reader would: in one shell, on a bed of their own."""
+"""The commands of the manual, run as a reader would: in one shell, on a local cluster of their own."""
 
 import os
 import select
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from sandberth.cluster.places import cache_directory
-from tests.documents import blocks, difference
+from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference
 
 pytestmark = pytest.mark.integration
 
@@ -119,13 +119,13 @@ def run_all(shell: Shell, page: str) -> None:
             assert differs is None, f"{page}:{block.line}: {differs}"
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md"])
+@pytest.mark.parametrize("page", PAGES_FROM_A_CHECKOUT)
 def test_a_page_can_be_followed_from_a_fresh_checkout(shell: Shell, page: str) -> None:
     run_all(shell, page)
 
 
-def test_the_how_to_pages_do_what_they_say(shell: Shell) -> None:
+def test_the_examples_for_a_running_cluster_do_what_they_say(shell: Shell) -> None:
     assert shell.run(START).code == 0
 
-    for page in sorted((ROOT / "docs" / "how-to").glob("*.md")):
-        run_all(shell, f"docs/how-to/{page.name}")
+    for page in PAGES_ON_A_CLUSTER:
+        run_all(shell, page)

@@ -81,7 +81,7 @@ def place(bed: KindBed, namespace: str, **fields: object) -> Object:
 def usage_in_the_score(bed: KindBed, placement: Object, node: str) -> float | None:
     """Return the millicores that a decision counted as used on a node, None where it did not compare that node.
 
-    score = (asked + accounted + alpha x used) / (R x allocatable), see docs/concepts.md
+    score = (asked + accounted + alpha x used) / (R x allocatable), see docs/placement.md
     """
     found = [each for each in placement["candidates"] if each["node"] == node]
     if not found:

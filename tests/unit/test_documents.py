@@ -1,14 +1,13 @@
 """How pages are taken apart and compared; which of their blocks are not run."""
 
-import re
 from pathlib import Path
 
 import pytest
 
-from tests.documents import Block, blocks, difference
+from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, Block, blocks, difference
 
 ROOT = Path(__file__).parents[2]
-PAGES = ["README.md", "docs/tutorial.md", *(f"docs/how-to/{page.name}" for page in (ROOT / "docs/how-to").glob("*.md"))]
+PAGES = (*PAGES_FROM_A_CHECKOUT, *PAGES_ON_A_CLUSTER)
 NOT_RUN = {("README.md", "this test is part of it")}
 COMMANDS = ("make", "kubectl", "sandberth", ".venv/bin/sandberth", "git", "eval")
 
@@ -84,17 +83,14 @@ def test_few_blocks_are_not_run_each_for_a_reason_known_here() -> None:
     assert not_run == NOT_RUN
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md"])
+@pytest.mark.parametrize("page", PAGES_FROM_A_CHECKOUT)
 def test_every_command_of_a_page_stands_in_a_block_that_is_run(page: str) -> None:
     lines = (ROOT / page).read_text().splitlines()
 
     assert [line for line in lines if line.startswith("    ") and line.split()[0] in COMMANDS] == []
 
 
-def test_the_figures_of_the_comparison_are_those_of_the_performance_page() -> None:
-    comparison, performance = ((ROOT / "docs" / f"{name}.md").read_text() for name in ("comparison", "performance"))
-    table = comparison.partition("| | Sandboxes | plain Pods")[2].partition("\n\n")[0]
-    figures = re.findall(r"\| \**([\d.]+(?: ms)?)\**(?= \|)", table)
+def test_every_page_with_shell_blocks_is_run() -> None:
+    pages = (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
 
-    assert len(figures) == 8
-    assert [figure for figure in figures if figure not in performance] == []
+    assert {str(page.relative_to(ROOT)) for page in pages if blocks(page)} == set(PAGES)

@@ -241,7 +241,7 @@ def test_flags_are_swapped_as_a_whole(flags: Flags) -> None:
 
 
 def test_the_documented_table_names_every_key_with_its_installed_value() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "flags.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text()
 
     rows = re.findall(r"^\| `([a-z-]+)` \| (\S+) \|", page, re.MULTILINE)
 

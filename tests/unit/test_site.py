@@ -48,7 +48,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_no_page_fetches_anything_from_another_host(site: Path) -> None:
     pages = list(site.rglob("*.html"))
 
-    assert len(pages) > 30
+    assert len(pages) > len(list((ROOT / "docs").rglob("*.md")))
     for page in pages:
         fetched = Fetched()
         fetched.feed(page.read_text())
