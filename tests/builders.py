@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 
 from sandberth.core.constraints import Constraints
-from sandberth.core.fit import UNCONSTRAINED, Ask
+from sandberth.core.fit import UNCONSTRAINED, Requirements
 from sandberth.core.fleet import Fleet, Node
-from sandberth.core.ledger import Ledger, PodHolding
+from sandberth.core.ledger import Ledger, PodAllocation
 from sandberth.core.node import Allocatable, NodeFacts, NodeSettings, Taint
 from sandberth.core.report import Report
 from sandberth.core.resources import Requests, Resources
@@ -86,9 +86,9 @@ def a_pod(
     nominal: Resources | None = None,
     requests: Requests | None = None,
     starting: bool = False,
-) -> PodHolding:
+) -> PodAllocation:
     nominal = nominal or a_size()
-    return PodHolding(
+    return PodAllocation(
         pod_uid=pod_uid,
         attempt_id=attempt_id,
         node_name=node_name,
@@ -98,7 +98,7 @@ def a_pod(
     )
 
 
-def an_ask(
+def some_requirements(
     cpu_millicores: int = 1_000,
     memory_bytes: int = GIB,
     *,
@@ -106,9 +106,9 @@ def an_ask(
     divides_cpu: bool = False,
     constraints: Constraints = UNCONSTRAINED,
     preferred_node: str | None = None,
-) -> Ask:
+) -> Requirements:
     nominal = Resources(cpu_millicores, memory_bytes)
-    return Ask(nominal, requests or some_requests(nominal), divides_cpu, constraints, preferred_node)
+    return Requirements(nominal, requests or some_requests(nominal), divides_cpu, constraints, preferred_node)
 
 
 def a_fleet(*nodes: NodeFacts, reported: bool = True, now_s: float = NOW_S) -> Fleet:

@@ -10,7 +10,7 @@ from sandberth.control.dashboard.history import LENGTH as POINTS
 from sandberth.control.dashboard.history import shares_of, spread_of
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
-from sandberth.control.telemetry.decisions import LENGTH, Journal
+from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
@@ -40,18 +40,18 @@ def fleet() -> Fleet:
 
 
 @pytest.fixture(scope="module")
-def journal() -> Journal:
-    journal = Journal()
+def decisions() -> DecisionLog:
+    decisions = DecisionLog()
     candidates = tuple(
         Candidate(node=f"node-{i:04}", score=0.1, accounted="10", in_progress=1, report_age_seconds=9) for i in range(3)
     )
     for i in range(LENGTH):
         decision = Decision(attempt=1, node="node-0000", score=0.1, view="reconciled", sampled=3, candidates=candidates)
-        journal.add("team", f"sandbox-{i}", decision, "node-0000 has the lowest load of 3 compared: score 0.1000")
-    return journal
+        decisions.add("team", f"sandbox-{i}", decision, "node-0000 has the lowest load of 3 compared: score 0.1000")
+    return decisions
 
 
-def composer(fleet: Fleet, journal: Journal, rows: Rows) -> Callable[[], bytes]:
+def composer(fleet: Fleet, decisions: DecisionLog, rows: Rows) -> Callable[[], bytes]:
     process = Process("1.0.0", "0" * 32, "leading", "sandberth-operator-0_0", 1)
 
     def compose() -> bytes:
@@ -62,7 +62,7 @@ def composer(fleet: Fleet, journal: Journal, rows: Rows) -> Callable[[], bytes]:
             spread=spread_of(shares_of(fleet)),
             history=[0.1234] * POINTS,
             flags=Flags(),
-            entries=journal.newest_first(),
+            entries=decisions.newest_first(),
             history_interval_seconds=5.0,
         )
         return orjson.dumps(moment)
@@ -70,9 +70,9 @@ def composer(fleet: Fleet, journal: Journal, rows: Rows) -> Callable[[], bytes]:
     return compose
 
 
-def test_bench_a_snapshot_where_little_has_changed(benchmark: Any, fleet: Fleet, journal: Journal) -> None:
+def test_bench_a_snapshot_where_little_has_changed(benchmark: Any, fleet: Fleet, decisions: DecisionLog) -> None:
     """The usual one: somebody has looked a second ago."""
-    compose = composer(fleet, journal, Rows())
+    compose = composer(fleet, decisions, Rows())
     compose()
 
     message = benchmark(compose)
@@ -80,11 +80,11 @@ def test_bench_a_snapshot_where_little_has_changed(benchmark: Any, fleet: Fleet,
     print(f"\n{len(message)} bytes")
 
 
-def test_bench_the_first_snapshot(benchmark: Any, fleet: Fleet, journal: Journal) -> None:
+def test_bench_the_first_snapshot(benchmark: Any, fleet: Fleet, decisions: DecisionLog) -> None:
     """Every node is added up: at the first look, or where every node has changed within the second."""
 
     def first() -> bytes:
-        return composer(fleet, journal, Rows())()
+        return composer(fleet, decisions, Rows())()
 
     benchmark(first)
 
@@ -96,6 +96,6 @@ def test_bench_what_is_remembered_while_nobody_looks(benchmark: Any, fleet: Flee
 
 def test_bench_an_entry_of_the_journal(benchmark: Any) -> None:
     """With every decision, also where the page is off."""
-    journal, decision = Journal(), Decision()
+    decisions, decision = DecisionLog(), Decision()
 
-    benchmark(lambda: journal.add("team", "box", decision, ""))
+    benchmark(lambda: decisions.add("team", "box", decision, ""))

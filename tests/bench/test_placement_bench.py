@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from sandberth.core.constraints import Constraints
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.placement import Parameters, place
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
-from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, an_ask, hold
+from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
 
 pytestmark = pytest.mark.bench
 
@@ -34,8 +34,8 @@ def a_loaded_fleet(node_count: int, *, labelled: int) -> Fleet:
     return fleet
 
 
-def place_and_release(fleet: Fleet, ask: Ask, rng: Random, parameters: Parameters) -> None:
-    decision = place(fleet, "sandbox.1", ask, parameters=parameters, rng=rng, now_s=NOW_S)
+def place_and_release(fleet: Fleet, requirements: Requirements, rng: Random, parameters: Parameters) -> None:
+    decision = place(fleet, "sandbox.1", requirements, parameters=parameters, rng=rng, now_s=NOW_S)
     assert decision.chosen is not None
     fleet.ledger.release("sandbox.1")
 
@@ -49,7 +49,7 @@ def parameters_of(sampler: Sampler, sample_size: int | None = 3) -> Parameters:
 def test_bench_place_and_release(benchmark: Benchmark, node_count: int, sampler: Sampler) -> None:
     fleet = a_loaded_fleet(node_count, labelled=node_count)
 
-    benchmark(place_and_release, fleet, an_ask(divides_cpu=True), Random(0), parameters_of(sampler))
+    benchmark(place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(sampler))
 
 
 @pytest.mark.parametrize("sampler", list(Sampler))
@@ -57,12 +57,14 @@ def test_bench_place_and_release_where_one_node_in_a_hundred_is_eligible(
     benchmark: Benchmark, sampler: Sampler
 ) -> None:
     fleet = a_loaded_fleet(10_000, labelled=100)
-    ask = an_ask(divides_cpu=True, constraints=Constraints(node_selector=(("pick", "me"),)))
+    requirements = some_requirements(divides_cpu=True, constraints=Constraints(node_selector=(("pick", "me"),)))
 
-    benchmark(place_and_release, fleet, ask, Random(0), parameters_of(sampler))
+    benchmark(place_and_release, fleet, requirements, Random(0), parameters_of(sampler))
 
 
 def test_bench_place_and_release_with_all_nodes_compared(benchmark: Benchmark) -> None:
     fleet = a_loaded_fleet(10_000, labelled=10_000)
 
-    benchmark(place_and_release, fleet, an_ask(divides_cpu=True), Random(0), parameters_of(Sampler.UNIFORM, None))
+    benchmark(
+        place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.UNIFORM, None)
+    )

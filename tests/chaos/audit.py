@@ -61,7 +61,7 @@ class Inventory:
     @classmethod
     async def read(cls, stage: Stage) -> "Inventory":
         paths = (sandbox_path(NAMESPACE), pod_path(), node_path(), capacity_path())
-        lists = [await stage.patiently(lambda path=path: stage.client.get(path)) for path in paths]
+        lists = [await stage.until_success(lambda path=path: stage.client.get(path)) for path in paths]
         return cls(*(each["items"] for each in lists))
 
 

@@ -227,7 +227,7 @@ class Mischief:
         self._stage.note(f"{name} loses Ready")
         await self._annotate(name, self._rng.choice(("False", "Unknown")))
         await asyncio.sleep(self._rng.uniform(1, 12))
-        await self._stage.patiently(lambda: self._annotate(name, None))
+        await self._stage.until_success(lambda: self._annotate(name, None))
         self._nodes_away.discard(name)
 
     async def _annotate(self, name: str, ready: str | None) -> None:
@@ -238,14 +238,14 @@ class Mischief:
             return
         name = self._node()
         self._nodes_away.add(name)
-        node = await self._stage.patiently(lambda: self._stage.client.get(node_path(name)))
+        node = await self._stage.until_success(lambda: self._stage.client.get(node_path(name)))
         self._stage.note(f"{name} is deleted, UID {node['metadata']['uid']}")
         self._stage.removed_nodes.add(node["metadata"]["uid"])
         with suppress(ApiError):  # an earlier try may have been carried out
-            await self._stage.patiently(lambda: self._stage.client.delete(node_path(name)))
+            await self._stage.until_success(lambda: self._stage.client.delete(node_path(name)))
         await asyncio.sleep(self._rng.uniform(0.5, 8))
         with suppress(ApiError):
-            await self._stage.patiently(
+            await self._stage.until_success(
                 lambda: self._stage.client.post(node_path(), node_object(name, self._stage.setting.size))
             )
         self._nodes_away.discard(name)

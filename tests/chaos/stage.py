@@ -117,7 +117,7 @@ class Stage:
         known = self.history.sandboxes
         return all(uid in known and known[uid].phase in {"Running", "Succeeded"} for uid in self.load.present.values())
 
-    async def patiently(self, request: Any) -> Any:
+    async def until_success(self, request: Any) -> Any:
         """Call `request` until the API server answers it; a definite refusal is raised."""
         while True:
             try:

@@ -8,7 +8,7 @@ from threading import Event, Thread
 from typing import Any
 
 from sandberth.control.dashboard.rows import FIELDS
-from sandberth.control.dashboard.server import PageServer
+from sandberth.control.dashboard.server import DashboardServer
 from sandberth.flags import Flags
 
 Snapshot = dict[str, Any]
@@ -88,7 +88,7 @@ class StandIn:
     def __init__(self) -> None:
         self._message = json.dumps(a_snapshot()).encode()
         self._loop = asyncio.new_event_loop()
-        self._server: PageServer | None = None
+        self._server: DashboardServer | None = None
         self.port = 0
 
     @property
@@ -100,7 +100,7 @@ class StandIn:
 
     def start(self) -> None:
         """Listen, on the port of the time before where there was one."""
-        self._server = PageServer(lambda: self._message, now_s=self._loop.time)
+        self._server = DashboardServer(lambda: self._message, now_s=self._loop.time)
         self._do(self._server.start("127.0.0.1", self.port))
         self.port = self._server.port
 

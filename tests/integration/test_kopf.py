@@ -50,7 +50,7 @@ async def test_the_handler_gets_only_versions_that_the_operator_does_not_have(cl
         boxes.delete("listed")
         await asyncio.to_thread(wait_for, lambda: added in streams.sandboxes and listed not in streams.sandboxes)
 
-    assert streams.heard["sandboxes"] == 3
+    assert streams.event_counts["sandboxes"] == 3
 
 
 async def test_kopf_verifies_the_server_name_of_the_kubeconfig(cluster):

@@ -22,7 +22,7 @@ import sys
 from pathlib import Path
 from sandberth.control.process import run_process
 from sandberth.control.settings import Settings
-run_process(Settings(Path(sys.argv[1]), metrics_host="127.0.0.1", metrics_port=0, healing_interval_seconds=1.0))
+run_process(Settings(Path(sys.argv[1]), metrics_host="127.0.0.1", metrics_port=0, resync_interval_seconds=1.0))
 """
 
 

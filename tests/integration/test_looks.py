@@ -9,7 +9,7 @@ import pytest
 from sandberth.cluster.local import LocalCluster
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.cache.resync import Healing
+from sandberth.control.cache.resync import Resync
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -50,8 +50,8 @@ async def test_a_resync_reads_one_pod_and_only_the_metadata_of_sandboxes(
     boxes.all_run(3)
     async with NotingClient(cluster_access(cluster.kubeconfig)) as client:
         metrics = Metrics()
-        state = State(Settings(healing_interval_seconds=0.1), Api(client, metrics), metrics)
-        looking = asyncio.create_task(Healing(state, FlagSource(state, lambda: None)).run())
+        state = State(Settings(resync_interval_seconds=0.1), Api(client, metrics), metrics)
+        looking = asyncio.create_task(Resync(state, FlagSource(state, lambda: None)).run())
         await asyncio.wait_for(client.asked_all.wait(), 20)
         looking.cancel()
 

@@ -4,10 +4,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth.core.fit import divided_cpu, shortage
-from sandberth.core.ledger import PodHolding
+from sandberth.core.ledger import PodAllocation
 from sandberth.core.node import Allocatable
 from sandberth.core.resources import Requests, Resources
-from tests.builders import a_fleet, a_node, an_ask
+from tests.builders import a_fleet, a_node, some_requirements
 
 AMOUNTS = st.integers(0, 12)
 SIZES = st.builds(Resources, AMOUNTS, AMOUNTS)
@@ -76,11 +76,11 @@ def test_fit_says_what_the_sums_over_all_pods_say(
 ) -> None:
     fleet = a_fleet(a_node(allocatable=allocatable))
     for number, (size, request) in enumerate(pods):
-        fleet.ledger.pod_observed(PodHolding(f"pod-{number}", None, "node-a", size, request))
+        fleet.ledger.pod_observed(PodAllocation(f"pod-{number}", None, "node-a", size, request))
     node = fleet.nodes["uid-of-node-a"]
-    ask = an_ask(nominal.cpu_millicores, nominal.memory_bytes, requests=requests)
+    requirements = some_requirements(nominal.cpu_millicores, nominal.memory_bytes, requests=requests)
 
-    fits = shortage(node, ask, overcommit_percent) is None
+    fits = shortage(node, requirements, overcommit_percent) is None
 
     assert fits == fits_naively(pods, nominal, requests, allocatable, overcommit_percent)
 
@@ -91,13 +91,13 @@ def test_a_divided_request_is_the_one_that_is_checked(
 ) -> None:
     fleet = a_fleet(a_node(allocatable=allocatable))
     for number, (size, request) in enumerate(pods):
-        fleet.ledger.pod_observed(PodHolding(f"pod-{number}", None, "node-a", size, request))
+        fleet.ledger.pod_observed(PodAllocation(f"pod-{number}", None, "node-a", size, request))
     node = fleet.nodes["uid-of-node-a"]
-    ask = an_ask(nominal.cpu_millicores, nominal.memory_bytes, divides_cpu=True)
+    requirements = some_requirements(nominal.cpu_millicores, nominal.memory_bytes, divides_cpu=True)
 
-    fits = shortage(node, ask, overcommit_percent) is None
+    fits = shortage(node, requirements, overcommit_percent) is None
 
-    requests = ask.requests_at(overcommit_percent)
+    requests = requirements.requests_at(overcommit_percent)
     assert fits == fits_naively(pods, nominal, requests, allocatable, overcommit_percent)
 
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from sandberth.control.cache.accounting import report_of
-from sandberth.control.cache.streams import sandbox_seen
-from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.kube.building import build_pod
 from sandberth.kube.nodecapacity import NodeCapacity, readable
 from sandberth.kube.nodes import node_facts
@@ -100,7 +100,7 @@ statuses = some_of(
 
 @given(some_of(spec=anything, status=statuses))
 def test_a_stored_sandbox_is_a_model_or_a_validation_error(fields: dict[str, Any]) -> None:
-    seen = sandbox_seen({"metadata": METADATA, **fields})
+    seen = cached_sandbox({"metadata": METADATA, **fields})
 
     with suppress(ValidationError):
         assert seen.parse().uid == "uid"
@@ -161,12 +161,19 @@ def test_any_template_is_built_or_refused_in_words(template: dict[str, Any], pla
     ignored_preferences(sandbox.spec)
     scheduler_features(sandbox.spec)
     try:
-        ask = ask_of(sandbox.spec)
+        requirements = requirements_of(sandbox.spec)
     except PodSpecError as error:
         assert str(error)
         return
-    pod = build_pod(sandbox, 1, ask, node_name="node", node_uid="node-uid", overcommit_percent=400)
-    assert min(ask.requests.cpu_millicores, ask.requests.memory_bytes, ask.nominal.cpu_millicores) >= 0
+    pod = build_pod(sandbox, 1, requirements, node_name="node", node_uid="node-uid", overcommit_percent=400)
+    assert (
+        min(
+            requirements.requests.cpu_millicores,
+            requirements.requests.memory_bytes,
+            requirements.nominal.cpu_millicores,
+        )
+        >= 0
+    )
     assert pod["metadata"]["name"] == "one"
 
 

@@ -13,7 +13,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
 
-from sandberth.core.ledger import Ledger, PodHolding
+from sandberth.core.ledger import Ledger, PodAllocation
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.views import View
 from tests.builders import NOW_S, a_report
@@ -64,7 +64,7 @@ class Model:
         if name in self.node_uids:
             self.shifts[name].append((sign * size.cpu_millicores, sign * size.memory_bytes))
 
-    def bury(self, attempt_id: str, name: str) -> None:
+    def add_tombstone(self, attempt_id: str, name: str) -> None:
         if name in self.node_uids and attempt_id not in self.listings[name]:
             self.listings[name][attempt_id] = self.absences[name][attempt_id] = 0
             self.listed.get(name, set()).discard(attempt_id)
@@ -207,7 +207,7 @@ class LedgerMachine(RuleBasedStateMachine):
             for _ in range(2):
                 self.ledger.pod_ended(attempt.pod_uid, attempt_id, attempt.node_name)
             if attempt.ended and attempt.answered:
-                self.model.bury(attempt_id, attempt.node_name)
+                self.model.add_tombstone(attempt_id, attempt.node_name)
             elif attempt.answered:
                 self.end(attempt, shifts=True)
             else:  # the create is open: what is left is the reservation
@@ -230,7 +230,7 @@ class LedgerMachine(RuleBasedStateMachine):
     def foreign_pod_comes(self, name: str, size: Resources) -> str:
         uid = f"foreign-{self.next()}"
         self.model.foreign[uid] = (name, size)
-        self.ledger.pod_observed(PodHolding(uid, None, name, size, requests_of(size)))
+        self.ledger.pod_observed(PodAllocation(uid, None, name, size, requests_of(size)))
         return uid
 
     @rule(uid=foreigners, size=SIZES)
@@ -238,7 +238,7 @@ class LedgerMachine(RuleBasedStateMachine):
         if uid in self.model.foreign:
             name = self.model.foreign[uid][0]
             self.model.foreign[uid] = (name, size)
-            self.ledger.pod_observed(PodHolding(uid, None, name, size, requests_of(size)))
+            self.ledger.pod_observed(PodAllocation(uid, None, name, size, requests_of(size)))
 
     @rule(uid=consumes(foreigners))
     def foreign_pod_ends(self, uid: str) -> None:
@@ -302,7 +302,7 @@ class LedgerMachine(RuleBasedStateMachine):
             foreign = [size for node_name, size in model.foreign.values() if node_name == name]
             held = total([attempt.size for attempt in own] + foreign)
             only = model.listed.get(name, set())
-            assert set(account.holdings) == {attempt.attempt_id for attempt in own} | {
+            assert set(account.allocations) == {attempt.attempt_id for attempt in own} | {
                 pod for pod, (node_name, _) in model.foreign.items() if node_name == name
             }
             assert account.held == held
@@ -350,24 +350,24 @@ class LedgerMachine(RuleBasedStateMachine):
 
         self.the_ledger_holds_what_the_model_holds()
         for account in self.ledger.accounts():
-            assert not account.holdings
+            assert not account.allocations
             assert account.reconciled == Resources(0, 0)
         assert not self.ledger._attempts
         assert not self.ledger._pods
         assert not self.ledger._unseen
-        assert not self.ledger._homeless
+        assert not self.ledger._without_node
 
     # --- the model's own steps ---
 
-    def pod(self, attempt: Attempt) -> PodHolding:
+    def pod(self, attempt: Attempt) -> PodAllocation:
         size = attempt.size
-        return PodHolding(attempt.pod_uid, attempt.attempt_id, attempt.node_name, size, requests_of(size))
+        return PodAllocation(attempt.pod_uid, attempt.attempt_id, attempt.node_name, size, requests_of(size))
 
     def end(self, attempt: Attempt, *, shifts: bool) -> None:
         attempt.ended = True
         if shifts and not attempt.removed:
             self.model.shift(attempt.node_name, attempt.size, -1)
-        self.model.bury(attempt.attempt_id, attempt.node_name)
+        self.model.add_tombstone(attempt.attempt_id, attempt.node_name)
 
     def adopt(self, name: str, allocated: Resources) -> None:
         self.model.totals[name] = allocated

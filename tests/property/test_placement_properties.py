@@ -8,9 +8,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from sandberth.core.fit import Ask, shortage
+from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Fleet, Node
-from sandberth.core.ledger import Ledger, PodHolding
+from sandberth.core.ledger import Ledger, PodAllocation
 from sandberth.core.node import Allocatable
 from sandberth.core.placement import Parameters, choose, place, rejection, score
 from sandberth.core.resources import Requests, Resources
@@ -33,7 +33,7 @@ PARAMETERS = st.builds(
     projected_usage=st.booleans(),
 )
 ASKS = st.builds(
-    lambda cpu, memory, *, divides: Ask(Resources(cpu, memory), Requests(cpu, memory), divides_cpu=divides),
+    lambda cpu, memory, *, divides: Requirements(Resources(cpu, memory), Requests(cpu, memory), divides_cpu=divides),
     st.integers(1, 8),
     st.integers(1, 8),
     divides=st.booleans(),
@@ -46,7 +46,7 @@ ASKS = st.builds(
     st.integers(),
 )
 def test_no_setting_of_the_flags_overfills_a_node(
-    nodes: list[tuple[int, int, int]], steps: list[tuple[Ask, Parameters, bool]], seed: int
+    nodes: list[tuple[int, int, int]], steps: list[tuple[Requirements, Parameters, bool]], seed: int
 ) -> None:
     """Reports lie as they please: they may say that everything is empty, or full."""
     rng = Random(seed)
@@ -61,16 +61,16 @@ def test_no_setting_of_the_flags_overfills_a_node(
     placed: dict[str, list[tuple[Resources, Requests]]] = {uid: [] for uid in fleet.nodes}
     largest = 0
 
-    for step, (ask, parameters, answers) in enumerate(steps):
+    for step, (requirements, parameters, answers) in enumerate(steps):
         attempt_id = f"s{step}.1"
-        decision = place(fleet, attempt_id, ask, parameters=parameters, rng=rng, now_s=NOW_S)
+        decision = place(fleet, attempt_id, requirements, parameters=parameters, rng=rng, now_s=NOW_S)
         if decision.chosen is not None:
             node = decision.chosen.node
             largest = max(largest, parameters.overcommit_percent)
-            requests = ask.requests_at(parameters.overcommit_percent)
-            placed[node.facts.uid].append((ask.nominal, requests))
+            requests = requirements.requests_at(parameters.overcommit_percent)
+            placed[node.facts.uid].append((requirements.nominal, requests))
             if answers:
-                pod = PodHolding(f"pod-{step}", attempt_id, node.facts.name, ask.nominal, requests)
+                pod = PodAllocation(f"pod-{step}", attempt_id, node.facts.name, requirements.nominal, requests)
                 fleet.ledger.create_answered(pod, step + 1)
 
     for uid, pods in placed.items():
@@ -89,7 +89,7 @@ def test_no_setting_of_the_flags_overfills_a_node(
     st.integers(),
 )
 def test_the_chosen_node_fits_and_is_the_best_of_those_compared(
-    nodes: list[tuple[int, int, int]], ask: Ask, parameters: Parameters, seed: int
+    nodes: list[tuple[int, int, int]], requirements: Requirements, parameters: Parameters, seed: int
 ) -> None:
     fleet = a_fleet(
         *(a_node(f"n{number}", allocatable=an_allocatable(cpu)) for number, (cpu, _, _) in enumerate(nodes))
@@ -97,9 +97,9 @@ def test_the_chosen_node_fits_and_is_the_best_of_those_compared(
     for number, (_, allocated, used) in enumerate(nodes):
         uid = f"uid-of-n{number}"
         fleet.accept_report(a_report(uid, 2, allocated=Resources(allocated, 0), used=Resources(used, 0)), NOW_S)
-    eligible = [node for node in fleet.nodes.values() if rejection(node, ask, frozenset(), parameters) is None]
+    eligible = [node for node in fleet.nodes.values() if rejection(node, requirements, frozenset(), parameters) is None]
 
-    decision = choose(fleet, ask, parameters=parameters, rng=Random(seed), now_s=NOW_S)
+    decision = choose(fleet, requirements, parameters=parameters, rng=Random(seed), now_s=NOW_S)
 
     wanted = len(eligible) if parameters.sample_size is None else min(parameters.sample_size, len(eligible))
     assert decision.compared == len({id(candidate.node) for candidate in decision.candidates}) == wanted
@@ -107,20 +107,20 @@ def test_the_chosen_node_fits_and_is_the_best_of_those_compared(
     if decision.chosen is None:
         assert sum(decision.rejected.values()) == len(nodes)
         return
-    assert shortage(decision.chosen.node, ask, parameters.overcommit_percent) is None
+    assert shortage(decision.chosen.node, requirements, parameters.overcommit_percent) is None
     assert decision.chosen.score == min(candidate.score for candidate in decision.candidates)
     if parameters.sample_size is None:
-        assert decision.chosen.score == min(naive_score(node, ask, parameters) for node in eligible)
+        assert decision.chosen.score == min(naive_score(node, requirements, parameters) for node in eligible)
 
 
-def naive_score(node: Node, ask: Ask, parameters: Parameters) -> float:
+def naive_score(node: Node, requirements: Requirements, parameters: Parameters) -> float:
     """Return the score of a node that holds nothing of ours, from its report alone."""
     report = node.account.report
     assert report is not None
     assert report.used is not None
     held = 0 if parameters.view is View.RECONCILED else report.allocated.cpu_millicores
     return score(
-        ask.nominal.cpu_millicores,
+        requirements.nominal.cpu_millicores,
         held,
         report.used.cpu_millicores,
         node.facts.allocatable.cpu_millicores,
@@ -197,23 +197,24 @@ class Pools(RuleBasedStateMachine):
 
     @rule(k=st.one_of(st.none(), st.integers(1, 2)), sampler=st.sampled_from(Sampler), number=st.integers(0, 10**9))
     def place(self, k: int | None, sampler: Sampler, number: int) -> None:
-        ask = Ask(Resources(1, 1), Requests(1, 1))
+        requirements = Requirements(Resources(1, 1), Requests(1, 1))
         fresh = {
             uid
             for uid, node in self.fleet.nodes.items()
-            if rejection(node, ask, frozenset(), Parameters()) is None and not node.account.figures.expired(self.now_s)
+            if rejection(node, requirements, frozenset(), Parameters()) is None
+            and not node.account.figures.expired(self.now_s)
         }
 
         parameters = Parameters(sample_size=k, sampler=sampler)
-        decision = choose(self.fleet, ask, parameters=parameters, rng=Random(number), now_s=self.now_s)
+        decision = choose(self.fleet, requirements, parameters=parameters, rng=Random(number), now_s=self.now_s)
 
         if decision.chosen is None:
             assert sum(decision.rejected.values()) == len(self.fleet.nodes)
         else:
-            assert decision.second_choice == (not fresh)
-            assert decision.second_choice or decision.chosen.node.facts.uid in fresh
+            assert decision.fallback == (not fresh)
+            assert decision.fallback or decision.chosen.node.facts.uid in fresh
             assert len({id(candidate.node) for candidate in decision.candidates}) == decision.compared
-            if decision.second_choice is False:
+            if decision.fallback is False:
                 assert decision.compared == (len(fresh) if k is None else min(k, len(fresh)))
 
     @rule()
@@ -223,19 +224,21 @@ class Pools(RuleBasedStateMachine):
 
     @rule(number=st.integers(0, 10**9))
     def deal_all(self, number: int) -> None:
-        for pool in (self.fleet.fresh, self.fleet.second_choice):
+        for pool in (self.fleet.fresh, self.fleet.fallback):
             assert Counter(map(id, pool.deal(Random(number)))) == Counter(map(id, pool.draw(self.rng)))
 
     @invariant()
     def every_node_is_in_exactly_one_place(self) -> None:
         fleet = self.fleet
         assert {node.facts.name: uid for uid, node in fleet.nodes.items()} == self.present
-        fresh, second = list(fleet.fresh.draw(self.rng)), list(fleet.second_choice.draw(self.rng))
-        barred = [node for node in fleet.nodes.values() if node.barred is not None]
-        assert Counter(map(id, (*fresh, *second, *barred))) == Counter(map(id, fleet.nodes.values()))
-        assert +fleet.barred == Counter(node.barred for node in barred if node.barred is not None)
+        fresh, second = list(fleet.fresh.draw(self.rng)), list(fleet.fallback.draw(self.rng))
+        unschedulable_reason = [node for node in fleet.nodes.values() if node.unschedulable_reason is not None]
+        assert Counter(map(id, (*fresh, *second, *unschedulable_reason))) == Counter(map(id, fleet.nodes.values()))
+        assert +fleet.unschedulable == Counter(
+            node.unschedulable_reason for node in unschedulable_reason if node.unschedulable_reason is not None
+        )
         assert all(node.account.report is not None for node in fresh)
-        for pool in (fleet.fresh, fleet.second_choice):
+        for pool in (fleet.fresh, fleet.fallback):
             for position, node in enumerate(pool._nodes):
                 assert (node.pool, node.position) == (pool, position)
         assert {account.node_uid for account in fleet.ledger.accounts()} == set(fleet.nodes)

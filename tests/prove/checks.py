@@ -46,7 +46,7 @@ def check(world: World, side: Side, boxes: Iterable[Box]) -> None:
             for attempt_id in account.reported_only:
                 if not known.counts_by_report(node_uid, attempt_id):
                     raise Broken("I3", f"{attempt_id} counts on {name} by a report that must not make it count")
-                if attempt_id in account.holdings:
+                if attempt_id in account.allocations:
                     raise Broken("I2", f"{attempt_id} counts twice on {name}")
 
 
@@ -54,19 +54,19 @@ def _nothing_without_a_reason(side: Side, account: Account, pending: dict[str, B
     """Check that every holding stands for an open create or a Pod that may live, and that the sums are theirs."""
     cpu = memory = 0
     name = account.node_name
-    for key, holding in account.holdings.items():
-        if holding.attempt_id is not None and homes.setdefault(holding.attempt_id, name) != name:
-            raise Broken("I10", f"{key} holds room on {name} and on {homes[holding.attempt_id]}")
-        if holding.pod_uid is None:
+    for key, allocation in account.allocations.items():
+        if allocation.attempt_id is not None and homes.setdefault(allocation.attempt_id, name) != name:
+            raise Broken("I10", f"{key} holds room on {name} and on {homes[allocation.attempt_id]}")
+        if allocation.pod_uid is None:
             box = pending.get(key.removeprefix(BESIDE))
             asked = None if box is None or box.attempt is None else box.attempt.binding.body["pod"]
             if asked is None or asked.node_name != name:
                 raise Broken("I3", f"{key} holds room on {name} without an open create or a Pod")
             size = asked.size
         else:
-            pod = side.knowledge.alive(holding.pod_uid)
+            pod = side.knowledge.alive(allocation.pod_uid)
             if pod is None or pod.node_name != name:
-                raise Broken("I3", f"{key} holds room on {name} for a Pod that was seen to end: {holding.pod_uid}")
+                raise Broken("I3", f"{key} holds room on {name} for a Pod that was seen to end: {allocation.pod_uid}")
             size = pod.nominal
         cpu += size.cpu_millicores
         memory += size.memory_bytes
@@ -78,7 +78,7 @@ def _nothing_without_a_reason(side: Side, account: Account, pending: dict[str, B
 
 def _never_under(world: World, side: Side, account: Account, pending: dict[str, Box]) -> None:
     """Check that what is present, and what may still come, is a member."""
-    known, name, keys = side.knowledge, account.node_name, account.holdings
+    known, name, keys = side.knowledge, account.node_name, account.allocations
     for pod in world.pods.values():
         if _where(pod, known) != name or pod.terminal or pod.uid in keys or pod.attempt_id in keys:
             continue
@@ -141,10 +141,10 @@ def check_rest(world: World, side: Side) -> None:
         for attempt_id, tombstone in account.tombstones.items():
             if attempt_id not in account.reported_only or tombstone.listed < ZOMBIE_AT:
                 raise Broken("I7", f"{machine.name}: the end of {attempt_id} is still remembered")
-    if ledger._unseen or any(name in side.knowledge.nodes for name in ledger._homeless):
+    if ledger._unseen or any(name in side.knowledge.nodes for name in ledger._without_node):
         raise Broken("I7", "room is held that belongs to nobody")
     live = {uid for uid, pod in world.by_uid.items() if not pod.terminal}
-    if set(ledger._pods) != live or any(holding.pod_uid is None for holding in ledger._attempts.values()):
+    if set(ledger._pods) != live or any(allocation.pod_uid is None for allocation in ledger._attempts.values()):
         raise Broken("I7", f"the ledger knows {set(ledger._pods)}, there are {live}")
 
 
@@ -153,9 +153,9 @@ def picture(ledger: Ledger) -> Any:
     return {
         "accounts": {account.node_uid: _plain(account) for account in ledger.accounts()},
         "node_uids": dict(ledger._node_uids),
-        "homeless": {name: {key: _plain(h) for key, h in held.items()} for name, held in ledger._homeless.items()},
-        "attempts": {key: id(holding) for key, holding in ledger._attempts.items()},
-        "pods": {key: id(holding) for key, holding in ledger._pods.items()},
+        "homeless": {name: {key: _plain(h) for key, h in held.items()} for name, held in ledger._without_node.items()},
+        "attempts": {key: id(allocation) for key, allocation in ledger._attempts.items()},
+        "pods": {key: id(allocation) for key, allocation in ledger._pods.items()},
         "unseen": set(ledger._unseen),
         "passed": ledger._pods_version,
     }

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.pods import PodFacts
 from tests.prove.side import Box, Side
@@ -21,7 +21,7 @@ class Creating:
         self.below = below
         self.side_type = side_type
         self.world = World(1 + below(3), kubelet_reports=bool(below(3)))
-        self.boxes = [Box(f"box-{index}", f"s{self.world.next()}", Track(0.0)) for index in range(2 + below(3))]
+        self.boxes = [Box(f"box-{index}", f"s{self.world.next()}", SandboxMemory(0.0)) for index in range(2 + below(3))]
         self.stray: list[Request] = []  # creates that nobody waits for, and deletes
         self.cursor = 0  # how far the Pod stream is
         self.restarts = 0
@@ -71,15 +71,15 @@ class Creating:
         names = list(side.knowledge.nodes)
         if box is None or not names:
             return
-        if box.track.last_number > box.stored:  # a look before the last attempt is called lost
+        if box.memory.last_number > box.stored:  # a look before the last attempt is called lost
             pod = self.world.pods.get(box.name)
             if pod is not None and pod.owner_uid == box.uid:
                 self.side.knowledge.shown(pod.facts())
                 side.pods.observe(pod.facts(), in_stream=False)
                 return
-            box.stored = box.track.last_number
+            box.stored = box.memory.last_number
         if self.chance(6):  # the Sandbox was deleted and made anew
-            box.uid, box.track, box.stored = f"s{self.world.next()}", Track(0.0), 0
+            box.uid, box.memory, box.stored = f"s{self.world.next()}", SandboxMemory(0.0), 0
         name = names[self.below(len(names))]
         side.start(box, side.knowledge.nodes[name], name, SIZES[self.size()], bound=self.below(3) < 2)
 
@@ -94,7 +94,7 @@ class Creating:
         if request in self.stray:
             self.stray.remove(request)
             if request.kind == "create" and all(
-                box.track.attempt is None or box.track.attempt.attempt_id != request.attempt_id for box in self.boxes
+                box.memory.attempt is None or box.memory.attempt.attempt_id != request.attempt_id for box in self.boxes
             ):
                 request.ghost = True
         self.world.execute(request)
@@ -177,9 +177,9 @@ class Creating:
         if pod is None and box.attempt is not None:
             self.side.send(box)
         elif pod is not None and pod.attempt_id is not None:
-            box.track.last_number = max(box.track.last_number, int(pod.attempt_id.rpartition(".")[2]))
+            box.memory.last_number = max(box.memory.last_number, int(pod.attempt_id.rpartition(".")[2]))
             if self.chance(2):
-                box.stored = box.track.last_number
+                box.stored = box.memory.last_number
 
     # --- the Pod stream ---
 

@@ -72,7 +72,7 @@ class Knowledge:
         self.pods[pod.uid] = pod
         if pod.terminal:
             if old is None or not old.terminal:
-                self._bury(pod)
+                self._add_tombstone(pod)
         elif pod.attempt_id is not None and (old is None or old.node_name != pod.node_name):
             self.speaks_for(pod.attempt_id, pod.node_name)
 
@@ -80,7 +80,7 @@ class Knowledge:
         """The server answered a create (or a look by name) with a Pod: unless the stream is past it, it is there."""
         if pod.uid not in self.pods and pod.resource_version <= self.passed:
             self.gone.add(pod.uid)
-            self._bury(pod)
+            self._add_tombstone(pod)
         else:
             self.shown(pod)
 
@@ -92,7 +92,7 @@ class Knowledge:
             return
         if self.names.get(pod.name) == uid:
             del self.names[pod.name]
-        self._bury(pod)
+        self._add_tombstone(pod)
 
     def reserved(self, attempt_id: str, node_name: str) -> None:
         """A create is open from here."""
@@ -115,7 +115,7 @@ class Knowledge:
         if not any(pod.attempt_id == attempt_id and not pod.terminal for pod in self.pods.values()):
             self.ends[uid][attempt_id] = [0, 0]
 
-    def _bury(self, pod: PodFacts) -> None:
+    def _add_tombstone(self, pod: PodFacts) -> None:
         if pod.attempt_id is None:
             return
         self.buried.add((pod.attempt_id, pod.node_name))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from sandberth.core.ledger import Ledger, PodHolding
+from sandberth.core.ledger import Ledger, PodAllocation
 from sandberth.core.report import Report
 from sandberth.kube.pods import PodFacts
 from tests.prove import cases
@@ -27,14 +27,14 @@ class AbsenceFrees(Ledger):
     def accept_report(self, report: Report, now_s: float) -> bool:
         taken = super().accept_report(report, now_s)
         if taken and report.complete:
-            for holding in list(self.account(report.node_uid).holdings.values()):
-                if holding.attempt_id and holding.pod_uid and holding.attempt_id not in report.sandboxes:
-                    self._end(holding)
+            for allocation in list(self.account(report.node_uid).allocations.values()):
+                if allocation.attempt_id and allocation.pod_uid and allocation.attempt_id not in report.sandboxes:
+                    self._end(allocation)
         return taken
 
 
 class NoTombstones(Ledger):
-    def _bury(self, attempt_id: str, node_name: str, pod_uid: str | None) -> None:
+    def _add_tombstone(self, attempt_id: str, node_name: str, pod_uid: str | None) -> None:
         pass
 
 
@@ -49,7 +49,7 @@ class HastyTombstones(Ledger):
 
 
 class LateAnswerAddsAgain(Ledger):
-    def create_answered(self, pod: PodHolding, resource_version: int) -> None:
+    def create_answered(self, pod: PodAllocation, resource_version: int) -> None:
         if pod.pod_uid not in self._pods and pod.attempt_id not in self._attempts:
             self.pod_observed(pod)
         else:
@@ -68,9 +68,9 @@ class AnyReport(Ledger):
 class DeleteFrees(Ledger):
     def delete_answered(self, attempt_id: str) -> None:
         super().delete_answered(attempt_id)
-        holding = self._attempts.get(attempt_id)
-        if holding is not None:
-            self._end(holding)
+        allocation = self._attempts.get(attempt_id)
+        if allocation is not None:
+            self._end(allocation)
 
 
 class TimeoutFrees(Side):
@@ -82,7 +82,7 @@ class TimeoutFrees(Side):
 class TimeoutBeginsAnew(Side):
     def unanswered(self, box: Box) -> None:
         assert box.attempt is not None
-        box.track.last_number, box.track.attempt = box.attempt.number, None
+        box.memory.last_number, box.memory.attempt = box.attempt.number, None
 
 
 class NoRebuild(Side):

@@ -1,7 +1,7 @@
 """The operator's side: a ledger, driven by the very code that drives it in production.
 
 The Pod cache is the production store, a create goes through `Binder.send` (suspended wherever it waits for the
-server), and a change of a Pod reaches the ledger through `Intake.pod`. What is left out is everything that
+server), and a change of a Pod reaches the ledger through `EventHandlers.pod`. What is left out is everything that
 never touches the ledger: statuses, queues, metrics, JSON.
 """
 
@@ -12,14 +12,14 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
-from sandberth.control.cache.accounting import holding_of
+from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import Intake
-from sandberth.control.queue.limiter import Pace
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.queue.limiter import Limiter
+from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.scheduling import bindings
 from sandberth.control.scheduling.attempt import Attempt
-from sandberth.control.scheduling.binder import Binder, NameTaken, Refused, Unanswered
+from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import Resources
@@ -68,14 +68,14 @@ class Box:
 
     name: str
     uid: str
-    track: Track
+    memory: SandboxMemory
     stored: int = 0
     flight: Coroutine[Any, Any, PodFacts | None] | None = None
     request: Request | None = None
 
     @property
     def attempt(self) -> Attempt | None:
-        return self.track.attempt
+        return self.memory.attempt
 
 
 class Side:
@@ -91,23 +91,23 @@ class Side:
         self.now_s = 1_000.0
         self.fault: Exception | None = None  # what a listener raised: the store lets nothing of that through
         self.answers: list[PodFacts] = []  # of creates that succeeded: any of them may be heard again
-        self.creates = Pace(1)  # unused: as many are under way as the adversary likes
+        self.creates = Limiter(1)  # unused: as many are under way as the adversary likes
         state = SimpleNamespace(
             api=self,
             metrics=_Uncounted(),
             streams=SimpleNamespace(pods=self.pods),
             ledger=self.ledger,
             pods_of=self.pods_of,
-            quietly=lambda _: nullcontext(),
+            without_requeue=lambda _: nullcontext(),
             now_s=lambda: self.now_s,
         )
         self.binder = Binder(cast("State", state), lambda: None)
-        self._intake = Intake(cast("State", state))
+        self._handlers = EventHandlers(cast("State", state))
         self.pods.subscribe(self._pod_changed)
 
     def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
         try:
-            self._intake.pod(old, new)
+            self._handlers.pod(old, new)
         except Exception as error:
             self.fault = self.fault or error
             raise
@@ -159,13 +159,13 @@ class Side:
 
     def pod_event_of_a_trip(self, facts: PodFacts, order: int) -> None:
         """Let a Pod that no other rule touches be answered, shown and ended, in one of the possible orders."""
-        ledger, holding = self.ledger, holding_of(facts)
+        ledger, allocation = self.ledger, allocation_of(facts)
         assert facts.attempt_id is not None
         if order == 0:
-            ledger.pod_observed(holding)
-        ledger.create_answered(holding, facts.resource_version)
+            ledger.pod_observed(allocation)
+        ledger.create_answered(allocation, facts.resource_version)
         if order == 1:
-            ledger.pod_observed(holding)
+            ledger.pod_observed(allocation)
         if order == 2:
             ledger.delete_answered(facts.attempt_id)
         ledger.pod_ended(facts.uid, facts.attempt_id, facts.node_name)
@@ -200,7 +200,7 @@ class Side:
 
     def start(self, box: Box, node_uid: str, node_name: str, size: Resources, *, bound: bool) -> None:
         """Reserve room on a node and send the create, of a Pod that is bound there or of one that is only pinned."""
-        number = 1 + max(box.track.last_number, box.stored)
+        number = 1 + max(box.memory.last_number, box.stored)
         attempt_id = f"{box.uid}.{number}"
         self.ledger.reserve(attempt_id, node_uid, size, REQUESTS[size])
         self.knowledge.reserved(attempt_id, node_name)
@@ -209,12 +209,12 @@ class Side:
             "metadata": {"namespace": NAMESPACE, "name": box.name},
             "pod": asked,
         }
-        box.track.attempt = Attempt(number, attempt_id, node_name, bindings.CreatePod(self, body))
+        box.memory.attempt = Attempt(number, attempt_id, node_name, bindings.CreatePod(self, body))
         self.send(box)
 
     def send(self, box: Box) -> None:
         """Send the create of the attempt under way: the first time, or again."""
-        box.flight = self.binder.send(box.uid, box.track)
+        box.flight = self.binder.send(box.uid, box.memory)
         self._step(box, lambda flight: flight.send(None))
 
     def answer(self, box: Box, answer: PodFacts | SandberthError | None) -> None:
@@ -233,7 +233,7 @@ class Side:
     def answer_again(self, facts: PodFacts) -> None:
         """An answer that was taken in is heard once more; nothing may come of it."""
         self.ledger.pods_passed(self.pods.resource_version)
-        self.ledger.create_answered(holding_of(facts), facts.resource_version)
+        self.ledger.create_answered(allocation_of(facts), facts.resource_version)
 
     def _settle(self, box: Box, attempt: Attempt) -> None:
         if box.attempt is not attempt:
@@ -244,7 +244,7 @@ class Side:
             box.request = resume(box.flight)
         except StopIteration:
             box.flight = box.request = None
-        except (Refused, NameTaken):
+        except (Rejected, NameTaken):
             box.flight = box.request = None
         except Unanswered:
             box.flight = box.request = None
@@ -258,7 +258,7 @@ class Side:
         pod = self.pod_of(box)
         if pod is not None and box.attempt is not None and box.flight is None:
             attempt = box.attempt
-            pod = self.binder.seen(box.track, pod)
+            pod = self.binder.seen(box.memory, pod)
             self._settle(box, attempt)
         return pod
 
@@ -272,4 +272,4 @@ class Side:
             if box.flight is not None:
                 box.flight.close()
             box.flight = box.request = None
-            box.track = Track(first_seen_s=0.0)
+            box.memory = SandboxMemory(first_seen_s=0.0)

@@ -5,9 +5,9 @@ from math import inf
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import Intake
-from sandberth.control.cache.streams import sandbox_seen
-from sandberth.control.queue.limiter import Pace
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
@@ -32,7 +32,7 @@ class FakeApi:
         self.objects: dict[str, Object] = {}
         self.refusals: list[Exception | None] = []
         self.calls: list[tuple[str, Object]] = []
-        self.creates = Pace(48)
+        self.creates = Limiter(48)
         self._version = 100
 
     def next_version(self) -> str:
@@ -92,8 +92,8 @@ class Bench:
         api: Any = self.api
         self.now_s = 1000.0
         self.state = State(Settings(), api, Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
-        self.reconciler = SandboxController(self.state, Intake(self.state))
-        self.state.streams.pods.subscribe(Intake(self.state).pod)
+        self.reconciler = SandboxController(self.state, EventHandlers(self.state))
+        self.state.streams.pods.subscribe(EventHandlers(self.state).pod)
         self._pauses: dict[str, float] = {}
         self._note_pauses(self.reconciler.queue)
         self.woken: list[str] = []
@@ -137,7 +137,7 @@ class Bench:
     def delete(self, name: str = "box") -> None:
         body = self.api.objects.pop(sandbox_path("team", name))
         body["metadata"]["resourceVersion"] = self.api.next_version()
-        self.state.streams.sandboxes.observe(sandbox_seen(body), deleted=True)
+        self.state.streams.sandboxes.observe(cached_sandbox(body), deleted=True)
 
     def show(self, pod: Object, *, deleted: bool = False) -> None:
         """Have the Pod stream show a state."""

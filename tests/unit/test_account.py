@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.core.account import MAX_TOMBSTONES, Account, Holding
+from sandberth.core.account import MAX_TOMBSTONES, Account, Allocation
 from sandberth.core.ledger import Ledger
 from sandberth.core.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
@@ -160,7 +160,7 @@ def test_the_oldest_tombstones_go_first() -> None:
     account = Account(NODE, "node-a")
 
     for number in range(MAX_TOMBSTONES + 2):
-        account.bury(f"s.{number}", None)
+        account.add_tombstone(f"s.{number}", None)
 
     assert len(account.tombstones) == MAX_TOMBSTONES
     assert "s.1" not in account.tombstones
@@ -170,13 +170,13 @@ def test_the_oldest_tombstones_go_first() -> None:
 def test_a_removed_holding_gives_back_every_resource() -> None:
     account = Account(NODE, "node-a")
     requests = Requests(5, 6, 7, (("vendor/gpu", 2),), (("0.0.0.0", "TCP", 80),))
-    holding = Holding("s.1", "s.1", "node-a", a_size(8, 9 * GIB), requests, starting=True, answered=False)
-    account.add(holding)
+    allocation = Allocation("s.1", "s.1", "node-a", a_size(8, 9 * GIB), requests, starting=True, answered=False)
+    account.add(allocation)
     assert (account.requested_cpu, account.requested_memory, account.requested_ephemeral_storage) == (5, 6, 7)
     assert account.requested_extended["vendor/gpu"] == 2
     assert (account.in_progress_cpu, account.in_progress_memory) == (8, 9 * GIB)
 
-    account.remove(holding)
+    account.remove(allocation)
 
     assert (account.requested_cpu, account.requested_memory, account.requested_ephemeral_storage) == (0, 0, 0)
     assert account.requested_extended["vendor/gpu"] == 0

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.kube import names
 from sandberth.kube.building import base_pod_spec, build_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
@@ -19,7 +19,7 @@ def _pod(spec: dict[str, Any], *, overcommit_percent: int = 400, **metadata: Any
     return build_pod(
         sandbox,
         2,
-        ask_of(sandbox.spec),
+        requirements_of(sandbox.spec),
         node_name="node-a",
         node_uid="n-1",
         overcommit_percent=overcommit_percent,
@@ -162,9 +162,9 @@ def test_the_shorthand_fields_of_an_image_go_to_the_pod_and_absent_ones_do_not()
 def test_building_changes_nothing_in_the_sandbox() -> None:
     sandbox = a_sandbox(a_template(initContainers=[{"name": "i", "image": "b"}], nodeSelector={"a": "b"}))
     before = copy.deepcopy(sandbox)
-    ask = ask_of(sandbox.spec)
+    requirements = requirements_of(sandbox.spec)
 
-    build_pod(sandbox, 1, ask, node_name="n", node_uid="u", overcommit_percent=400)
+    build_pod(sandbox, 1, requirements, node_name="n", node_uid="u", overcommit_percent=400)
 
     assert sandbox == before
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube.building import base_pod_spec
 from sandberth.kube.constraints import RuntimeClass
@@ -15,22 +15,22 @@ GIB = 2**30
 
 
 def test_an_image_asks_for_its_nominal_size_and_divides_its_cpu() -> None:
-    ask = ask_of(a_sandbox(an_image(cpu="1e3", memory="128974848000m")).spec)
+    requirements = requirements_of(a_sandbox(an_image(cpu="1e3", memory="128974848000m")).spec)
 
-    assert ask.nominal == Resources(1_000_000, 128_974_848)
-    assert ask.divides_cpu
-    assert ask.requests_at(400).cpu_millicores == 250_000
-    assert ask.requests_at(400).memory_bytes == 128_974_848
+    assert requirements.nominal == Resources(1_000_000, 128_974_848)
+    assert requirements.divides_cpu
+    assert requirements.requests_at(400).cpu_millicores == 250_000
+    assert requirements.requests_at(400).memory_bytes == 128_974_848
 
 
 def test_a_template_asks_for_its_effective_request_where_it_gives_no_size() -> None:
     template = a_template({"resources": {"requests": {"cpu": "1"}, "limits": {"memory": "2Gi"}}})
 
-    ask = ask_of(a_sandbox(template).spec)
-    half = ask_of(a_sandbox(template | {"resources": {"cpu": "4"}}).spec)
+    requirements = requirements_of(a_sandbox(template).spec)
+    half = requirements_of(a_sandbox(template | {"resources": {"cpu": "4"}}).spec)
 
-    assert ask.nominal == ask.requests.size == Resources(1_000, 2 * GIB)
-    assert not ask.divides_cpu
+    assert requirements.nominal == requirements.requests.size == Resources(1_000, 2 * GIB)
+    assert not requirements.divides_cpu
     assert half.nominal == Resources(4_000, 2 * GIB)
     assert half.requests.size == Resources(1_000, 2 * GIB)
 
@@ -40,8 +40,8 @@ def test_the_overhead_of_a_runtime_class_is_counted_once() -> None:
     runtime_class = RuntimeClass(None, {"podFixed": overhead})
     resources = {"resources": {"requests": {"cpu": "1"}}}
 
-    added = ask_of(a_sandbox(a_template(resources)).spec, runtime_class)
-    stated = ask_of(a_sandbox(a_template(resources, overhead=overhead)).spec, runtime_class)
+    added = requirements_of(a_sandbox(a_template(resources)).spec, runtime_class)
+    stated = requirements_of(a_sandbox(a_template(resources, overhead=overhead)).spec, runtime_class)
 
     assert added.requests == stated.requests == Requests(cpu_millicores=1_250, memory_bytes=GIB)
     assert added.nominal == Resources(1_250, GIB)
@@ -52,11 +52,11 @@ def test_selectors_of_template_and_placement_are_one() -> None:
         "placement": {"nodeSelector": {"b": "2"}, "preferredNode": "node-b", "architecture": "arm64"}
     }
 
-    ask = ask_of(a_sandbox(spec).spec)
+    requirements = requirements_of(a_sandbox(spec).spec)
 
-    assert ask.constraints.node_selector == (("a", "1"), ("b", "2"))
-    assert ask.constraints.architecture == "arm64"
-    assert ask.preferred_node == "node-b"
+    assert requirements.constraints.node_selector == (("a", "1"), ("b", "2"))
+    assert requirements.constraints.architecture == "arm64"
+    assert requirements.preferred_node == "node-b"
     assert base_pod_spec(a_sandbox(spec).spec)["nodeSelector"] == {"a": "1", "b": "2"}
 
 
@@ -64,7 +64,7 @@ def test_selectors_that_contradict_name_both_places() -> None:
     spec = a_template(nodeSelector={"a": "1"}) | {"placement": {"nodeSelector": {"a": "2"}}}
 
     with pytest.raises(PodSpecError, match=r"nodeSelector: podTemplate\.spec asks for a=1, spec\.placement for a=2"):
-        ask_of(a_sandbox(spec).spec)
+        requirements_of(a_sandbox(spec).spec)
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_selectors_that_contradict_name_both_places() -> None:
 )
 def test_a_template_that_cannot_be_counted_is_named(spec: dict[str, Any], named: str) -> None:
     with pytest.raises(PodSpecError) as caught:
-        ask_of(a_sandbox(spec).spec)
+        requirements_of(a_sandbox(spec).spec)
 
     assert str(caught.value).startswith("podTemplate.spec: ")
     assert named in str(caught.value)
@@ -94,4 +94,4 @@ def test_a_malformed_selector_is_an_error_that_names_it(selector: Any, place: st
     spec = a_template(nodeSelector=selector) | {"placement": {"nodeSelector": other}}
 
     with pytest.raises(PodSpecError, match="nodeSelector"):
-        ask_of(a_sandbox(spec).spec)
+        requirements_of(a_sandbox(spec).spec)

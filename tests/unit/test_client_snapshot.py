@@ -122,7 +122,9 @@ def test_the_first_container_is_the_one_that_is_meant() -> None:
 
 @pytest.mark.parametrize("milestone", ["running", "ready"])
 def test_one_that_succeeded_was_placed_and_is_finished_but_cannot_be_used(milestone):
-    snapshot = a_snapshot("Succeeded", PLACED, condition("Finished", reason="Completed") | {"message": "exit code 0"})
+    snapshot = a_snapshot(
+        "Succeeded", PLACED, condition("Finished", holds=True, reason="Completed") | {"message": "exit code 0"}
+    )
 
     assert snapshot.has_come_to("placed")
     assert snapshot.has_come_to("finished")

@@ -5,9 +5,9 @@ from typing import Any, cast
 
 import pytest
 
-from sandberth.control.cache.phases import Standing
-from sandberth.control.nodes.events import tell_zombies
-from sandberth.control.sandboxes.events import TOLD_AFTER_SECONDS, tell_waits
+from sandberth.control.cache.phases import PhaseCounts
+from sandberth.control.nodes.events import report_orphans
+from sandberth.control.sandboxes.events import TOLD_AFTER_SECONDS, report_long_waits
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Node
@@ -260,12 +260,12 @@ async def test_of_many_nodes_with_zombies_all_are_told_in_the_end_and_none_is_co
     nodes = with_zombies(bench)
     for _ in range(10):  # they are looked at again and again
         for node in nodes:
-            tell_zombies(bench.state, node)
+            report_orphans(bench.state, node)
     await bench.state.events.post(cast("Any", api), bench.state.metrics, bench.now_s)
     early = len(api.events)
     bench.now_s += 3 * SECONDS_EACH
     for node in nodes:
-        tell_zombies(bench.state, node)
+        report_orphans(bench.state, node)
     await bench.state.events.post(cast("Any", api), bench.state.metrics, bench.now_s)
 
     assert early == BURST
@@ -277,7 +277,7 @@ async def test_an_event_about_a_node_names_no_namespace_and_is_kept_in_default()
     bench, api = Bench(), EventApi()
     (node,) = with_zombies(bench)
 
-    tell_zombies(bench.state, node)
+    report_orphans(bench.state, node)
     await bench.state.events.post(cast("Any", api), bench.state.metrics, bench.now_s)
 
     (event,) = api.events.values()
@@ -294,8 +294,8 @@ class Waits:
 
     def __init__(self) -> None:
         self.bench = Bench()
-        self.standing = Standing(lambda: self.bench.now_s)
-        self.bench.state.streams.sandboxes.subscribe(self.standing.changed)
+        self.phase_counts = PhaseCounts(lambda: self.bench.now_s)
+        self.bench.state.streams.sandboxes.subscribe(self.phase_counts.changed)
         self.api = EventApi()
 
     async def apply(self, *names: str) -> None:
@@ -304,7 +304,7 @@ class Waits:
 
     async def told(self) -> list[str]:
         """Look at the waits; return the names of all Sandboxes that Events are about."""
-        tell_waits(self.bench.state, self.standing)
+        report_long_waits(self.bench.state, self.phase_counts)
         await self.bench.state.events.post(cast("Any", self.api), self.bench.state.metrics, self.bench.now_s)
         return [event["involvedObject"]["name"] for event in self.api.events.values()]
 

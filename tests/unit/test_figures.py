@@ -12,7 +12,7 @@ from sandberth.core.placement import Parameters, choose, place
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
-from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_ask, hold
+from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, hold, some_requirements
 
 NODE = "uid-of-node-a"
 
@@ -55,7 +55,7 @@ def test_requests_beyond_any_machine_end_no_decision_and_are_given_back_exactly(
     pod = a_pod(None, pod_uid="huge", node_name="n0", nominal=Resources(huge, huge), requests=Requests(huge, huge))
     fleet.ledger.pod_observed(pod)
 
-    decision = choose(fleet, an_ask(), parameters=Parameters(None), rng=Random(0), now_s=NOW_S)
+    decision = choose(fleet, some_requirements(), parameters=Parameters(None), rng=Random(0), now_s=NOW_S)
 
     assert decision.chosen is not None
     assert decision.chosen.node.facts.name == "n1"
@@ -80,6 +80,6 @@ def test_a_decision_follows_the_one_before_it(sampler: Sampler) -> None:
     fleet, parameters = a_fleet(a_node("n0"), a_node("n1")), Parameters(2, view=View.RECONCILED, sampler=sampler)
 
     for number in range(6):
-        place(fleet, f"box-{number}.1", an_ask(), parameters=parameters, rng=Random(number), now_s=NOW_S)
+        place(fleet, f"box-{number}.1", some_requirements(), parameters=parameters, rng=Random(number), now_s=NOW_S)
 
     assert [account.figures.pods for account in fleet.ledger.accounts()] == [3, 3]

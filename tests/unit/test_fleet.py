@@ -18,8 +18,8 @@ NODE = "uid-of-node-a"
 
 def where(fleet: Fleet, uid: str = NODE) -> str:
     node = fleet.nodes[uid]
-    if node.barred is not None:
-        return node.barred.value
+    if node.unschedulable_reason is not None:
+        return node.unschedulable_reason.value
     return "fresh" if node.pool is fleet.fresh else "second choice"
 
 
@@ -101,11 +101,11 @@ def test_a_node_is_second_choice_until_it_reports() -> None:
     fleet.accept_report(a_report(), NOW_S)
 
     assert where(fleet) == "fresh"
-    assert (len(fleet.fresh), len(fleet.second_choice)) == (1, 0)
+    assert (len(fleet.fresh), len(fleet.fallback)) == (1, 0)
 
 
 @pytest.mark.parametrize(
-    ("facts", "barred"),
+    ("facts", "unschedulable_reason"),
     [
         (a_node(ready=False), Rejection.NODE_NOT_READY),
         (a_node(cordoned=True), Rejection.CORDONED),
@@ -114,17 +114,17 @@ def test_a_node_is_second_choice_until_it_reports() -> None:
         (a_node(ready=False, cordoned=True), Rejection.NODE_NOT_READY),
     ],
 )
-def test_what_cannot_be_chosen_is_in_no_pool_and_comes_back(facts: NodeFacts, barred: Rejection) -> None:
+def test_what_cannot_be_chosen_is_in_no_pool_and_comes_back(facts: NodeFacts, unschedulable_reason: Rejection) -> None:
     fleet = a_fleet()
 
     assert fleet.observe_node(facts)
-    assert where(fleet) == barred
-    assert fleet.barred[barred] == 1
-    assert len(fleet.fresh) + len(fleet.second_choice) == 0
+    assert where(fleet) == unschedulable_reason
+    assert fleet.unschedulable[unschedulable_reason] == 1
+    assert len(fleet.fresh) + len(fleet.fallback) == 0
 
     assert fleet.observe_node(a_node())
     assert where(fleet) == "fresh"
-    assert not +fleet.barred
+    assert not +fleet.unschedulable
 
 
 def test_a_report_does_not_bring_a_barred_node_into_a_pool() -> None:
@@ -133,7 +133,7 @@ def test_a_report_does_not_bring_a_barred_node_into_a_pool() -> None:
     fleet.accept_report(a_report(), NOW_S)
 
     assert where(fleet) == "Cordoned"
-    assert fleet.barred[Rejection.CORDONED] == 1
+    assert fleet.unschedulable[Rejection.CORDONED] == 1
 
 
 def test_settings_disable_a_node_and_enable_it_again() -> None:
@@ -183,7 +183,7 @@ def test_a_forgotten_node_is_nowhere_and_its_pods_wait_for_its_return() -> None:
 
     assert fleet.by_name("node-a") is None
     assert not fleet.nodes
-    assert len(fleet.fresh) + len(fleet.second_choice) == 0
+    assert len(fleet.fresh) + len(fleet.fallback) == 0
     fleet.observe_node(a_node(uid="new-uid"))
     assert fleet.nodes["new-uid"].account.held == a_size()
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.cache.accounting import report_of
-from sandberth.control.cache.streams import Streams, sandbox_seen
+from sandberth.control.cache.streams import Streams, cached_sandbox
 from sandberth.kube.nodecapacity import Report
 
 AMOUNTS = {"cpu": "1", "memory": "1Gi"}
@@ -103,7 +103,7 @@ def test_a_status_that_cannot_be_kept_leaves_a_sandbox_that_cannot_be_read() -> 
     metadata = {"name": "box", "namespace": "team", "uid": "u", "resourceVersion": "7"}
     spec = {"image": "busybox", "resources": {"cpu": 1, "memory": "1Gi"}}
 
-    seen = sandbox_seen({"metadata": metadata, "spec": spec, "status": {"phase": "Failed", "x": 2**70}})
+    seen = cached_sandbox({"metadata": metadata, "spec": spec, "status": {"phase": "Failed", "x": 2**70}})
 
     assert seen.problem.startswith("status: ")
     assert b"busybox" not in seen.content  # it may have ended: nothing is placed on half of what is known

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.cache.streams import sandbox_seen
+from sandberth.control.cache.streams import cached_sandbox
 from sandberth.kube.building import base_pod_spec
 from sandberth.kube.client import decoded
 from sandberth.kube.sandbox import SandboxSpec
@@ -69,7 +69,7 @@ async def test_a_sandbox_that_cannot_be_read_is_told_once(bench: Bench) -> None:
 def test_a_sandbox_that_can_be_kept_is_kept_whole() -> None:
     metadata = {"name": "box", "namespace": "team", "uid": "u", "resourceVersion": "7"}
 
-    seen = sandbox_seen({"metadata": metadata, "spec": a_template(x=nested(50))})
+    seen = cached_sandbox({"metadata": metadata, "spec": a_template(x=nested(50))})
 
     assert seen.problem == ""
     assert json.loads(seen.content)["spec"] == a_template(x=nested(50))

@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.core.constraints import Constraints, Rejection
 from sandberth.core.fleet import Fleet
 from sandberth.core.node import Taint
-from sandberth.core.placement import Parameters, choose, survey
+from sandberth.core.placement import Parameters, choose, evaluate_all
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.views import View
 from sandberth.inspection.forecast import forecast
@@ -27,9 +27,9 @@ from tests.builders import (
     a_report,
     a_size,
     an_allocatable,
-    an_ask,
     hold,
     settings_of,
+    some_requirements,
 )
 
 PARAMETERS = Parameters(overcommit_percent=100)
@@ -37,7 +37,7 @@ PARAMETERS = Parameters(overcommit_percent=100)
 
 def found(fleet: Fleet, count: int, parameters: Parameters = PARAMETERS, seed: int = 0) -> tuple[int, int]:
     """Return how many fit, and how many of them at once."""
-    answer = forecast(fleet, an_ask(), count, parameters=parameters, rng=Random(seed), now_s=NOW_S)
+    answer = forecast(fleet, some_requirements(), count, parameters=parameters, rng=Random(seed), now_s=NOW_S)
     assert sum(answer.by_node.values()) == answer.fit
     assert (answer.stopped is None) == (answer.fit == count)
     return answer.fit, answer.at_once
@@ -107,8 +107,8 @@ def test_a_survey_finds_what_a_decision_over_all_nodes_finds_and_reserves_nothin
         hold(fleet, f"n{number}", pod_uid=f"other-{number}", nominal=a_size(100 * ((7 * number) % 30), GIB))
     everything = Parameters(sample_size=None, overcommit_percent=100, view=View.RECONCILED)
 
-    candidates, rejected = survey(fleet, an_ask(), parameters=everything, now_s=NOW_S)
-    decision = choose(fleet, an_ask(), parameters=everything, rng=Random(0), now_s=NOW_S)
+    candidates, rejected = evaluate_all(fleet, some_requirements(), parameters=everything, now_s=NOW_S)
+    decision = choose(fleet, some_requirements(), parameters=everything, rng=Random(0), now_s=NOW_S)
 
     assert candidates[:10] == decision.candidates
     assert len(candidates) == 30
@@ -123,8 +123,8 @@ def test_in_a_survey_nodes_without_a_fresh_report_come_last_as_in_a_decision() -
     later_s = NOW_S + 3600
     fleet.accept_report(a_report("uid-of-fresh", 2), later_s)
 
-    candidates, _ = survey(fleet, an_ask(), parameters=everything, now_s=later_s)
-    decision = choose(fleet, an_ask(), parameters=everything, rng=Random(0), now_s=later_s)
+    candidates, _ = evaluate_all(fleet, some_requirements(), parameters=everything, now_s=later_s)
+    decision = choose(fleet, some_requirements(), parameters=everything, rng=Random(0), now_s=later_s)
 
     assert decision.chosen is not None
     assert [candidate.node.facts.name for candidate in candidates] == ["fresh", "late", "silent"]
@@ -134,9 +134,9 @@ def test_in_a_survey_nodes_without_a_fresh_report_come_last_as_in_a_decision() -
 # --- what is in the way ---
 
 
-def in_the_way(fleet: Fleet, **ask: object) -> Obstacle:
-    wish = an_ask(**ask)
-    _, rejected = survey(fleet, wish, parameters=PARAMETERS, now_s=NOW_S)
+def in_the_way(fleet: Fleet, **requirements: object) -> Obstacle:
+    wish = some_requirements(**requirements)
+    _, rejected = evaluate_all(fleet, wish, parameters=PARAMETERS, now_s=NOW_S)
     (only,) = obstacles(rejected, wish, PARAMETERS)
     return only
 
@@ -191,7 +191,9 @@ def test_every_reason_has_a_remedy(reason: Rejection) -> None:
     fleet = a_fleet()
     node = fleet.nodes["uid-of-node-a"]
 
-    (obstacle,) = obstacles({reason: [node]}, an_ask(requests=Requests(1, 1, extended=(("a/b", 1),))), PARAMETERS)
+    (obstacle,) = obstacles(
+        {reason: [node]}, some_requirements(requests=Requests(1, 1, extended=(("a/b", 1),))), PARAMETERS
+    )
 
     assert obstacle.remedy
     assert "{" not in obstacle.remedy
@@ -217,10 +219,10 @@ def test_every_reason_of_a_condition_has_words(kind: SandboxCondition, reason: s
 
 
 def test_a_size_is_the_ask_of_an_image_of_that_size() -> None:
-    ask = ask_of(sized("1500m", "2Gi", {"zone": "a"}, "team").spec)
+    requirements = requirements_of(sized("1500m", "2Gi", {"zone": "a"}, "team").spec)
 
-    assert (ask.nominal, ask.divides_cpu) == (Resources(1500, 2 * GIB), True)
-    assert ask.constraints.node_selector == (("zone", "a"),)
+    assert (requirements.nominal, requirements.divides_cpu) == (Resources(1500, 2 * GIB), True)
+    assert requirements.constraints.node_selector == (("zone", "a"),)
 
 
 MANIFEST = """
@@ -239,7 +241,7 @@ def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> No
     sandbox = sandbox_of(manifest_of(MANIFEST, "team"))
 
     assert sandbox.namespace == "team"
-    assert ask_of(sandbox.spec).nominal == Resources(2000, GIB)
+    assert requirements_of(sandbox.spec).nominal == Resources(2000, GIB)
 
 
 @pytest.mark.parametrize(

@@ -54,7 +54,7 @@ async def test_restarts_delay_a_long_ttl_by_a_day_at_most():
     uid = await finished(bench, ttl=7 * 86_400)
 
     for days, is_deleted in ((7.9, False), (8.1, True)):
-        bench.reconciler.tracks.clear()
+        bench.reconciler.memories.clear()
         bench.state.wall_s = (datetime.now(UTC) + timedelta(days=days)).timestamp
         await bench.step(uid)
         assert ("delete sandbox" in bench.api.verbs()) == is_deleted
@@ -66,7 +66,7 @@ async def test_a_new_leader_counts_the_start_deadline_from_its_first_observation
     await bench.step(uid)
     bench.pod()["metadata"]["creationTimestamp"] = AN_HOUR_AGO
     bench.pod_becomes()
-    bench.reconciler.tracks.clear()
+    bench.reconciler.memories.clear()
 
     for seconds, phase in ((0, "Starting"), (599, "Starting"), (2, "Failed")):
         bench.now_s += seconds

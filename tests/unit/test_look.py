@@ -9,7 +9,7 @@ import pytest
 from sandberth.cli import what_if
 from sandberth.cli.output import Output
 from sandberth.cli.top import Bars, Sorting, View
-from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.core.constraints import Rejection
 from sandberth.core.report import Freshness
 from sandberth.flags import Flags, read
@@ -63,7 +63,7 @@ def report(look: Look, name: str, cpu: str, *, seconds_ago: float = 5, sandboxes
 
 
 def rows(look: Look) -> dict[str, NodeRow]:
-    return {row.name: row for row in rows_of(look, ask_of(SANDBOX.spec))}
+    return {row.name: row for row in rows_of(look, requirements_of(SANDBOX.spec))}
 
 
 def lines(look: Look, *, sort: Sorting = Sorting.NAME, labels: dict[str, str] | None = None) -> list[str]:

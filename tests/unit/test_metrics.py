@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.cache.phases import Standing
-from sandberth.control.cache.streams import NEW, OTHER, SandboxSeen, lived_seconds, sandbox_seen
+from sandberth.control.cache.phases import PhaseCounts
+from sandberth.control.cache.streams import NEW, OTHER, CachedSandbox, cached_sandbox, lived_seconds
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
@@ -165,11 +165,11 @@ async def test_decisions_are_counted_by_view_and_outcome_with_what_they_looked_a
 # --- Sandboxes ---
 
 
-def seen(uid: str = "1", version: int = 1, *, phase: Any = None, reason: Any = None, **status: Any) -> SandboxSeen:
+def seen(uid: str = "1", version: int = 1, *, phase: Any = None, reason: Any = None, **status: Any) -> CachedSandbox:
     conditions = [] if reason is None else [{"type": "Placed", "status": "False", "reason": reason}]
     stored = {"phase": phase, "conditions": conditions, **status} if phase is not None else {}
     metadata = {"uid": uid, "namespace": "team", "name": uid, "resourceVersion": str(version)}
-    return sandbox_seen({"metadata": metadata, "spec": {}, "status": stored})
+    return cached_sandbox({"metadata": metadata, "spec": {}, "status": stored})
 
 
 @pytest.mark.parametrize(
@@ -197,52 +197,52 @@ def test_conditions_that_are_none_leave_a_sandbox_readable(conditions: Any) -> N
 
 
 def test_phases_add_up_to_the_sandboxes_that_are_there() -> None:
-    standing = Standing(lambda: 0.0)
+    phase_counts = PhaseCounts(lambda: 0.0)
     new, running, other = seen(), seen(version=2, phase="Running"), seen("2", phase="Running")
 
-    standing.changed(None, new)
-    standing.changed(new, running)
-    standing.changed(None, other)
-    standing.changed(running, None)
+    phase_counts.changed(None, new)
+    phase_counts.changed(new, running)
+    phase_counts.changed(None, other)
+    phase_counts.changed(running, None)
 
-    assert +standing.phases == {"Running": 1}
+    assert +phase_counts.phases == {"Running": 1}
 
 
 def test_the_longest_wait_is_the_oldest_that_still_waits_for_that_reason() -> None:
     now_s = 0.0
-    standing = Standing(lambda: now_s)
+    phase_counts = PhaseCounts(lambda: now_s)
     first, second = (seen(uid, phase="Pending", reason="NoEligibleNode") for uid in ("1", "2"))
-    standing.changed(None, first)
+    phase_counts.changed(None, first)
     now_s = 10.0
-    standing.changed(None, second)
+    phase_counts.changed(None, second)
     now_s = 30.0
 
-    both = list(standing.waiting())
-    standing.changed(first, seen("1", 2, phase="Running"))
-    one = list(standing.waiting())
-    standing.changed(second, None)
+    both = list(phase_counts.waiting())
+    phase_counts.changed(first, seen("1", 2, phase="Running"))
+    one = list(phase_counts.waiting())
+    phase_counts.changed(second, None)
 
     assert both == [("NoEligibleNode", 2, 30.0)]
     assert one == [("NoEligibleNode", 1, 20.0)]
-    assert list(standing.waiting()) == [("NoEligibleNode", 0, 0.0)]
+    assert list(phase_counts.waiting()) == [("NoEligibleNode", 0, 0.0)]
 
 
 def test_another_reason_is_another_wait_and_the_same_one_goes_on() -> None:
     now_s = 0.0
-    standing = Standing(lambda: now_s)
+    phase_counts = PhaseCounts(lambda: now_s)
     before = seen(phase="Pending", reason="NoEligibleNode")
-    standing.changed(None, before)
+    phase_counts.changed(None, before)
     now_s = 10.0
     again = seen(version=2, phase="Pending", reason="NoEligibleNode")
-    standing.changed(before, again)
-    same = list(standing.waiting())
+    phase_counts.changed(before, again)
+    same = list(phase_counts.waiting())
 
-    standing.changed(again, seen(version=3, phase="Pending", reason="QuotaExceeded"))
+    phase_counts.changed(again, seen(version=3, phase="Pending", reason="QuotaExceeded"))
 
     now_s = 30.0
 
     assert same == [("NoEligibleNode", 1, 10.0)]
-    assert list(standing.waiting()) == [("NoEligibleNode", 0, 0.0), ("QuotaExceeded", 1, 20.0)]
+    assert list(phase_counts.waiting()) == [("NoEligibleNode", 0, 0.0), ("QuotaExceeded", 1, 20.0)]
 
 
 def test_a_sandbox_has_lived_since_the_start_in_its_status() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.sandboxes.placing import refusal_reason
+from sandberth.control.sandboxes.placing import rejection_reason
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.retries import Outcome, outcome_of
@@ -53,4 +53,4 @@ def test_no_answer_at_all_leaves_the_outcome_unknown() -> None:
     ],
 )
 def test_a_refusal_is_called_what_it_is(status: int, reason: str, message: str, placed: PlacedReason) -> None:
-    assert refusal_reason(ApiError(status, reason, message)) is placed
+    assert rejection_reason(ApiError(status, reason, message)) is placed

@@ -10,7 +10,7 @@ from sandberth.control.dashboard import rows as module
 from sandberth.control.dashboard.history import History, Spread, shares_of, spread_of
 from sandberth.control.dashboard.rows import Row, Rows
 from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
-from sandberth.control.telemetry.decisions import Journal
+from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection
 from sandberth.core.fleet import Fleet
@@ -38,7 +38,7 @@ def rows_of(fleet: Fleet, now_s: float = NOW_S) -> dict[str, Row]:
     return {row.name: row for row in Rows().of(fleet, overcommit_percent=400, now_s=now_s)}
 
 
-def a_snapshot(fleet: Fleet, journal: Journal | None = None) -> dict[str, object]:
+def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, object]:
     rows = Rows().of(fleet, overcommit_percent=400, now_s=NOW_S)
     return snapshot(
         PROCESS,
@@ -47,7 +47,7 @@ def a_snapshot(fleet: Fleet, journal: Journal | None = None) -> dict[str, object
         spread=spread_of(shares_of(fleet)),
         history=History().values(),
         flags=Flags(),
-        entries=(journal or Journal()).newest_first(),
+        entries=(decisions or DecisionLog()).newest_first(),
         history_interval_seconds=5.0,
     )
 
@@ -175,16 +175,16 @@ def test_the_history_is_bounded_and_keeps_the_newest() -> None:
 
 
 def test_the_journal_is_bounded_and_gives_the_newest_first() -> None:
-    journal = Journal(length=2)
+    decisions = DecisionLog(length=2)
 
     for name in ("one", "two", "three"):
-        journal.add("team", name, Decision(), "")
+        decisions.add("team", name, Decision(), "")
 
-    assert [(entry.number, entry.name) for entry in journal.newest_first()] == [(3, "three"), (2, "two")]
+    assert [(entry.number, entry.name) for entry in decisions.newest_first()] == [(3, "three"), (2, "two")]
 
 
 def test_a_decision_comes_with_its_candidates_and_what_was_passed_over() -> None:
-    journal = Journal()
+    decisions = DecisionLog()
     decision = Decision(
         attempt=1,
         node="node-a",
@@ -195,9 +195,9 @@ def test_a_decision_comes_with_its_candidates_and_what_was_passed_over() -> None
         rejected={str(Rejection.CORDONED): 2},
         decided_at=datetime(2026, 11, 30, 12, 0, tzinfo=UTC),
     )
-    journal.add("team", "box", decision, "node-a has the lowest load")
+    decisions.add("team", "box", decision, "node-a has the lowest load")
 
-    moment = json.loads(json.dumps(a_snapshot(a_fleet(), journal)))
+    moment = json.loads(json.dumps(a_snapshot(a_fleet(), decisions)))
 
     (placement,) = moment["placements"]
     assert placement["candidates"] == [["node-a", 0.25, "8", 1, 4]]

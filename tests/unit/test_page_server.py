@@ -12,7 +12,7 @@ import pytest
 
 from sandberth.control.dashboard import server as module
 from sandberth.control.dashboard.newest import Newest
-from sandberth.control.dashboard.server import MOST_WATCHERS, PageServer, is_own_host, page_text, policy_of
+from sandberth.control.dashboard.server import MOST_WATCHERS, DashboardServer, is_own_host, page_text, policy_of
 from sandberth.core.errors import SandberthError
 
 Url = Callable[[str], str]
@@ -44,8 +44,8 @@ def composer() -> Composer:
 
 
 @pytest.fixture
-async def server(composer: Composer) -> AsyncIterator[PageServer]:
-    server = PageServer(composer, now_s=asyncio.get_running_loop().time)
+async def server(composer: Composer) -> AsyncIterator[DashboardServer]:
+    server = DashboardServer(composer, now_s=asyncio.get_running_loop().time)
     server._newest._interval_seconds = 0.05
     await server.start("127.0.0.1", 0)
     yield server
@@ -53,7 +53,7 @@ async def server(composer: Composer) -> AsyncIterator[PageServer]:
 
 
 @pytest.fixture
-def url(server: PageServer) -> Url:
+def url(server: DashboardServer) -> Url:
     return lambda path: f"http://127.0.0.1:{server.port}{path}"
 
 
@@ -159,7 +159,7 @@ async def test_another_sites_page_cannot_take_up_the_events(http: aiohttp.Client
 
 
 async def test_nothing_is_computed_while_nobody_looks_and_all_who_look_get_the_same(
-    http: aiohttp.ClientSession, url: Url, server: PageServer, composer: Composer
+    http: aiohttp.ClientSession, url: Url, server: DashboardServer, composer: Composer
 ) -> None:
     clock = Clock()
     server._newest = Newest(composer, clock)
@@ -186,7 +186,7 @@ async def test_nothing_is_computed_while_nobody_looks_and_all_who_look_get_the_s
 
 
 async def test_one_more_than_the_most_is_turned_away_until_another_leaves(
-    http: aiohttp.ClientSession, url: Url, server: PageServer
+    http: aiohttp.ClientSession, url: Url, server: DashboardServer
 ) -> None:
     async with contextlib.AsyncExitStack() as stack:
         for _ in range(MOST_WATCHERS):
@@ -200,7 +200,7 @@ async def test_one_more_than_the_most_is_turned_away_until_another_leaves(
 
 
 async def test_a_browser_that_goes_gives_its_place_up_before_the_next_snapshot(
-    http: aiohttp.ClientSession, url: Url, server: PageServer, composer: Composer
+    http: aiohttp.ClientSession, url: Url, server: DashboardServer, composer: Composer
 ) -> None:
     server._newest = Newest(composer, Clock(), interval_seconds=3_600)
     async with http.get(url("/events")) as answer:
@@ -211,7 +211,7 @@ async def test_a_browser_that_goes_gives_its_place_up_before_the_next_snapshot(
 
 
 async def test_a_browser_that_reads_nothing_is_dropped_and_holds_up_nobody(
-    http: aiohttp.ClientSession, url: Url, server: PageServer, composer: Composer, monkeypatch: pytest.MonkeyPatch
+    http: aiohttp.ClientSession, url: Url, server: DashboardServer, composer: Composer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "_SLOW_SECONDS", 2.0)
     composer.tail = b"x" * 16_000_000  # more than the kernel takes from us for one that does not read
@@ -230,8 +230,10 @@ async def test_a_browser_that_reads_nothing_is_dropped_and_holds_up_nobody(
     writer.transport.abort()
 
 
-async def test_a_port_that_is_taken_is_one_line_that_names_the_option(server: PageServer, composer: Composer) -> None:
-    second = PageServer(composer, now_s=asyncio.get_running_loop().time)
+async def test_a_port_that_is_taken_is_one_line_that_names_the_option(
+    server: DashboardServer, composer: Composer
+) -> None:
+    second = DashboardServer(composer, now_s=asyncio.get_running_loop().time)
 
     with pytest.raises(SandberthError, match="--dashboard-port names another port"):
         await second.start("127.0.0.1", server.port)
@@ -241,7 +243,7 @@ async def test_a_port_that_is_taken_is_one_line_that_names_the_option(server: Pa
 async def test_the_server_stops_at_once_although_somebody_looks(
     http: aiohttp.ClientSession, url: Url, composer: Composer
 ) -> None:
-    server = PageServer(composer, now_s=asyncio.get_running_loop().time)
+    server = DashboardServer(composer, now_s=asyncio.get_running_loop().time)
     await server.start("127.0.0.1", 0)
     async with http.get(f"http://127.0.0.1:{server.port}/events") as answer:
         await answer.content.readline()

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import ask_of
+from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.core.constraints import Constraints
 from sandberth.kube import names
 from sandberth.kube.building import build_pod
@@ -126,7 +126,9 @@ def test_what_is_malformed_is_left_for_the_server_to_refuse(fields: dict[str, An
 
 def built(**pod_fields: Any) -> dict[str, Any]:
     sandbox = a_sandbox(a_template(**pod_fields))
-    return build_pod(sandbox, 2, ask_of(sandbox.spec), node_name="node-a", node_uid="n-1", overcommit_percent=400)
+    return build_pod(
+        sandbox, 2, requirements_of(sandbox.spec), node_name="node-a", node_uid="n-1", overcommit_percent=400
+    )
 
 
 def test_a_pod_with_a_claim_is_pinned_and_not_bound_and_records_its_node() -> None:
@@ -142,7 +144,9 @@ def test_a_pod_with_a_claim_is_pinned_and_not_bound_and_records_its_node() -> No
 def test_a_selector_of_the_sandbox_counts_as_one_of_the_pods() -> None:
     sandbox = a_sandbox(a_template(topologySpreadConstraints=[SPREAD]) | {"placement": {"nodeSelector": {"a": "b"}}})
 
-    pod = build_pod(sandbox, 1, ask_of(sandbox.spec), node_name="node-a", node_uid="n-1", overcommit_percent=400)
+    pod = build_pod(
+        sandbox, 1, requirements_of(sandbox.spec), node_name="node-a", node_uid="n-1", overcommit_percent=400
+    )
 
     assert PREFERRED in pod["spec"]["affinity"]["nodeAffinity"]
     assert pod["metadata"]["annotations"][names.NODE_NAME_ANNOTATION] == "node-a"

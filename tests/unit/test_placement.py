@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from sandberth.core.constraints import Constraints, Rejection, Requirement, Term, Toleration
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.node import NodeFacts, Taint
 from sandberth.core.placement import Decision, Parameters, choose, place, score
@@ -23,9 +23,9 @@ from tests.builders import (
     a_report,
     a_size,
     an_allocatable,
-    an_ask,
     hold,
     settings_of,
+    some_requirements,
 )
 
 ALL = Parameters(sample_size=None, view=View.RECONCILED)
@@ -38,14 +38,21 @@ def nodes(count: int) -> list[NodeFacts]:
 
 def decide(
     fleet: Fleet,
-    ask: Ask | None = None,
+    requirements: Requirements | None = None,
     parameters: Parameters = ALL,
     *,
     excluded: frozenset[str] = frozenset(),
     seed: int = 0,
     now_s: float = NOW_S,
 ) -> Decision:
-    return choose(fleet, ask or an_ask(), excluded=excluded, parameters=parameters, rng=Random(seed), now_s=now_s)
+    return choose(
+        fleet,
+        requirements or some_requirements(),
+        excluded=excluded,
+        parameters=parameters,
+        rng=Random(seed),
+        now_s=now_s,
+    )
 
 
 def chosen_name(decision: Decision) -> str | None:
@@ -153,7 +160,8 @@ def test_case_29_equal_scores_are_decided_by_chance() -> None:
 
     for parameters in (Parameters(3), Parameters(None)):
         wins = Counter(
-            chosen_name(choose(fleet, an_ask(), parameters=parameters, rng=rng, now_s=NOW_S)) for _ in range(rounds)
+            chosen_name(choose(fleet, some_requirements(), parameters=parameters, rng=rng, now_s=NOW_S))
+            for _ in range(rounds)
         )
         assert sum((wins[f"n{number}"] - 1_000) ** 2 / 1_000 for number in range(5)) < 18.5
 
@@ -162,7 +170,7 @@ def test_one_seed_gives_one_sequence_of_choices() -> None:
     def sequence() -> list[str | None]:
         fleet, rng = a_fleet(*nodes(10)), Random(5)
         return [
-            chosen_name(place(fleet, f"s.{number}", an_ask(), parameters=ALL, rng=rng, now_s=NOW_S))
+            chosen_name(place(fleet, f"s.{number}", some_requirements(), parameters=ALL, rng=rng, now_s=NOW_S))
             for number in range(30)
         ]
 
@@ -173,7 +181,7 @@ def test_placing_with_all_nodes_compared_deals_evenly() -> None:
     fleet, rng = a_fleet(*nodes(10)), Random(0)
 
     for number in range(100):
-        place(fleet, f"s{number}.1", an_ask(100, GIB // 8), parameters=ALL, rng=rng, now_s=NOW_S)
+        place(fleet, f"s{number}.1", some_requirements(100, GIB // 8), parameters=ALL, rng=rng, now_s=NOW_S)
 
     assert {account.sandboxes for account in fleet.ledger.accounts()} == {10}
 
@@ -185,7 +193,9 @@ def test_place_reserves_what_the_node_will_count() -> None:
     fleet = a_fleet()
     fleet.set_settings("uid-of-node-a", settings_of(overcommit_percent=200))
 
-    decision = place(fleet, "s.1", an_ask(1_000, divides_cpu=True), parameters=Parameters(), rng=Random(0), now_s=NOW_S)
+    decision = place(
+        fleet, "s.1", some_requirements(1_000, divides_cpu=True), parameters=Parameters(), rng=Random(0), now_s=NOW_S
+    )
 
     account = fleet.nodes["uid-of-node-a"].account
     assert decision.chosen is not None
@@ -204,7 +214,7 @@ def test_choosing_alone_reserves_nothing() -> None:
 def test_no_room_is_an_answer_and_reserves_nothing() -> None:
     fleet = a_fleet(*nodes(2))
 
-    decision = place(fleet, "s.1", an_ask(10**9), parameters=Parameters(), rng=Random(0), now_s=NOW_S)
+    decision = place(fleet, "s.1", some_requirements(10**9), parameters=Parameters(), rng=Random(0), now_s=NOW_S)
 
     assert decision.chosen is None
     assert decision.rejected == {Rejection.OVERCOMMIT: 2}
@@ -228,9 +238,9 @@ def test_when_none_is_chosen_every_node_is_counted_once_by_reason() -> None:
     )
     fleet.set_settings("uid-of-disabled", settings_of(unschedulable=True))
     fleet.demote(fleet.nodes["uid-of-small"])
-    ask = an_ask(constraints=Constraints(node_selector=(("pick", "me"),)))
+    requirements = some_requirements(constraints=Constraints(node_selector=(("pick", "me"),)))
 
-    decision = decide(fleet, ask, excluded=frozenset({"uid-of-excluded"}))
+    decision = decide(fleet, requirements, excluded=frozenset({"uid-of-excluded"}))
 
     assert decision.chosen is None
     assert decision.rejected == {
@@ -249,7 +259,7 @@ def test_when_none_is_chosen_every_node_is_counted_once_by_reason() -> None:
 def test_expired_reports_do_not_count_a_node_twice() -> None:
     fleet = a_fleet(*nodes(4))
 
-    decision = decide(fleet, an_ask(10**9), now_s=NOW_S + 10_000)
+    decision = decide(fleet, some_requirements(10**9), now_s=NOW_S + 10_000)
 
     assert decision.rejected == {Rejection.OVERCOMMIT: 4}
 
@@ -259,8 +269,8 @@ def test_tolerations_and_affinity_open_a_node() -> None:
     wanted = Term((Requirement("gpu", "Exists"),))
     tolerant = Constraints(affinity=(wanted,), tolerations=(Toleration("gpu", "Exists"),))
 
-    assert chosen_name(decide(fleet, an_ask(constraints=tolerant))) == "gpu"
-    assert chosen_name(decide(fleet, an_ask(constraints=Constraints(affinity=(wanted,))))) is None
+    assert chosen_name(decide(fleet, some_requirements(constraints=tolerant))) == "gpu"
+    assert chosen_name(decide(fleet, some_requirements(constraints=Constraints(affinity=(wanted,))))) is None
 
 
 def test_an_excluded_node_is_never_chosen() -> None:
@@ -321,10 +331,10 @@ def test_a_node_without_a_report_is_chosen_only_when_no_fresh_one_is_eligible() 
 
     for seed in range(10):
         decision = decide(fleet, seed=seed)
-        assert (chosen_name(decision), decision.second_choice) == ("n0", False)
+        assert (chosen_name(decision), decision.fallback) == ("n0", False)
 
     decision = decide(fleet, excluded=frozenset({"uid-of-n0"}))
-    assert (chosen_name(decision), decision.second_choice) == ("silent", True)
+    assert (chosen_name(decision), decision.fallback) == ("silent", True)
 
 
 def test_a_stale_node_is_second_choice_and_fresh_again_with_its_next_report() -> None:
@@ -334,7 +344,7 @@ def test_a_stale_node_is_second_choice_and_fresh_again_with_its_next_report() ->
 
     for seed in range(10):
         assert chosen_name(decide(fleet, parameters=METRICS, now_s=later, seed=seed)) == "n0"
-    assert len(fleet.second_choice) == 1
+    assert len(fleet.fallback) == 1
 
     fleet.accept_report(a_report("uid-of-n1", 2), later)
     assert chosen_name(decide(fleet, parameters=Parameters(None), now_s=later)) == "n1"
@@ -347,7 +357,7 @@ def test_second_choice_counts_the_reconciled_sum_in_the_metrics_view() -> None:
     decision = decide(fleet, parameters=Parameters(None))
 
     assert [candidate.accounted_cpu for candidate in decision.candidates] == [0, 500]
-    assert decision.second_choice
+    assert decision.fallback
     assert decision.candidates[0].report_age_seconds is None
 
 
@@ -365,7 +375,7 @@ def test_the_preferred_node_is_taken_although_others_are_emptier() -> None:
     fleet = a_fleet(*nodes(5))
     hold(fleet, "n3", pod_uid="p", nominal=a_size(5_000))
 
-    decision = decide(fleet, an_ask(preferred_node="n3"))
+    decision = decide(fleet, some_requirements(preferred_node="n3"))
 
     assert (chosen_name(decision), decision.preferred, decision.preferred_rejection) == ("n3", True, None)
     assert len(decision.candidates) == 1
@@ -383,25 +393,25 @@ def test_the_preferred_node_is_taken_although_others_are_emptier() -> None:
 def test_a_preferred_node_that_is_not_eligible_says_why_and_another_is_taken(facts: NodeFacts, why: Rejection) -> None:
     fleet = a_fleet(facts, a_node("n0"))
 
-    decision = decide(fleet, an_ask(preferred_node="wanted"))
+    decision = decide(fleet, some_requirements(preferred_node="wanted"))
 
     assert (chosen_name(decision), decision.preferred, decision.preferred_rejection) == ("n0", False, why)
 
 
 def test_a_preferred_node_that_does_not_exist_has_no_reason() -> None:
-    decision = decide(a_fleet(), an_ask(preferred_node="nobody"))
+    decision = decide(a_fleet(), some_requirements(preferred_node="nobody"))
 
     assert (chosen_name(decision), decision.preferred, decision.preferred_rejection) == ("node-a", False, None)
 
 
 def test_a_preferred_node_that_is_excluded_is_not_taken() -> None:
-    decision = decide(a_fleet(*nodes(2)), an_ask(preferred_node="n0"), excluded=frozenset({"uid-of-n0"}))
+    decision = decide(a_fleet(*nodes(2)), some_requirements(preferred_node="n0"), excluded=frozenset({"uid-of-n0"}))
 
     assert (chosen_name(decision), decision.preferred_rejection) == ("n1", Rejection.EXCLUDED)
 
 
 def test_a_preferred_node_is_named_also_when_nothing_is_eligible() -> None:
-    decision = decide(a_fleet(), an_ask(10**9, preferred_node="node-a"))
+    decision = decide(a_fleet(), some_requirements(10**9, preferred_node="node-a"))
 
     assert decision.chosen is None
     assert (decision.preferred, decision.preferred_rejection) == (False, Rejection.OVERCOMMIT)
@@ -420,7 +430,7 @@ def test_from_a_deck_a_node_that_looks_empty_is_chosen_once_a_deck_and_no_more()
 
     for _ in range(300):  # two new cards each: 20 decks
         parameters = Parameters(3, view=View.METRICS, sampler=Sampler.DECK)
-        decision = choose(fleet, an_ask(), parameters=parameters, rng=rng, now_s=NOW_S)
+        decision = choose(fleet, some_requirements(), parameters=parameters, rng=rng, now_s=NOW_S)
         chosen.update([chosen_name(decision) or "none"])
 
     assert chosen["n0"] == pytest.approx(20, abs=1)
@@ -432,7 +442,7 @@ def test_from_a_deck_the_runner_up_is_compared_again() -> None:
     runner_up = None
 
     for _ in range(50):
-        decision = choose(fleet, an_ask(), parameters=parameters, rng=rng, now_s=NOW_S)
+        decision = choose(fleet, some_requirements(), parameters=parameters, rng=rng, now_s=NOW_S)
         if runner_up is not None:
             assert runner_up in [candidate.node for candidate in decision.candidates]
         runner_up = decision.candidates[1].node

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from sandberth.control.queue import workqueue as queues
-from sandberth.control.queue.limiter import Pace
-from sandberth.control.queue.workqueue import Lane, WorkQueue
+from sandberth.control.queue.limiter import Limiter
+from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
 
 
 class Gate:
@@ -34,7 +34,7 @@ class Gate:
 @asynccontextmanager
 async def running(work: Callable[[str], Awaitable[None]], workers: int = 4) -> AsyncIterator[WorkQueue[str]]:
     queue: WorkQueue[str] = WorkQueue(work)
-    task = asyncio.create_task(queue.run({"": Lane(workers)}))
+    task = asyncio.create_task(queue.run({"": WorkerPool(workers)}))
     try:
         yield queue
     finally:
@@ -58,7 +58,7 @@ async def test_work_that_has_nothing_to_wait_for_lets_others_have_their_turn() -
     queue: WorkQueue[str] = WorkQueue(work)
     for number in range(1_000):
         queue.add(str(number))
-    task = asyncio.create_task(queue.run({"": Lane(4)}))
+    task = asyncio.create_task(queue.run({"": WorkerPool(4)}))
     for _ in range(10):
         await asyncio.sleep(0)
 
@@ -171,7 +171,7 @@ async def test_the_queue_is_idle_only_when_nothing_is_queued_or_worked_on() -> N
 async def test_a_closed_queue_finishes_what_is_under_way_and_takes_up_nothing_more() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
-    task = asyncio.create_task(queue.run({"": Lane(3)}))
+    task = asyncio.create_task(queue.run({"": WorkerPool(3)}))
     queue.add("under way")
     await gate.started.get()
 
@@ -186,7 +186,7 @@ async def test_a_closed_queue_finishes_what_is_under_way_and_takes_up_nothing_mo
 async def test_a_flood_in_one_lane_holds_up_neither_the_other_lanes_nor_another_tenant() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate, lambda key: (key.partition("/")[0], key.split("/")[1]))
-    task = asyncio.create_task(queue.run({"create": Lane(1), "delete": Lane(1)}))
+    task = asyncio.create_task(queue.run({"create": WorkerPool(1), "delete": WorkerPool(1)}))
     for number in range(1000):
         queue.add(f"create/big/{number}")
     queue.add("create/small/0")
@@ -208,7 +208,7 @@ async def test_a_flood_in_one_lane_holds_up_neither_the_other_lanes_nor_another_
 async def test_a_lanes_gate_lets_fewer_through_than_it_has_workers() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
-    task = asyncio.create_task(queue.run({"": Lane(8, Pace(2))}))
+    task = asyncio.create_task(queue.run({"": WorkerPool(8, Limiter(2))}))
     for number in range(8):
         queue.add(str(number))
     for _ in range(2):
@@ -231,7 +231,7 @@ async def test_a_queue_that_is_closed_before_it_runs_does_nothing() -> None:
     queue.add("a")
     queue.close()
 
-    await asyncio.wait_for(queue.run({"": Lane(3), "other": Lane(2)}), 30)
+    await asyncio.wait_for(queue.run({"": WorkerPool(3), "other": WorkerPool(2)}), 30)
 
     assert gate.done == []
 
@@ -244,7 +244,7 @@ async def test_a_key_that_waits_changes_over_to_the_lane_where_it_belongs_now() 
     queue.add("b")
     lane_of["b"] = "quick"
     queue.add("b")
-    task = asyncio.create_task(queue.run({"slow": Lane(1), "quick": Lane(1)}))
+    task = asyncio.create_task(queue.run({"slow": WorkerPool(1), "quick": WorkerPool(1)}))
     started = {await gate.started.get(), await gate.started.get()}
     for _ in range(4):
         gate.open.release()

@@ -255,7 +255,7 @@ async def test_a_recovery_is_no_start_also_where_another_process_saw_that(bench:
     uid = bench.apply()
     await runs()
     first = starts()
-    bench.reconciler.tracks.clear()  # as after a restart
+    bench.reconciler.memories.clear()  # as after a restart
     await bench.step(uid)
     bench.now_s += 86_400
     bench.pod_goes()
@@ -280,7 +280,7 @@ async def test_a_sandbox_deleted_while_its_create_is_unknown_is_followed_to_the_
     assert bench.api.verbs() == ["create", "create", "delete"]
     bench.pod_goes()
     await bench.step(uid)
-    assert uid not in bench.reconciler.tracks
+    assert uid not in bench.reconciler.memories
 
 
 async def test_a_pod_that_was_set_free_meanwhile_is_not_deleted_with_its_sandbox(bench: Bench) -> None:
@@ -545,9 +545,9 @@ async def test_a_waiting_sandbox_that_cannot_be_tried_lets_the_next_one_go_first
     if obstacle == "unreadable":
         bench.put_sandbox(bench.sandbox("first") | {"spec": {}})
     elif obstacle == "paused":
-        bench.reconciler.tracks[first].next_attempt_at_s = bench.now_s + 60
+        bench.reconciler.memories[first].next_attempt_at_s = bench.now_s + 60
     else:
-        bench.state.streams.doubt_sandboxes()
+        bench.state.streams.mark_sandboxes_unverified()
         bench.api.get = AsyncMock(side_effect=ApiError(500, "InternalError", "broken"))
 
     await bench.step(first, 2)

@@ -276,7 +276,7 @@ async def test_a_sandbox_deleted_while_its_pod_is_unbound_leaves_nothing(bench: 
 
     assert bench.api.verbs() == ["create", "status", "delete"]
     assert held(bench) == {}
-    assert uid not in bench.reconciler.tracks
+    assert uid not in bench.reconciler.memories
 
 
 async def test_an_unknown_create_of_a_pinned_pod_is_repeated_word_by_word(bench: Bench) -> None:

@@ -15,7 +15,7 @@ from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondit
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision as DecisionStatus
 from sandberth.kube.sandbox import SandboxStatus
-from tests.builders import NOW_S, a_fleet, a_node, an_ask
+from tests.builders import NOW_S, a_fleet, a_node, some_requirements
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
 
 NOW = datetime(2026, 1, 2, 3, 4, 10, tzinfo=UTC)
@@ -203,30 +203,32 @@ def test_a_sandbox_that_never_had_a_pod_has_no_ready_condition_to_be_false() -> 
 def test_a_record_names_the_sampler_and_counts_all_that_were_compared(sampler: Sampler) -> None:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(30)))
     parameters = Parameters(12, sampler=sampler)
-    decision = choose(fleet, an_ask(), parameters=parameters, rng=Random(0), now_s=NOW_S)
+    decision = choose(fleet, some_requirements(), parameters=parameters, rng=Random(0), now_s=NOW_S)
 
     record = decision_record(decision, 1, parameters, NOW)
 
     assert record.flags is not None
     assert record.flags.sampler == sampler.value
     assert (record.sampled, len(record.candidates)) == (12, 10)
-    assert "of 12 compared" in placed_message(decision, parameters, an_ask(), [])
+    assert "of 12 compared" in placed_message(decision, parameters, some_requirements(), [])
 
 
 def test_no_node_is_explained_by_counts_the_largest_first() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1, Rejection.NODE_NOT_READY: 4})
 
-    message = no_node_message(decision, 5, an_ask())
+    message = no_node_message(decision, 5, some_requirements())
 
     assert message.startswith("0 of 5 nodes are eligible: 4 ")
     assert f"1 {Rejection.CORDONED}" in message
-    assert no_node_message(decision, 0, an_ask()) == "the cluster has no nodes"
+    assert no_node_message(decision, 0, some_requirements()) == "the cluster has no nodes"
 
 
 def test_a_preferred_node_that_does_not_exist_is_named() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
-    assert "the preferred node nowhere does not exist" in no_node_message(decision, 1, an_ask(preferred_node="nowhere"))
+    assert "the preferred node nowhere does not exist" in no_node_message(
+        decision, 1, some_requirements(preferred_node="nowhere")
+    )
 
 
 # --- the end ---

@@ -21,7 +21,7 @@ def a_thing(uid: str = "u1", version: int = 1, name: str | None = None) -> Thing
     return Thing(uid, version, name or f"name-of-{uid}")
 
 
-class Journal(list[str]):
+class DecisionLog(list[str]):
     """What a listener was told, one short text a call."""
 
     def __call__(self, old: Thing | None, new: Thing | None) -> None:
@@ -34,13 +34,13 @@ def store() -> Store[Thing]:
 
 
 @pytest.fixture
-def journal(store: Store[Thing]) -> Journal:
-    journal = Journal()
+def journal(store: Store[Thing]) -> DecisionLog:
+    journal = DecisionLog()
     store.subscribe(journal)
     return journal
 
 
-def test_listeners_hear_of_the_first_sight_the_change_and_the_end(store: Store[Thing], journal: Journal) -> None:
+def test_listeners_hear_of_the_first_sight_the_change_and_the_end(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=1))
     store.observe(a_thing(version=2))
     store.observe(a_thing(version=3), deleted=True)
@@ -49,7 +49,7 @@ def test_listeners_hear_of_the_first_sight_the_change_and_the_end(store: Store[T
     assert len(store) == 0
 
 
-def test_what_is_not_newer_is_dropped(store: Store[Thing], journal: Journal) -> None:
+def test_what_is_not_newer_is_dropped(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=5))
     store.observe(a_thing(version=5))
     store.observe(a_thing(version=4))
@@ -59,7 +59,7 @@ def test_what_is_not_newer_is_dropped(store: Store[Thing], journal: Journal) -> 
     assert store.get("u1") == a_thing(version=5)
 
 
-def test_a_replayed_state_does_not_revive_a_deleted_object(store: Store[Thing], journal: Journal) -> None:
+def test_a_replayed_state_does_not_revive_a_deleted_object(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=1))
     store.observe(a_thing(version=3), deleted=True)
     store.observe(a_thing(version=1))
@@ -70,14 +70,14 @@ def test_a_replayed_state_does_not_revive_a_deleted_object(store: Store[Thing], 
     assert "u1" not in store
 
 
-def test_a_deletion_is_remembered_also_for_what_was_never_seen(store: Store[Thing], journal: Journal) -> None:
+def test_a_deletion_is_remembered_also_for_what_was_never_seen(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=3), deleted=True)
     store.observe(a_thing(version=2))
 
     assert journal == []
 
 
-def test_an_object_that_left_a_selection_may_come_back(store: Store[Thing], journal: Journal) -> None:
+def test_an_object_that_left_a_selection_may_come_back(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=1))
     store.observe(a_thing(version=2), deleted=True)
     store.observe(a_thing(version=3))
@@ -85,7 +85,7 @@ def test_an_object_that_left_a_selection_may_come_back(store: Store[Thing], jour
     assert journal == ["- u1@1", "u1@1 -", "- u1@3"]
 
 
-def test_a_new_holder_of_a_name_ends_the_old_one_first(store: Store[Thing], journal: Journal) -> None:
+def test_a_new_holder_of_a_name_ends_the_old_one_first(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing("u1", 1, "one"))
     store.observe(a_thing("u2", 5, "one"))
     store.observe(a_thing("u1", 4, "one"), deleted=True)  # the event that came late
@@ -94,7 +94,7 @@ def test_a_new_holder_of_a_name_ends_the_old_one_first(store: Store[Thing], jour
     assert store.by_name("team", "one") == a_thing("u2", 5, "one")
 
 
-def test_an_earlier_holder_of_a_name_is_gone_when_it_comes_late(store: Store[Thing], journal: Journal) -> None:
+def test_an_earlier_holder_of_a_name_is_gone_when_it_comes_late(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing("u2", 5, "one"))
     store.observe(a_thing("u1", 1, "one"))
     store.observe(a_thing("u2", 6, "one"), deleted=True)
@@ -112,7 +112,7 @@ def test_names_are_held_per_namespace(store: Store[Thing]) -> None:
     assert len(list(store)) == 2
 
 
-def test_a_list_tells_what_vanished_before_what_is_new(store: Store[Thing], journal: Journal) -> None:
+def test_a_list_tells_what_vanished_before_what_is_new(store: Store[Thing], journal: DecisionLog) -> None:
     store.replace([a_thing("u1", 1), a_thing("u2", 2)], 10)
     journal.clear()
 
@@ -121,7 +121,7 @@ def test_a_list_tells_what_vanished_before_what_is_new(store: Store[Thing], jour
     assert journal == ["u1@1 -", "u2@2 u2@12", "- u3@11"]
 
 
-def test_an_older_list_does_not_delete_what_is_newer(store: Store[Thing], journal: Journal) -> None:
+def test_an_older_list_does_not_delete_what_is_newer(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=15))
 
     store.replace([], 10)
@@ -130,7 +130,7 @@ def test_an_older_list_does_not_delete_what_is_newer(store: Store[Thing], journa
     assert store.resource_version == 15
 
 
-def test_a_list_at_the_very_version_of_an_object_knows_of_it(store: Store[Thing], journal: Journal) -> None:
+def test_a_list_at_the_very_version_of_an_object_knows_of_it(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=10))
 
     store.replace([], 10)
@@ -162,7 +162,7 @@ def test_a_listener_that_fails_stops_neither_the_store_nor_the_others(store: Sto
     def fail(old: Thing | None, new: Thing | None) -> None:
         raise RuntimeError
 
-    later = Journal()
+    later = DecisionLog()
     store.subscribe(fail)
     store.subscribe(later)
 

@@ -11,7 +11,17 @@ from sandberth.core.report import Report
 from sandberth.core.resources import Requests
 from sandberth.core.usage import UsageFraction
 from sandberth.core.views import View
-from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, an_ask, some_requests
+from tests.builders import (
+    NOW_S,
+    a_fleet,
+    a_node,
+    a_pod,
+    a_report,
+    a_size,
+    an_allocatable,
+    some_requests,
+    some_requirements,
+)
 
 NODE = "uid-of-node-a"
 
@@ -125,7 +135,7 @@ def test_the_flag_makes_the_score_count_the_projection() -> None:
 
     def score_of(*, projected: bool) -> float:
         parameters = Parameters(None, view=View.METRICS, projected_usage=projected)
-        decision = choose(fleet, an_ask(1_000), parameters=parameters, rng=Random(0), now_s=NOW_S)
+        decision = choose(fleet, some_requirements(1_000), parameters=parameters, rng=Random(0), now_s=NOW_S)
         return next(c.score for c in decision.candidates if c.node.facts.name == "n0")
 
     assert score_of(projected=False) == (1_000 + 450) / 32_000

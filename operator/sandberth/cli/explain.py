@@ -122,7 +122,7 @@ def _print_record(record: "Decision | None", *, waits: bool) -> None:
 
 
 def _print_now(look: "Look", now: "Now", *, waits: bool, wide: bool) -> None:
-    if now.ask is None:
+    if now.requirements is None:
         typer.echo(printable(f"Now: it may not run: {now.refusal}"))
         return
     who = "it" if waits else "one more like it"

@@ -118,9 +118,9 @@ class View:
     """What of a look is shown, and how."""
 
     def __init__(self, sandbox: "Sandbox", labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
-        from sandberth.control.sandboxes.requirements import ask_of  # noqa: PLC0415
+        from sandberth.control.sandboxes.requirements import requirements_of  # noqa: PLC0415
 
-        self._ask = ask_of(sandbox.spec)
+        self._ask = requirements_of(sandbox.spec)
         self._labels = labels
         self._sort = sort
         self._bars = bars

@@ -135,8 +135,8 @@ def example(obstacle: "Obstacle") -> str:
 def _headline(answer: "Prospect", parameters: "Parameters") -> str:
     from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
 
-    nominal = answer.ask.nominal
-    selector = "".join(f", {key}={value}" for key, value in answer.ask.constraints.node_selector)
+    nominal = answer.requirements.nominal
+    selector = "".join(f", {key}={value}" for key, value in answer.requirements.constraints.node_selector)
     k = "all" if parameters.sample_size is None else parameters.sample_size
     return (
         f"{answer.forecast.fit} of {answer.forecast.asked} fit (cpu {format_cpu(nominal.cpu_millicores)}, memory "
@@ -148,7 +148,7 @@ def _headline(answer: "Prospect", parameters: "Parameters") -> str:
 def _document(answer: "Prospect") -> dict[str, Any]:
     from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
 
-    found, nominal = answer.forecast, answer.ask.nominal
+    found, nominal = answer.forecast, answer.requirements.nominal
     return {
         "asked": found.asked,
         "fit": found.fit,

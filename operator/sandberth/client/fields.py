@@ -1,6 +1,6 @@
 """What a new Sandbox is asked to be: the keyword arguments of `sandbox` and `create`, and the object they make.
 
-Names follow the CRD (docs/concepts.md) in Python's spelling. What a value may be is the API server's to say: here only
+Names follow the CRD (docs/sandboxes.md) in Python's spelling. What a value may be is the API server's to say: here only
 is refused what could not be sent, and names that would never start.
 """
 

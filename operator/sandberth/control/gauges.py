@@ -9,7 +9,7 @@ from prometheus_client.registry import Collector
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.cache.phases import Standing
+from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.streams import NEW
 from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
@@ -33,7 +33,7 @@ class Gauges(Collector):
     capacities: Capacities
     leadership: Leadership
     flags: FlagSource
-    standing: Standing
+    phase_counts: PhaseCounts
     pods: Informer[Any]
 
     def describe(self) -> Iterable[Metric]:
@@ -49,11 +49,11 @@ class Gauges(Collector):
         yield from self._troubles()
 
     def _sandboxes(self) -> Iterator[Metric]:
-        phases = self.standing.phases
+        phases = self.phase_counts.phases
         yield _by(
             "sandberth_sandboxes", "Sandboxes, by phase.", "phase", [(p, phases[p]) for p in (NEW, *map(str, Phase))]
         )
-        waiting = {reason: (count, longest) for reason, count, longest in self.standing.waiting()}
+        waiting = {reason: (count, longest) for reason, count, longest in self.phase_counts.waiting()}
         reasons = [str(reason) for reason in PlacedReason if reason is not PlacedReason.PLACED]
         reasons += [reason for reason in waiting if reason not in reasons]
         yield _by(
@@ -85,25 +85,25 @@ class Gauges(Collector):
             "lane",
             [(lane, longest) for lane, (_, longest) in waits.items()],
         )
-        paces = (("create", self.state.api.creates), ("delete", self.state.api.deletes))
+        limiters = (("create", self.state.api.creates), ("delete", self.state.api.deletes))
         yield _by(
             "sandberth_pace_limit",
             "Requests on Pods that may be under way at once, as the API server's answers allow.",
             "verb",
-            [(verb, int(pace.limit)) for verb, pace in paces],
+            [(verb, int(limiter.limit)) for verb, limiter in limiters],
         )
         yield _by(
             "sandberth_pace_under_way",
             "Requests on Pods that are under way.",
             "verb",
-            [(verb, pace.under_way) for verb, pace in paces],
+            [(verb, limiter.under_way) for verb, limiter in limiters],
         )
 
     def _nodes(self) -> Iterator[Metric]:
         state, now_s = self.state, self.state.now_s()
         accounts = list(state.ledger.accounts())
         # By the clock, not by the fleet's pools: these notice an old report only when a placement draws its node.
-        eligible = [node.account for node in state.fleet.nodes.values() if node.barred is None]
+        eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
         fresh = sum(now_s <= account.report_counts_until_s for account in eligible)
         yield _by(
             "sandberth_nodes",

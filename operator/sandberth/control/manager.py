@@ -15,10 +15,10 @@ from prometheus_client import generate_latest
 from sandberth.control.cache import kopfrunner
 from sandberth.control.cache.access import BLIND_SECONDS
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import Intake
+from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.cache.phases import Standing
-from sandberth.control.cache.resync import Healing
+from sandberth.control.cache.phases import PhaseCounts
+from sandberth.control.cache.resync import Resync
 from sandberth.control.cache.streams import NEW
 from sandberth.control.dashboard.snapshot import Queues
 from sandberth.control.dashboard.view import Page
@@ -29,7 +29,7 @@ from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes import metrics as nodemetrics
 from sandberth.control.nodes.controller import NodeController
 from sandberth.control.sandboxes.controller import SandboxController
-from sandberth.control.sandboxes.events import tell_waits
+from sandberth.control.sandboxes.events import report_long_waits
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -89,23 +89,23 @@ class Operator:
         self.settings = settings
         self.leadership = leadership
         self.state = State(settings, Api(client, metrics, settings.concurrency), metrics, rng=Random(settings.seed))
-        self._intake = Intake(self.state)
-        self._intake.connect()
-        self.sandboxes = SandboxController(self.state, self._intake)
-        self.nodes = NodeController(self.state, self._intake, lambda: self._standing.phases[NEW])
+        self._handlers = EventHandlers(self.state)
+        self._handlers.connect()
+        self.sandboxes = SandboxController(self.state, self._handlers)
+        self.nodes = NodeController(self.state, self._handlers, lambda: self._phase_counts.phases[NEW])
         self._controllers: list[Controller] = [self.sandboxes, self.nodes]
-        self.flags = FlagSource(self.state, self._intake.flags)
-        self.healing = Healing(self.state, self.flags)
+        self.flags = FlagSource(self.state, self._handlers.flags)
+        self.resync = Resync(self.state, self.flags)
         self.election: Election | None = None
         if leadership.is_elected:
             timing = Timing(settings.lease_duration_seconds)
             self.election = Election(lease_client, settings.namespace, leadership, timing, metrics)
         streams = self.state.streams
         self.pods: Informer[PodFacts] = Informer(
-            client, pod_path(), streams.pods, self._intake.decode_pod, idle_seconds=kopfrunner.IDLE_SECONDS
+            client, pod_path(), streams.pods, self._handlers.decode_pod, idle_seconds=kopfrunner.IDLE_SECONDS
         )
-        self._standing = Standing(self.state.now_s)
-        streams.sandboxes.subscribe(self._standing.changed)
+        self._phase_counts = PhaseCounts(self.state.now_s)
+        streams.sandboxes.subscribe(self._phase_counts.changed)
         metrics.registry.register(
             Gauges(
                 self.state,
@@ -113,7 +113,7 @@ class Operator:
                 self.nodes.capacities,
                 leadership,
                 self.flags,
-                self._standing,
+                self._phase_counts,
                 self.pods,
             )
         )
@@ -124,7 +124,7 @@ class Operator:
         self._access = access
         self._on_kopf_started = on_kopf_started
         self._is_synced = False
-        self._works = False
+        self._is_active = False
         self._work: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
@@ -138,7 +138,7 @@ class Operator:
             async with asyncio.TaskGroup() as group:
                 if self.page is not None:
                     group.create_task(self.page.remember(), name="page")
-                await self.healing.read_all()
+                await self.resync.read_all()
                 group.create_task(self.pods.run(), name="pods")  # after the Sandboxes: see Intake.decode_pod
                 await self.pods.synced()
                 self._is_synced = True
@@ -148,7 +148,7 @@ class Operator:
                     len(self.state.streams.sandboxes),
                     len(self.state.streams.pods),
                 )
-                group.create_task(self.healing.run(), name="healing")
+                group.create_task(self.resync.run(), name="healing")
                 group.create_task(self._run_kopf(), name="kopf")
                 if self.election is not None:
                     group.create_task(self.election.run(), name="election")
@@ -182,13 +182,13 @@ class Operator:
         The leader before may have created and deleted what our streams have not brought yet.
         """
         began_s = self.state.now_s()
-        await asyncio.gather(self.healing.patiently(self.pods.catch_up, "pods"), self.healing.read_all())
+        await asyncio.gather(self.resync.until_success(self.pods.catch_up, "pods"), self.resync.read_all())
         self.state.metrics.takeover_seconds.set(self.state.now_s() - began_s)
 
     def _begin_work(self, group: asyncio.TaskGroup) -> None:
-        self._works = True
+        self._is_active = True
         self.state.ledger.rebuild_optimistic_sums()
-        self.state.streams.doubt_sandboxes()
+        self.state.streams.mark_sandboxes_unverified()
         self._enqueue_everything()
         LOG.info("At work.")
         self._work = [group.create_task(each.run(), name=type(each).__name__) for each in self._controllers]
@@ -207,7 +207,7 @@ class Operator:
                     self._access,
                     self.settings,
                     started=self._on_kopf_started,
-                    listed=self.healing.listed,
+                    listed=self.resync.listed,
                 )
                 why = "it gave no reason"
             except Exception as error:  # noqa: BLE001 - what kopf raises is of no kind of its own
@@ -217,7 +217,7 @@ class Operator:
             LOG.warning("kopf ended (%s); its streams begin again in %.1f s.", why, pause)
             self.state.metrics.shell_restarts.inc()
             await asyncio.sleep(pause)
-            await self.healing.read_all()  # kopf would not follow what is not served when it begins
+            await self.resync.read_all()  # kopf would not follow what is not served when it begins
 
     def _enqueue_everything(self) -> None:
         for controller in self._controllers:
@@ -239,7 +239,7 @@ class Operator:
         """Send the Events that are due, once a second; where the API server takes none, nothing else waits for it."""
         while True:
             try:
-                tell_waits(self.state, self._standing)
+                report_long_waits(self.state, self._phase_counts)
                 await self.state.events.post(self.state.api, self.state.metrics, self.state.now_s())
             except Exception:  # an Event is not worth the operator's end
                 LOG.exception("The Events of this moment were not told.")
@@ -248,7 +248,7 @@ class Operator:
     # --- the page ---
 
     def _role(self) -> str:
-        if self._works and self.leadership.holds:
+        if self._is_active and self.leadership.holds:
             return "leading"
         return "starting" if not self._is_synced or self.leadership.holds else "standby"
 
@@ -262,25 +262,25 @@ class Operator:
 
     def _what_is_missing(self) -> str | None:
         if not self._is_synced:
-            return self.healing.obstacle or self.pods.obstacle or "the first lists are not complete"
+            return self.resync.obstacle or self.pods.obstacle or "the first lists are not complete"
         if self.election is not None and self.election.trouble is not None:
             return self.election.trouble
         if self.pods.is_unserved or (self.pods.seconds_blind() > BLIND_SECONDS and not self.pods.is_unanswered):
             return self.pods.obstacle
-        return self.healing.unserved or self.healing.access.trouble()
+        return self.resync.unserved or self.resync.access.trouble()
 
     def _what_is_dead(self) -> str | None:
         silence = self.pods.seconds_since_activity()
         if self._is_synced and silence > _SILENCE_LIMIT_SECONDS:
             return f"the stream of {self.pods.path} has been silent for {silence:.0f} s"
-        if self.healing.missed_in_a_row() >= _MISSED_LIMIT:
+        if self.resync.missed_in_a_row() >= _MISSED_LIMIT:
             return "a stream of kopf has missed changes several times in a row"
         return None
 
     def exposition(self) -> bytes:
         """Return all metrics as Prometheus reads them."""
         state = self.state
-        if not self._works:
+        if not self._is_active:
             state.ledger.rebuild_optimistic_sums()  # a standby sends no creates, and must show the same sums
         nodes = nodemetrics.exposition(state.fleet, state.now_s(), state.flags.parameters)
         return generate_latest(state.metrics.registry) + nodes.encode()

@@ -16,7 +16,7 @@ from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
-from sandberth.control.telemetry.logfilter import Repeats
+from sandberth.control.telemetry.logfilter import RepeatFilter
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.trim import give_back
 from sandberth.core.errors import SandberthError
@@ -53,7 +53,7 @@ class JsonFormatter(logging.Formatter):
 def set_up_logging(*, json_logs: bool) -> None:
     """Log to stderr, as text or as JSON."""
     handler = logging.StreamHandler()
-    handler.addFilter(Repeats())
+    handler.addFilter(RepeatFilter())
     text = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter() if json_logs else text)
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)

@@ -19,7 +19,7 @@ class Settings:
     dashboard_port: int = 0  # 0: no page
     unschedulable_after_seconds: float = 30.0
     scheduler_after_seconds: float | None = None  # None: a Sandbox without room waits for as long as it takes
-    healing_interval_seconds: float = 60.0
+    resync_interval_seconds: float = 60.0
     lease_duration_seconds: float = 15.0  # 0: no election, this process leads
     run_as: names.RunAs = names.RunAs.ROOT
     seed: int | None = None

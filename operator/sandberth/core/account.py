@@ -21,7 +21,7 @@ NOTHING_ALLOCATABLE = Allocatable()
 
 
 @dataclass(slots=True, eq=False)
-class Holding:
+class Allocation:
     """Room held on one node: by an attempt of ours, or by one Pod of somebody else."""
 
     key: str
@@ -35,7 +35,7 @@ class Holding:
     reservation: tuple[str, Resources, Requests] | None = None  # node and sizes as reserved, while the create is open
     ended_pod_uid: str | None = None  # a Pod of this attempt that was seen to end
     ended_elsewhere: bool = False  # that Pod was on another node than this one
-    beside: "Holding | None" = None  # the reserved room, where a Pod of the attempt showed up on another node
+    beside: "Allocation | None" = None  # the reserved room, where a Pod of the attempt showed up on another node
     pod_seen: bool = False  # by the Pod cache
     created_version: int = 0  # resourceVersion in the create's answer, while the Pod cache has not shown the Pod
     optimistically_removed: bool = False
@@ -62,7 +62,7 @@ class Account:
     node_uid: str
     node_name: str
     allocatable: Allocatable = NOTHING_ALLOCATABLE
-    holdings: dict[str, Holding] = field(default_factory=dict)
+    allocations: dict[str, Allocation] = field(default_factory=dict)
     reported_only: dict[str, Resources] = field(default_factory=dict)
     listed: Mapping[str, Resources] = field(default_factory=dict)  # by the last complete report
     listed_alone: dict[str, int] = field(default_factory=dict)  # without a Pod or a tombstone, in so many in a row
@@ -102,7 +102,7 @@ class Account:
             allocatable.cpu_millicores,
             allocatable.memory_bytes,
             allocatable.pods,
-            len(self.holdings),
+            len(self.allocations),
             self.held_cpu,
             self.held_memory,
             self.requested_cpu,
@@ -188,17 +188,17 @@ class Account:
     def unconfirmed_size(self) -> Resources:
         """Return the nominal size of the created attempts that the last report does not list."""
         cpu = memory = 0
-        for holding in self._unconfirmed():
-            cpu += holding.nominal.cpu_millicores
-            memory += holding.nominal.memory_bytes
+        for allocation in self._unconfirmed():
+            cpu += allocation.nominal.cpu_millicores
+            memory += allocation.nominal.memory_bytes
         return Resources(cpu, memory)
 
-    def _unconfirmed(self) -> Iterator[Holding]:
+    def _unconfirmed(self) -> Iterator[Allocation]:
         listed = self.report.sandboxes if self.report is not None else {}
         return (
-            holding
-            for holding in self.holdings.values()
-            if holding.attempt_id is not None and holding.answered and holding.attempt_id not in listed
+            allocation
+            for allocation in self.allocations.values()
+            if allocation.attempt_id is not None and allocation.answered and allocation.attempt_id not in listed
         )
 
     def host_port_taken(self, address: str, protocol: str, port: int) -> bool:
@@ -210,36 +210,36 @@ class Account:
 
     # --- changing (by the ledger alone) ---
 
-    def add(self, holding: Holding) -> None:
+    def add(self, allocation: Allocation) -> None:
         """Take a holding in; its key must be new."""
-        self.holdings[holding.key] = holding
-        self._count(holding, 1)
+        self.allocations[allocation.key] = allocation
+        self._count(allocation, 1)
         self._pack()
 
-    def remove(self, holding: Holding) -> None:
+    def remove(self, allocation: Allocation) -> None:
         """Give a holding's room back exactly."""
-        del self.holdings[holding.key]
-        self._count(holding, -1)
+        del self.allocations[allocation.key]
+        self._count(allocation, -1)
         self.changes += 1
         self._pack()
 
-    def resize(self, holding: Holding, nominal: Resources, requests: Requests) -> None:
+    def resize(self, allocation: Allocation, nominal: Resources, requests: Requests) -> None:
         """Replace the sizes of a holding of this account."""
-        if nominal == holding.nominal and requests == holding.requests:
+        if nominal == allocation.nominal and requests == allocation.requests:
             return
-        if holding.counts_optimistically:
-            self.optimistic_add(nominal - holding.nominal)
-        self._count(holding, -1)
-        holding.nominal, holding.requests = nominal, requests
-        self._count(holding, 1)
+        if allocation.counts_optimistically:
+            self.optimistic_add(nominal - allocation.nominal)
+        self._count(allocation, -1)
+        allocation.nominal, allocation.requests = nominal, requests
+        self._count(allocation, 1)
         self.changes += 1
         self._pack()
 
-    def set_starting(self, holding: Holding, *, starting: bool) -> None:
+    def set_starting(self, allocation: Allocation, *, starting: bool) -> None:
         """Say whether the holding still counts towards the cap on starting sandboxes."""
-        if holding.attempt_id is not None and holding.starting != starting:
+        if allocation.attempt_id is not None and allocation.starting != starting:
             self.starting += 1 if starting else -1
-        holding.starting = starting
+        allocation.starting = starting
 
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the last report; the optimistic sum starts again from it."""
@@ -261,11 +261,11 @@ class Account:
         self.allocatable = allocatable
         self._pack()
 
-    def settle(self, holding: Holding) -> None:
+    def settle(self, allocation: Allocation) -> None:
         """The create of a holding succeeded: no longer in progress, and added optimistically unless deleted already."""
-        self._count_in_progress(holding, -1)
-        if holding.counts_optimistically:
-            self.optimistic_add(holding.nominal)
+        self._count_in_progress(allocation, -1)
+        if allocation.counts_optimistically:
+            self.optimistic_add(allocation.nominal)
         self._pack()
 
     def set_reported_only(self, sandboxes: dict[str, Resources]) -> None:
@@ -285,7 +285,7 @@ class Account:
         """Stop counting a deleted sandbox before the next report: the article's OptimisticRemove."""
         self.optimistic_add(ZERO - size)
 
-    def bury(self, attempt_id: str, pod_uid: str | None) -> None:
+    def add_tombstone(self, attempt_id: str, pod_uid: str | None) -> None:
         """Remember that an attempt ended, so that an older report cannot bring it back; the oldest go first."""
         if (tombstone := self.tombstones.get(attempt_id)) is not None:
             tombstone.pod_uid = pod_uid
@@ -295,7 +295,7 @@ class Account:
         if len(self.tombstones) > MAX_TOMBSTONES:
             self.tombstones.popitem(last=False)
 
-    def disinter(self, attempt_id: str) -> None:
+    def remove_tombstone(self, attempt_id: str) -> None:
         """A Pod or a reservation speaks for the attempt from here: forget what a report or a tombstone said."""
         self._drop_reported_only(attempt_id)
         self.tombstones.pop(attempt_id, None)
@@ -307,10 +307,10 @@ class Account:
             self.reported_only_memory -= size.memory_bytes
             self._pack()
 
-    def _count(self, holding: Holding, sign: int) -> None:
-        self.held_cpu += sign * holding.nominal.cpu_millicores
-        self.held_memory += sign * holding.nominal.memory_bytes
-        requests = holding.requests
+    def _count(self, allocation: Allocation, sign: int) -> None:
+        self.held_cpu += sign * allocation.nominal.cpu_millicores
+        self.held_memory += sign * allocation.nominal.memory_bytes
+        requests = allocation.requests
         self.requested_cpu += sign * requests.cpu_millicores
         self.requested_memory += sign * requests.memory_bytes
         self.requested_ephemeral_storage += sign * requests.ephemeral_storage_bytes
@@ -323,16 +323,16 @@ class Account:
                 del taken[address]
             if not taken:
                 del self.host_ports[protocol, port]
-        if holding.attempt_id is not None:
+        if allocation.attempt_id is not None:
             self.sandboxes += sign
-            self.starting += sign if holding.starting else 0
-            if not holding.answered:
-                self._count_in_progress(holding, sign)
+            self.starting += sign if allocation.starting else 0
+            if not allocation.answered:
+                self._count_in_progress(allocation, sign)
 
-    def _count_in_progress(self, holding: Holding, sign: int) -> None:
+    def _count_in_progress(self, allocation: Allocation, sign: int) -> None:
         self.in_progress += sign
-        self.in_progress_cpu += sign * holding.nominal.cpu_millicores
-        self.in_progress_memory += sign * holding.nominal.memory_bytes
+        self.in_progress_cpu += sign * allocation.nominal.cpu_millicores
+        self.in_progress_memory += sign * allocation.nominal.memory_bytes
 
     def _pack(self) -> None:
         """Make the block anew: every change ends here."""

@@ -15,7 +15,7 @@ UNCONSTRAINED = Constraints()
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class Requirements:
     """What one Sandbox needs of a node.
 
     With `divides_cpu` its CPU request is its nominal size divided by the node's R: that is how a node overcommitted
@@ -47,14 +47,18 @@ def divided_cpu(nominal_millicores: int, overcommit_percent: int) -> int:
     return max(1, nominal_millicores * 100 // max(100, overcommit_percent))
 
 
-def shortage(node: Node, ask: Ask, overcommit_percent: int, figures: Figures | None = None) -> Rejection | None:
-    """Return what `node` lacks for `ask` with R = `overcommit_percent`, or None where it fits.
+def shortage(
+    node: Node, requirements: Requirements, overcommit_percent: int, figures: Figures | None = None
+) -> Rejection | None:
+    """Return what `node` lacks for `requirements` with R = `overcommit_percent`, or None where it fits.
 
     `figures` are the node's, where they have been read already.
     """
     figures = figures or node.account.figures
-    nominal, requests = ask.nominal, ask.requests
-    cpu = divided_cpu(nominal.cpu_millicores, overcommit_percent) if ask.divides_cpu else requests.cpu_millicores
+    nominal, requests = requirements.nominal, requirements.requests
+    cpu = (
+        divided_cpu(nominal.cpu_millicores, overcommit_percent) if requirements.divides_cpu else requests.cpu_millicores
+    )
     if (figures.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * figures.allocatable_cpu:
         return Rejection.OVERCOMMIT
     if figures.requested_cpu + cpu > figures.allocatable_cpu:

@@ -1,6 +1,6 @@
 """The nodes as placement sees them: facts, settings and account, in two pools that can be sampled in O(K).
 
-`fresh` holds the schedulable nodes whose report can be trusted, `second_choice` those without one. What can never
+`fresh` holds the schedulable nodes whose report can be trusted, `fallback` those without one. What can never
 be chosen just now (not ready, cordoned, disabled, no CPU) is in neither and only counted. A report that grows old
 is noticed when its node is drawn, so nothing runs by the clock.
 """
@@ -29,7 +29,7 @@ class Node:
     fact_changes: int = 0
     pool: Pool | None = None
     position: int = 0
-    barred: Rejection | None = None
+    unschedulable_reason: Rejection | None = None
     restricted: bool = False  # tainted, or not Linux: checked also for a Sandbox without constraints
 
     @property
@@ -49,8 +49,8 @@ class Fleet:
         self.ledger = ledger
         self.nodes: dict[str, Node] = {}  # Node UID -> node
         self.fresh = Pool()
-        self.second_choice = Pool()
-        self.barred: Counter[Rejection] = Counter()
+        self.fallback = Pool()
+        self.unschedulable: Counter[Rejection] = Counter()
         self._by_name: dict[str, Node] = {}
 
     def by_name(self, name: str) -> Node | None:
@@ -112,27 +112,27 @@ class Fleet:
     def demote(self, node: Node) -> None:
         """Move a node whose report grew old to the second choice."""
         self._leave(node)
-        self.second_choice.add(node)
+        self.fallback.add(node)
 
     def _place_in_pool(self, node: Node) -> None:
         self._leave(node)
-        node.barred = _barred(node)
-        if node.barred is not None:
-            self.barred[node.barred] += 1
+        node.unschedulable_reason = _unschedulable_reason(node)
+        if node.unschedulable_reason is not None:
+            self.unschedulable[node.unschedulable_reason] += 1
         elif node.account.report is not None:
             self.fresh.add(node)
         else:
-            self.second_choice.add(node)
+            self.fallback.add(node)
 
     def _leave(self, node: Node) -> None:
         if node.pool is not None:
             node.pool.remove(node)
-        if node.barred is not None:
-            self.barred[node.barred] -= 1
-            node.barred = None
+        if node.unschedulable_reason is not None:
+            self.unschedulable[node.unschedulable_reason] -= 1
+            node.unschedulable_reason = None
 
 
-def _barred(node: Node) -> Rejection | None:
+def _unschedulable_reason(node: Node) -> Rejection | None:
     if not node.facts.ready:
         return Rejection.NODE_NOT_READY
     if node.facts.cordoned:

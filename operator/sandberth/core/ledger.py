@@ -16,7 +16,7 @@ Source: E2B's optimistic accounting (e2b-dev/infra #2201), extended to a set of 
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from sandberth.core.account import LISTINGS_THAT_MAKE_A_ZOMBIE, Account, Holding
+from sandberth.core.account import LISTINGS_THAT_MAKE_A_ZOMBIE, Account, Allocation
 from sandberth.core.errors import LedgerError
 from sandberth.core.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
@@ -28,7 +28,7 @@ RESERVATION = "reservation of "  # begins the key of room kept beside a Pod of t
 
 
 @dataclass(frozen=True, slots=True)
-class PodHolding:
+class PodAllocation:
     """A Pod that is bound to a node and not terminal; `attempt_id` is None for Pods that are not ours."""
 
     pod_uid: str
@@ -45,10 +45,10 @@ class Ledger:
     def __init__(self) -> None:
         self._accounts: dict[str, Account] = {}  # Node UID -> account
         self._node_uids: dict[str, str] = {}  # Node name -> UID of the current Node
-        self._homeless: dict[str, dict[str, Holding]] = {}  # name of an unknown node -> holdings by key
-        self._attempts: dict[str, Holding] = {}
-        self._pods: dict[str, Holding] = {}  # Pod UID -> holding
-        self._unseen: dict[str, Holding] = {}  # holding key -> created, but not yet shown by the Pod cache
+        self._without_node: dict[str, dict[str, Allocation]] = {}  # name of an unknown node -> holdings by key
+        self._attempts: dict[str, Allocation] = {}
+        self._pods: dict[str, Allocation] = {}  # Pod UID -> holding
+        self._unseen: dict[str, Allocation] = {}  # holding key -> created, but not yet shown by the Pod cache
         self._pods_version = 0
         self._usage = UsageFraction()
 
@@ -62,7 +62,7 @@ class Ledger:
         """Return the accounts of all known Nodes."""
         return iter(self._accounts.values())
 
-    def attempt(self, attempt_id: str) -> Holding | None:
+    def attempt(self, attempt_id: str) -> Allocation | None:
         """Return the room that an attempt of ours holds, or None."""
         return self._attempts.get(attempt_id)
 
@@ -82,8 +82,8 @@ class Ledger:
             self.node_vanished(previous)
         account = self._accounts[node_uid] = Account(node_uid, node_name)
         self._node_uids[node_name] = node_uid
-        for holding in self._homeless.pop(node_name, {}).values():
-            account.add(holding)
+        for allocation in self._without_node.pop(node_name, {}).values():
+            account.add(allocation)
         return account
 
     def node_vanished(self, node_uid: str) -> None:
@@ -93,8 +93,8 @@ class Ledger:
             return
         if self._node_uids.get(account.node_name) == node_uid:
             del self._node_uids[account.node_name]
-        if account.holdings:
-            self._homeless.setdefault(account.node_name, {}).update(account.holdings)
+        if account.allocations:
+            self._without_node.setdefault(account.node_name, {}).update(account.allocations)
 
     # --- attempts ---
 
@@ -118,20 +118,20 @@ class Ledger:
 
         What the last report lists under the ID counts again, unless it was seen to end.
         """
-        holding = self._attempts.get(attempt_id)
-        if holding is None:
+        allocation = self._attempts.get(attempt_id)
+        if allocation is None:
             return
-        if holding.pod_uid is not None:
-            self._close(holding, ours=False)
+        if allocation.pod_uid is not None:
+            self._close(allocation, ours=False)
             return
-        self._drop(holding)
-        account = self._account_of(holding)
-        if holding.ended_pod_uid is not None and not holding.ended_elsewhere:
-            self._bury(attempt_id, holding.node_name, holding.ended_pod_uid)
+        self._drop(allocation)
+        account = self._account_of(allocation)
+        if allocation.ended_pod_uid is not None and not allocation.ended_elsewhere:
+            self._add_tombstone(attempt_id, allocation.node_name, allocation.ended_pod_uid)
         elif account is not None and attempt_id in account.listed:
             account.set_reported_only({**account.reported_only, attempt_id: account.listed[attempt_id]})
 
-    def create_answered(self, pod: PodHolding, resource_version: int) -> None:
+    def create_answered(self, pod: PodAllocation, resource_version: int) -> None:
         """The create of an attempt succeeded, or its Pod was found by name: the room is the Pod's from here.
 
         An answer that comes after its Pod was seen to end holds no room, and ends what was held for it.
@@ -142,38 +142,38 @@ class Ledger:
         if pod.pod_uid not in self._pods and self._has_ended(pod, former, resource_version):
             if former is not None and former.pod_uid is None:
                 self._end(former)
-                self._bury(pod.attempt_id, pod.node_name, pod.pod_uid)
+                self._add_tombstone(pod.attempt_id, pod.node_name, pod.pod_uid)
             elif former is not None:
                 self._close(former, ours=False)
             return
         if former is not None and former.pod_uid not in {None, pod.pod_uid}:
             self._end(former)  # the name is the fence: our create succeeded, so the Pod before it is gone
-        holding = self._hold(pod, answered=False)
-        if not holding.pod_seen:
-            self._resize(holding, pod)
-            holding.created_version = max(holding.created_version, resource_version)
-            self._unseen[holding.key] = holding
-        self._close(holding, ours=True)
+        allocation = self._hold(pod, answered=False)
+        if not allocation.pod_seen:
+            self._resize(allocation, pod)
+            allocation.created_version = max(allocation.created_version, resource_version)
+            self._unseen[allocation.key] = allocation
+        self._close(allocation, ours=True)
 
     def delete_answered(self, attempt_id: str) -> None:
         """The delete of an attempt's Pod was accepted: the optimistic sum drops it, its room stays held."""
-        holding = self._attempts.get(attempt_id)
-        if holding is not None:
-            self._remove_optimistically(holding)
+        allocation = self._attempts.get(attempt_id)
+        if allocation is not None:
+            self._remove_optimistically(allocation)
 
     # --- Pods ---
 
-    def pod_observed(self, pod: PodHolding) -> None:
+    def pod_observed(self, pod: PodAllocation) -> None:
         """The Pod cache shows a bound Pod that is not terminal."""
-        holding = self._hold(pod, answered=True)
-        holding.pod_seen = True
-        self._unseen.pop(holding.key, None)
-        self._resize(holding, pod)
-        account = self._account_of(holding)
+        allocation = self._hold(pod, answered=True)
+        allocation.pod_seen = True
+        self._unseen.pop(allocation.key, None)
+        self._resize(allocation, pod)
+        account = self._account_of(allocation)
         if account is not None:
-            account.set_starting(holding, starting=pod.starting)
+            account.set_starting(allocation, starting=pod.starting)
         else:
-            holding.starting = pod.starting
+            allocation.starting = pod.starting
 
     def pod_ended(self, pod_uid: str, attempt_id: str | None, node_name: str) -> None:
         """The Pod is gone or terminal: its room is free, and an older report cannot bring it back.
@@ -181,21 +181,25 @@ class Ledger:
         Where the create is still open, the room stays the reservation's until that is answered. A Pod may have been
         bound elsewhere and ended before that was seen: its node is to be told of the end.
         """
-        holding = self._pods.get(pod_uid)
-        if holding is not None and attempt_id == holding.attempt_id and node_name not in {"", holding.node_name}:
-            self._move(holding, node_name)
-        if holding is not None and holding.reservation is not None:
-            self._reopen(holding, holding.reservation)
-        elif holding is not None:
-            self._end(holding)
+        allocation = self._pods.get(pod_uid)
+        if (
+            allocation is not None
+            and attempt_id == allocation.attempt_id
+            and node_name not in {"", allocation.node_name}
+        ):
+            self._move(allocation, node_name)
+        if allocation is not None and allocation.reservation is not None:
+            self._reopen(allocation, allocation.reservation)
+        elif allocation is not None:
+            self._end(allocation)
         elif attempt_id and attempt_id not in self._attempts:
-            self._bury(attempt_id, node_name, pod_uid)
+            self._add_tombstone(attempt_id, node_name, pod_uid)
 
     def pods_passed(self, resource_version: int) -> None:
         """The Pod cache has everything up to `resource_version`: what it should have shown by then has ended."""
         self._pods_version = max(self._pods_version, resource_version)
-        for holding in [h for h in self._unseen.values() if h.created_version <= self._pods_version]:
-            self._end(holding)
+        for allocation in [h for h in self._unseen.values() if h.created_version <= self._pods_version]:
+            self._end(allocation)
 
     # --- reports ---
 
@@ -225,7 +229,9 @@ class Ledger:
             if report is None:
                 continue
             if report.complete:
-                counted = sum((each.nominal for each in account.holdings.values() if each.counts_optimistically), ZERO)
+                counted = sum(
+                    (each.nominal for each in account.allocations.values() if each.counts_optimistically), ZERO
+                )
                 delta = counted - sum(report.sandboxes.values(), ZERO)
             else:
                 delta = account.held - Resources(account.in_progress_cpu, account.in_progress_memory) - report.allocated
@@ -256,11 +262,11 @@ class Ledger:
 
     # --- inner workings ---
 
-    def _account_of(self, holding: Holding) -> Account | None:
-        node_uid = self._node_uids.get(holding.node_name)
+    def _account_of(self, allocation: Allocation) -> Account | None:
+        node_uid = self._node_uids.get(allocation.node_name)
         return None if node_uid is None else self._accounts[node_uid]
 
-    def _has_ended(self, pod: PodHolding, former: Holding | None, resource_version: int) -> bool:
+    def _has_ended(self, pod: PodAllocation, former: Allocation | None, resource_version: int) -> bool:
         """Return whether the Pod cache shows that a Pod it does not hold has come and gone."""
         if resource_version <= self._pods_version or (former is not None and former.ended_pod_uid == pod.pod_uid):
             return True
@@ -268,20 +274,20 @@ class Ledger:
         tombstone = None if node_uid is None else self._accounts[node_uid].tombstones.get(pod.attempt_id or "")
         return tombstone is not None and tombstone.pod_uid == pod.pod_uid
 
-    def _hold(self, pod: PodHolding, *, answered: bool) -> Holding:
+    def _hold(self, pod: PodAllocation, *, answered: bool) -> Allocation:
         """Return the one holding that stands for this Pod, moved to the Pod's node where it stood elsewhere.
 
         The answer to a create moves nothing that the Pod cache has shown: the Pod may have been bound elsewhere since.
         Two live Pods may carry the ID of one attempt (anybody can copy a label): both hold room, the second by its UID.
         """
-        holding = self._pods.get(pod.pod_uid)
+        allocation = self._pods.get(pod.pod_uid)
         attempt_id = pod.attempt_id or None
-        if holding is None and attempt_id is not None:
-            holding = self._attempts.get(attempt_id)
-            if holding is not None and holding.pod_uid is not None:
-                holding, attempt_id = None, None
-        if holding is None:
-            holding = Holding(
+        if allocation is None and attempt_id is not None:
+            allocation = self._attempts.get(attempt_id)
+            if allocation is not None and allocation.pod_uid is not None:
+                allocation, attempt_id = None, None
+        if allocation is None:
+            allocation = Allocation(
                 attempt_id or pod.pod_uid,
                 attempt_id,
                 pod.node_name,
@@ -291,104 +297,106 @@ class Ledger:
                 answered=answered,
             )
             if attempt_id is not None:
-                self._attempts[attempt_id] = holding
-            self._attach(holding)
-        elif holding.node_name != pod.node_name and (answered or not holding.pod_seen):
-            self._move(holding, pod.node_name)
-            self._keep_reservation(holding)
-        if holding.pod_uid is None:
-            holding.pod_uid = pod.pod_uid
-            self._pods[pod.pod_uid] = holding
-        return holding
+                self._attempts[attempt_id] = allocation
+            self._attach(allocation)
+        elif allocation.node_name != pod.node_name and (answered or not allocation.pod_seen):
+            self._move(allocation, pod.node_name)
+            self._keep_reservation(allocation)
+        if allocation.pod_uid is None:
+            allocation.pod_uid = pod.pod_uid
+            self._pods[pod.pod_uid] = allocation
+        return allocation
 
-    def _resize(self, holding: Holding, pod: PodHolding) -> None:
-        account = self._account_of(holding)
+    def _resize(self, allocation: Allocation, pod: PodAllocation) -> None:
+        account = self._account_of(allocation)
         if account is not None:
-            account.resize(holding, pod.nominal, pod.requests)
+            account.resize(allocation, pod.nominal, pod.requests)
         else:
-            holding.nominal, holding.requests = pod.nominal, pod.requests
+            allocation.nominal, allocation.requests = pod.nominal, pod.requests
 
-    def _move(self, holding: Holding, node_name: str) -> None:
+    def _move(self, allocation: Allocation, node_name: str) -> None:
         """Take a holding to another node, with what the optimistic sum has of it."""
-        if (account := self._account_of(holding)) is not None and holding.counts_optimistically:
-            account.optimistic_remove(holding.nominal)
-        self._detach(holding)
-        holding.node_name = node_name
-        self._attach(holding)
-        if (account := self._account_of(holding)) is not None and holding.counts_optimistically:
-            account.optimistic_add(holding.nominal)
+        if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
+            account.optimistic_remove(allocation.nominal)
+        self._detach(allocation)
+        allocation.node_name = node_name
+        self._attach(allocation)
+        if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
+            account.optimistic_add(allocation.nominal)
 
-    def _attach(self, holding: Holding) -> None:
-        account = self._account_of(holding)
+    def _attach(self, allocation: Allocation) -> None:
+        account = self._account_of(allocation)
         if account is None:
-            self._homeless.setdefault(holding.node_name, {})[holding.key] = holding
+            self._without_node.setdefault(allocation.node_name, {})[allocation.key] = allocation
             return
-        if holding.attempt_id is not None:
-            account.disinter(holding.attempt_id)
-        account.add(holding)
+        if allocation.attempt_id is not None:
+            account.remove_tombstone(allocation.attempt_id)
+        account.add(allocation)
 
-    def _detach(self, holding: Holding) -> None:
-        account = self._account_of(holding)
+    def _detach(self, allocation: Allocation) -> None:
+        account = self._account_of(allocation)
         if account is not None:
-            account.remove(holding)
+            account.remove(allocation)
             return
-        homeless = self._homeless[holding.node_name]
-        del homeless[holding.key]
-        if not homeless:
-            del self._homeless[holding.node_name]
+        without_node = self._without_node[allocation.node_name]
+        del without_node[allocation.key]
+        if not without_node:
+            del self._without_node[allocation.node_name]
 
-    def _remove_optimistically(self, holding: Holding) -> None:
-        account = self._account_of(holding)
-        if account is not None and holding.counts_optimistically:
-            account.optimistic_remove(holding.nominal)
-        holding.optimistically_removed = True
+    def _remove_optimistically(self, allocation: Allocation) -> None:
+        account = self._account_of(allocation)
+        if account is not None and allocation.counts_optimistically:
+            account.optimistic_remove(allocation.nominal)
+        allocation.optimistically_removed = True
 
-    def _end(self, holding: Holding) -> None:
-        self._remove_optimistically(holding)
-        self._drop(holding)
-        if holding.attempt_id is not None and not (holding.pod_uid is None and holding.ended_elsewhere):
-            self._bury(holding.attempt_id, holding.node_name, holding.pod_uid or holding.ended_pod_uid)
+    def _end(self, allocation: Allocation) -> None:
+        self._remove_optimistically(allocation)
+        self._drop(allocation)
+        if allocation.attempt_id is not None and not (allocation.pod_uid is None and allocation.ended_elsewhere):
+            self._add_tombstone(
+                allocation.attempt_id, allocation.node_name, allocation.pod_uid or allocation.ended_pod_uid
+            )
 
-    def _close(self, holding: Holding, *, ours: bool) -> None:
+    def _close(self, allocation: Allocation, *, ours: bool) -> None:
         """The create of an attempt is answered: its room is its Pod's alone, added optimistically if we made it."""
-        holding.reservation = None
-        self._drop_beside(holding)
-        if holding.answered:
+        allocation.reservation = None
+        self._drop_beside(allocation)
+        if allocation.answered:
             return
-        holding.answered = True
-        account = self._account_of(holding)
+        allocation.answered = True
+        account = self._account_of(allocation)
         if account is not None:
-            account.settle(holding)
-            if not ours and holding.counts_optimistically:
-                account.optimistic_remove(holding.nominal)
+            account.settle(allocation)
+            if not ours and allocation.counts_optimistically:
+                account.optimistic_remove(allocation.nominal)
 
-    def _keep_reservation(self, holding: Holding) -> None:
+    def _keep_reservation(self, allocation: Allocation) -> None:
         """Hold room where the create is aimed at, too: it is open, and a Pod of the attempt showed up elsewhere."""
-        if holding.reservation is None or holding.beside is not None:
+        if allocation.reservation is None or allocation.beside is not None:
             return
-        node_name, nominal, requests = holding.reservation
-        key = RESERVATION + holding.key
-        holding.beside = Holding(key, None, node_name, nominal, requests, starting=True, answered=False)
-        self._attach(holding.beside)
+        node_name, nominal, requests = allocation.reservation
+        key = RESERVATION + allocation.key
+        allocation.beside = Allocation(key, None, node_name, nominal, requests, starting=True, answered=False)
+        self._attach(allocation.beside)
 
-    def _drop_beside(self, holding: Holding) -> None:
-        if holding.beside is not None:
-            self._detach(holding.beside)
-            holding.beside = None
+    def _drop_beside(self, allocation: Allocation) -> None:
+        if allocation.beside is not None:
+            self._detach(allocation.beside)
+            allocation.beside = None
 
-    def _reopen(self, holding: Holding, reservation: tuple[str, Resources, Requests]) -> None:
+    def _reopen(self, allocation: Allocation, reservation: tuple[str, Resources, Requests]) -> None:
         """Take its Pod from an attempt whose create is open; what is left is the reservation, where it was made."""
-        self._drop(holding)
+        self._drop(allocation)
         node_name, nominal, requests = reservation
-        self._reserve(holding.key, node_name, nominal, requests, holding.pod_uid)
-        if holding.node_name != node_name:
-            self._attempts[holding.key].ended_elsewhere = True
-            self._bury(holding.key, holding.node_name, holding.pod_uid)
+        self._reserve(allocation.key, node_name, nominal, requests, allocation.pod_uid)
+        if allocation.node_name != node_name:
+            self._attempts[allocation.key].ended_elsewhere = True
+            self._add_tombstone(allocation.key, allocation.node_name, allocation.pod_uid)
 
     def _reserve(
         self, attempt_id: str, node_name: str, nominal: Resources, requests: Requests, ended_pod_uid: str | None
     ) -> None:
-        holding = self._attempts[attempt_id] = Holding(
+        allocation = self._attempts[attempt_id] = Allocation(
             attempt_id,
             attempt_id,
             node_name,
@@ -399,28 +407,28 @@ class Ledger:
             reservation=(node_name, nominal, requests),
             ended_pod_uid=ended_pod_uid,
         )
-        self._attach(holding)
+        self._attach(allocation)
 
-    def _bury(self, attempt_id: str, node_name: str, pod_uid: str | None) -> None:
+    def _add_tombstone(self, attempt_id: str, node_name: str, pod_uid: str | None) -> None:
         node_uid = self._node_uids.get(node_name)
         if node_uid is not None:
-            self._accounts[node_uid].bury(attempt_id, pod_uid)
+            self._accounts[node_uid].add_tombstone(attempt_id, pod_uid)
 
-    def _drop(self, holding: Holding) -> None:
-        self._detach(holding)
-        self._drop_beside(holding)
-        if holding.attempt_id is not None:
-            self._attempts.pop(holding.attempt_id, None)
-        self._unseen.pop(holding.key, None)
-        if holding.pod_uid is not None:
-            self._pods.pop(holding.pod_uid, None)
+    def _drop(self, allocation: Allocation) -> None:
+        self._detach(allocation)
+        self._drop_beside(allocation)
+        if allocation.attempt_id is not None:
+            self._attempts.pop(allocation.attempt_id, None)
+        self._unseen.pop(allocation.key, None)
+        if allocation.pod_uid is not None:
+            self._pods.pop(allocation.pod_uid, None)
 
     def verify(self) -> None:
         """Check every running sum against its holdings. Raises LedgerError at the first that differs."""
         for account in self._accounts.values():
             fresh = Account(account.node_uid, account.node_name)
-            for holding in account.holdings.values():
-                fresh.add(holding)
+            for allocation in account.allocations.values():
+                fresh.add(allocation)
             for name in (
                 "held",
                 "sandboxes",
@@ -453,5 +461,5 @@ def _accounted_at(report: Report, account: Account) -> int:
     """
     if not report.complete:
         return account.reconciled.cpu_millicores
-    ours = sum(item.nominal.cpu_millicores for item in account.holdings.values() if item.attempt_id is not None)
+    ours = sum(item.nominal.cpu_millicores for item in account.allocations.values() if item.attempt_id is not None)
     return account.held_cpu - ours + sum(size.cpu_millicores for size in report.sandboxes.values())

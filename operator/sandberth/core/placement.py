@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from sandberth.core.constraints import Rejection
 from sandberth.core.figures import Figures, unpack
-from sandberth.core.fit import Ask, shortage
+from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
@@ -56,7 +56,7 @@ class Decision(NamedTuple):
     candidates: tuple[Candidate, ...] = ()
     compared: int = 0
     rejected: Mapping[Rejection, int] = MappingProxyType({})
-    second_choice: bool = False
+    fallback: bool = False
     preferred: bool | None = None
     preferred_rejection: Rejection | None = None  # with preferred False: None means that no such node exists
 
@@ -64,7 +64,7 @@ class Decision(NamedTuple):
 def place(
     fleet: Fleet,
     attempt_id: str,
-    ask: Ask,
+    requirements: Requirements,
     *,
     excluded: frozenset[str] = frozenset(),
     parameters: Parameters,
@@ -72,17 +72,17 @@ def place(
     now_s: float,
 ) -> Decision:
     """Choose a node and reserve its room as one step: no await, so nobody can choose in between."""
-    decision = choose(fleet, ask, excluded=excluded, parameters=parameters, rng=rng, now_s=now_s)
+    decision = choose(fleet, requirements, excluded=excluded, parameters=parameters, rng=rng, now_s=now_s)
     if decision.chosen is not None:
         node = decision.chosen.node
-        requests = ask.requests_at(node.overcommit_percent(parameters.overcommit_percent))
-        fleet.ledger.reserve(attempt_id, node.facts.uid, ask.nominal, requests)
+        requests = requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
+        fleet.ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests)
     return decision
 
 
 def choose(
     fleet: Fleet,
-    ask: Ask,
+    requirements: Requirements,
     *,
     excluded: frozenset[str] = frozenset(),
     parameters: Parameters,
@@ -92,35 +92,37 @@ def choose(
     """Return the best of K eligible nodes; `excluded` holds UIDs of nodes that this Sandbox must not try now."""
     preferred: bool | None = None
     preferred_rejection: Rejection | None = None
-    if ask.preferred_node is not None:
-        wanted, preferred_rejection = _preferred(fleet, ask, excluded, parameters)
+    if requirements.preferred_node is not None:
+        wanted, preferred_rejection = _preferred(fleet, requirements, excluded, parameters)
         if wanted is not None:
-            candidates = _best([wanted], fleet, ask, parameters, now_s)
-            return Decision(candidates[0], candidates, 1, second_choice=wanted[1].expired(now_s), preferred=True)
+            candidates = _best([wanted], fleet, requirements, parameters, now_s)
+            return Decision(candidates[0], candidates, 1, fallback=wanted[1].expired(now_s), preferred=True)
         preferred = False
-    rejected = {why: count for why, count in fleet.barred.items() if count}
+    rejected = {why: count for why, count in fleet.unschedulable.items() if count}
     # Where all nodes are compared, how they are picked makes no difference.
     sampler = Sampler.UNIFORM if parameters.sample_size is None else parameters.sampler
     avoided: list[tuple[Node, Figures]] = []
-    for pool in (fleet.fresh, fleet.second_choice):
+    for pool in (fleet.fresh, fleet.fallback):
         nodes = pool.sample(sampler, rng)
-        eligible = _draw(fleet, nodes, ask, excluded, parameters, now_s=now_s, rejected=rejected, avoided=avoided)
+        eligible = _draw(
+            fleet, nodes, requirements, excluded, parameters, now_s=now_s, rejected=rejected, avoided=avoided
+        )
         if eligible:
             break
     compared = eligible or avoided[: parameters.sample_size]
     if not compared:
         return Decision(None, rejected=rejected, preferred=preferred, preferred_rejection=preferred_rejection)
-    candidates = _best(compared, fleet, ask, parameters, now_s)
+    candidates = _best(compared, fleet, requirements, parameters, now_s)
     if sampler is Sampler.DECK and len(eligible) > 1:
         pool.remember(candidates[1].node, len(eligible))
-    second_choice = candidates[0].node.pool is fleet.second_choice
-    return Decision(candidates[0], candidates, len(compared), rejected, second_choice, preferred, preferred_rejection)
+    fallback = candidates[0].node.pool is fleet.fallback
+    return Decision(candidates[0], candidates, len(compared), rejected, fallback, preferred, preferred_rejection)
 
 
 def _draw(
     fleet: Fleet,
     nodes: Iterable[Node],
-    ask: Ask,
+    requirements: Requirements,
     excluded: frozenset[str],
     parameters: Parameters,
     *,
@@ -129,20 +131,20 @@ def _draw(
     avoided: list[tuple[Node, Figures]],
 ) -> list[tuple[Node, Figures]]:
     """Return the first K eligible nodes. Others count in `rejected`, or for a PreferNoSchedule taint join `avoided`."""
-    may_be_ruled_out = ask.constraints.selective or bool(excluded)
+    may_be_ruled_out = requirements.constraints.selective or bool(excluded)
     outdated: list[Node] = []
     eligible: list[tuple[Node, Figures]] = []
     for node in nodes:
-        why = _ruled_out(node, ask, excluded) if may_be_ruled_out or node.restricted else None
+        why = _ruled_out(node, requirements, excluded) if may_be_ruled_out or node.restricted else None
         if why is None:
             figures = unpack(node.account.block)
             if node.pool is fleet.fresh and figures.expired(now_s):
                 outdated.append(node)
                 continue
-            why = _full(node, figures, ask, parameters)
+            why = _full(node, figures, requirements, parameters)
         if why is not None:
             rejected[why] = rejected.get(why, 0) + 1  # and the node does not use up one of the K
-        elif node.restricted and ask.constraints.avoided_taints(node.facts):
+        elif node.restricted and requirements.constraints.avoided_taints(node.facts):
             avoided.append((node, figures))
         else:
             eligible.append((node, figures))
@@ -154,19 +156,19 @@ def _draw(
 
 
 def _preferred(
-    fleet: Fleet, ask: Ask, excluded: frozenset[str], parameters: Parameters
+    fleet: Fleet, requirements: Requirements, excluded: frozenset[str], parameters: Parameters
 ) -> tuple[tuple[Node, Figures] | None, Rejection | None]:
     """Return the preferred node where it is eligible, else why it is not; neither where no such node exists."""
-    node = None if ask.preferred_node is None else fleet.by_name(ask.preferred_node)
+    node = None if requirements.preferred_node is None else fleet.by_name(requirements.preferred_node)
     if node is None:
         return None, None
-    why = rejection(node, ask, excluded, parameters)
+    why = rejection(node, requirements, excluded, parameters)
     return (None, why) if why is not None else ((node, node.account.figures), None)
 
 
-def survey(
+def evaluate_all(
     fleet: Fleet,
-    ask: Ask,
+    requirements: Requirements,
     *,
     parameters: Parameters,
     now_s: float,
@@ -176,33 +178,39 @@ def survey(
     The best come first: of those with a fresh report, then of the second choice, then of those to be avoided.
     """
     fresh: list[tuple[Node, Figures]] = []
-    second_choice: list[tuple[Node, Figures]] = []
+    fallback: list[tuple[Node, Figures]] = []
     avoided: list[tuple[Node, Figures]] = []
     rejected: dict[Rejection, list[Node]] = {}
     for node in fleet.nodes.values():
-        why = rejection(node, ask, frozenset(), parameters)
+        why = rejection(node, requirements, frozenset(), parameters)
         if why is None:
             figures = node.account.figures
-            by_report = second_choice if figures.expired(now_s) else fresh
-            (avoided if ask.constraints.avoided_taints(node.facts) else by_report).append((node, figures))
+            by_report = fallback if figures.expired(now_s) else fresh
+            (avoided if requirements.constraints.avoided_taints(node.facts) else by_report).append((node, figures))
         else:
             rejected.setdefault(why, []).append(node)
-    pools = (_best(pool, fleet, ask, parameters, now_s, most=len(pool)) for pool in (fresh, second_choice, avoided))
+    pools = (_best(pool, fleet, requirements, parameters, now_s, most=len(pool)) for pool in (fresh, fallback, avoided))
     return tuple(chain.from_iterable(pools)), rejected
 
 
-def rejection(node: Node, ask: Ask, excluded: frozenset[str], parameters: Parameters) -> Rejection | None:
-    """Return why `node` cannot take `ask` now, or None where it is eligible."""
-    return node.barred or _ruled_out(node, ask, excluded) or _full(node, node.account.figures, ask, parameters)
+def rejection(
+    node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters
+) -> Rejection | None:
+    """Return why `node` cannot take `requirements` now, or None where it is eligible."""
+    return (
+        node.unschedulable_reason
+        or _ruled_out(node, requirements, excluded)
+        or _full(node, node.account.figures, requirements, parameters)
+    )
 
 
-def _ruled_out(node: Node, ask: Ask, excluded: frozenset[str]) -> Rejection | None:
+def _ruled_out(node: Node, requirements: Requirements, excluded: frozenset[str]) -> Rejection | None:
     if excluded and node.facts.uid in excluded:
         return Rejection.EXCLUDED
-    return ask.constraints.rejection(node.facts)
+    return requirements.constraints.rejection(node.facts)
 
 
-def _full(node: Node, figures: Figures, ask: Ask, parameters: Parameters) -> Rejection | None:
+def _full(node: Node, figures: Figures, requirements: Requirements, parameters: Parameters) -> Rejection | None:
     settings = node.settings
     if settings.max_sandboxes is not None and node.account.sandboxes >= settings.max_sandboxes:
         return Rejection.MAX_SANDBOXES
@@ -210,13 +218,13 @@ def _full(node: Node, figures: Figures, ask: Ask, parameters: Parameters) -> Rej
         cap = parameters.starting_cap if settings.max_starting is None else settings.max_starting
         if node.account.starting >= cap:
             return Rejection.STARTING
-    return shortage(node, ask, node.overcommit_percent(parameters.overcommit_percent), figures)
+    return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent), figures)
 
 
 def _best(
     eligible: list[tuple[Node, Figures]],
     fleet: Fleet,
-    ask: Ask,
+    requirements: Requirements,
     parameters: Parameters,
     now_s: float,
     *,
@@ -231,7 +239,7 @@ def _best(
     for node, figures in eligible:
         accounted = figures.accounted_cpu(parameters.view, now_s)
         load = score(
-            ask.nominal.cpu_millicores,
+            requirements.nominal.cpu_millicores,
             accounted,
             figures.projected_cpu(now_s, usage_fraction),
             figures.allocatable_cpu,

@@ -5,11 +5,11 @@ from http import HTTPStatus
 
 from pydantic import ValidationError
 
-from sandberth.control.cache.streams import sandbox_seen
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Ask
-from sandberth.core.placement import Candidate, survey
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import Candidate, evaluate_all
 from sandberth.inspection.look import Look
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.kube.errors import ApiError
@@ -30,7 +30,7 @@ class Now:
     Of a Sandbox that has a node, this is what another one like it would find: its own room counts as taken.
     """
 
-    ask: Ask | None
+    requirements: Requirements | None
     refusal: str
     candidates: tuple[Candidate, ...] = ()
     obstacles: tuple[Obstacle, ...] = ()
@@ -69,19 +69,19 @@ async def explain(look: Look, namespace: str, name: str) -> Explanation:
 
 async def now_of(look: Look, sandbox: Sandbox) -> Now:
     """Return what a decision on this Sandbox would say now. Raises ApiError or Unreachable."""
-    verdict = await look.review.of(sandbox, Track(look.now_s))
-    if verdict.ask is None:
+    verdict = await look.validator.of(sandbox, SandboxMemory(look.now_s))
+    if verdict.requirements is None:
         return Now(None, verdict.message)
-    candidates, rejected = survey(look.fleet, verdict.ask, parameters=look.parameters, now_s=look.now_s)
-    found = obstacles(rejected, verdict.ask, look.parameters)
-    return Now(verdict.ask, "", candidates, tuple(found), tuple(scheduler_features(sandbox.spec)))
+    candidates, rejected = evaluate_all(look.fleet, verdict.requirements, parameters=look.parameters, now_s=look.now_s)
+    found = obstacles(rejected, verdict.requirements, look.parameters)
+    return Now(verdict.requirements, "", candidates, tuple(found), tuple(scheduler_features(sandbox.spec)))
 
 
 async def _read(look: Look, namespace: str, name: str) -> Sandbox:
     body = await look.state.api.get(sandbox_path(namespace, name))
     if body is None:
         raise NoSuchSandbox(f"there is no Sandbox {name} in namespace {namespace}; -n names another namespace")
-    seen = sandbox_seen(body)
+    seen = cached_sandbox(body)
     try:
         return seen.parse()
     except ValidationError as error:

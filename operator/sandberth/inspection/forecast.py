@@ -10,9 +10,9 @@ from random import Random
 from sys import maxsize
 
 from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
-from sandberth.core.ledger import PodHolding
+from sandberth.core.ledger import PodAllocation
 from sandberth.core.placement import Decision, Parameters, place
 from sandberth.core.resources import Requests
 
@@ -35,18 +35,20 @@ class Forecast:
     stopped: Decision | None
 
 
-def forecast(fleet: Fleet, ask: Ask, count: int, *, parameters: Parameters, rng: Random, now_s: float) -> Forecast:
+def forecast(
+    fleet: Fleet, requirements: Requirements, count: int, *, parameters: Parameters, rng: Random, now_s: float
+) -> Forecast:
     """Place `count` Sandboxes in this fleet, which holds them from then on."""
     by_node: Counter[str] = Counter()
     at_once: int | None = None
     number, started = 0, -1
     while number < count:
         attempt_id = f"{_PREFIX}{number}"
-        decision = place(fleet, attempt_id, ask, parameters=parameters, rng=rng, now_s=now_s)
+        decision = place(fleet, attempt_id, requirements, parameters=parameters, rng=rng, now_s=now_s)
         if decision.chosen is not None:
             node = decision.chosen.node
-            requests = ask.requests_at(node.overcommit_percent(parameters.overcommit_percent))
-            fleet.ledger.create_answered(_pod(attempt_id, node.facts.name, ask, requests), maxsize)
+            requests = requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
+            fleet.ledger.create_answered(_pod(attempt_id, node.facts.name, requirements, requests), maxsize)
             by_node[node.facts.name] += 1
             number += 1
             continue
@@ -58,21 +60,21 @@ def forecast(fleet: Fleet, ask: Ask, count: int, *, parameters: Parameters, rng:
     return Forecast(count, number, number if at_once is None else at_once, by_node, None)
 
 
-def _pod(attempt_id: str, node_name: str, ask: Ask, requests: Requests) -> PodHolding:
-    return PodHolding(attempt_id, attempt_id, node_name, ask.nominal, requests, starting=True)
+def _pod(attempt_id: str, node_name: str, requirements: Requirements, requests: Requests) -> PodAllocation:
+    return PodAllocation(attempt_id, attempt_id, node_name, requirements.nominal, requests, starting=True)
 
 
 def _let_start(fleet: Fleet) -> None:
     """Have every Sandbox that starts, those that are really there too, run from here."""
     for account in fleet.ledger.accounts():
-        for holding in tuple(account.holdings.values()):
-            if holding.starting and holding.attempt_id is not None:
+        for allocation in tuple(account.allocations.values()):
+            if allocation.starting and allocation.attempt_id is not None:
                 fleet.ledger.pod_observed(
-                    PodHolding(
-                        holding.pod_uid or holding.key,
-                        holding.attempt_id,
-                        holding.node_name,
-                        holding.nominal,
-                        holding.requests,
+                    PodAllocation(
+                        allocation.pod_uid or allocation.key,
+                        allocation.attempt_id,
+                        allocation.node_name,
+                        allocation.nominal,
+                        allocation.requests,
                     )
                 )

@@ -12,9 +12,9 @@ from random import Random
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import Intake
-from sandberth.control.cache.streams import SandboxSeen, decode_sandbox
-from sandberth.control.sandboxes.requirements import Review
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.cache.streams import CachedSandbox, decode_sandbox
+from sandberth.control.sandboxes.requirements import Validator
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -40,18 +40,18 @@ class Look:
     def __init__(self, client: Client, operator_namespace: str = names.NAMESPACE, *, seed: int | None = None) -> None:
         metrics = Metrics()
         self.state = State(Settings(namespace=operator_namespace), Api(client, metrics), metrics, rng=Random(seed))
-        self.review = Review(self.state)
+        self.validator = Validator(self.state)
         self.reading = Reading(Flags())
         self.has_flags = True  # whether there is a ConfigMap of them
         self.now_s = self.state.now_s()
         self._client = client
-        streams, intake = self.state.streams, Intake(self.state, self._first_seen_s)
-        intake.connect()
-        self._sandboxes: Informer[SandboxSeen] = Informer(
+        streams, handlers = self.state.streams, EventHandlers(self.state, self._first_seen_s)
+        handlers.connect()
+        self._sandboxes: Informer[CachedSandbox] = Informer(
             client, sandbox_path(), streams.sandboxes, decode_sandbox, page_size=_PAGE_SIZE
         )
         self._pods: Informer[PodFacts] = Informer(
-            client, pod_path(), streams.pods, intake.decode_pod, page_size=_PAGE_SIZE
+            client, pod_path(), streams.pods, handlers.decode_pod, page_size=_PAGE_SIZE
         )
 
     @property

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from sandberth.control.nodes.capacities import schedulable_reason
 from sandberth.core.constraints import Rejection
 from sandberth.core.evenness import Evenness, evenness
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
-from sandberth.core.placement import survey
+from sandberth.core.placement import evaluate_all
 from sandberth.core.report import Freshness
 from sandberth.core.resources import Resources
 from sandberth.inspection.look import Look
@@ -49,9 +49,9 @@ class NodeRow:
         return 100 * self.accounted.cpu_millicores / cpu if cpu else 0.0
 
 
-def rows_of(look: Look, ask: Ask) -> list[NodeRow]:
-    """Return all nodes by name, each with its score for one Sandbox more like `ask`."""
-    candidates, rejected = survey(look.fleet, ask, parameters=look.parameters, now_s=look.now_s)
+def rows_of(look: Look, requirements: Requirements) -> list[NodeRow]:
+    """Return all nodes by name, each with its score for one Sandbox more like `requirements`."""
+    candidates, rejected = evaluate_all(look.fleet, requirements, parameters=look.parameters, now_s=look.now_s)
     scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
     reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
     rows = [_row(look, node, scores.get(uid), reasons.get(uid)) for uid, node in look.fleet.nodes.items()]
@@ -96,7 +96,7 @@ def _row(look: Look, node: Node, score: float | None, rejection: Rejection | Non
         in_progress=0 if view is None else view.in_progress,
         sandboxes=account.sandboxes,
         starting=account.starting,
-        pods=len(account.holdings),
+        pods=len(account.allocations),
         report_age_seconds=account.report_age_seconds(look.now_s),
         freshness=account.freshness(look.now_s),
         score=score,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
-from sandberth.core.fit import Ask, divided_cpu
+from sandberth.core.fit import Requirements, divided_cpu
 from sandberth.core.fleet import Node
 from sandberth.core.placement import Parameters
 from sandberth.core.quantity import format_bytes, format_cpu
@@ -28,12 +28,14 @@ class Obstacle:
     remedy: str
 
 
-def obstacles(rejected: Mapping[Rejection, Sequence[Node]], ask: Ask, parameters: Parameters) -> list[Obstacle]:
-    """Return what is in the way of `ask`, the reason that keeps out most nodes first."""
+def obstacles(
+    rejected: Mapping[Rejection, Sequence[Node]], requirements: Requirements, parameters: Parameters
+) -> list[Obstacle]:
+    """Return what is in the way of `requirements`, the reason that keeps out most nodes first."""
     found = []
     for reason, nodes in rejected.items():
         lack = _LACKS.get(reason, _no_lack)
-        lacks = [(lack(node, ask, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
+        lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
         lacks.sort(key=lambda each: (each[0].is_hopeless, each[0].amount, each[1]))
         nearest, _, name = lacks[0]
         remedy = _REMEDIES[reason].format(node=name)
@@ -52,39 +54,45 @@ class Lack(NamedTuple):
     is_hopeless: bool = False
 
 
-def _no_lack(_node: Node, _ask: Ask, _parameters: Parameters) -> Lack:
+def _no_lack(_node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
     return Lack(0.0, "")
 
 
-def _overcommit(node: Node, ask: Ask, parameters: Parameters) -> Lack:
+def _overcommit(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
     percent = node.overcommit_percent(parameters.overcommit_percent)
     limit = percent * node.facts.allocatable.cpu_millicores // 100
-    return _amount(node.account.held_cpu, ask.nominal.cpu_millicores, limit, format_cpu, f"CPU at {percent} %")
+    return _amount(node.account.held_cpu, requirements.nominal.cpu_millicores, limit, format_cpu, f"CPU at {percent} %")
 
 
-def _cpu(node: Node, ask: Ask, parameters: Parameters) -> Lack:
+def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
     percent = node.overcommit_percent(parameters.overcommit_percent)
-    cpu = divided_cpu(ask.nominal.cpu_millicores, percent) if ask.divides_cpu else ask.requests.cpu_millicores
+    cpu = (
+        divided_cpu(requirements.nominal.cpu_millicores, percent)
+        if requirements.divides_cpu
+        else requirements.requests.cpu_millicores
+    )
     limit = node.facts.allocatable.cpu_millicores
     return _amount(node.account.requested_cpu, cpu, limit, format_cpu, "CPU by requests")
 
 
-def _memory(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
+def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     account, limit = node.account, node.facts.allocatable.memory_bytes
-    nominal = _amount(account.held_memory, ask.nominal.memory_bytes, limit, format_bytes, "memory")
-    requested = _amount(account.requested_memory, ask.requests.memory_bytes, limit, format_bytes, "memory by requests")
+    nominal = _amount(account.held_memory, requirements.nominal.memory_bytes, limit, format_bytes, "memory")
+    requested = _amount(
+        account.requested_memory, requirements.requests.memory_bytes, limit, format_bytes, "memory by requests"
+    )
     return max(nominal, requested, key=lambda lack: lack.amount)
 
 
-def _storage(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
-    asked, limit = ask.requests.ephemeral_storage_bytes, node.facts.allocatable.ephemeral_storage_bytes
+def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    asked, limit = requirements.requests.ephemeral_storage_bytes, node.facts.allocatable.ephemeral_storage_bytes
     return _amount(node.account.requested_ephemeral_storage, asked, limit, format_bytes, "ephemeral storage")
 
 
-def _extended(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
+def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     lacks = [
         _amount(node.account.requested_extended[name], amount, node.facts.allocatable.extended.get(name, 0), str, name)
-        for name, amount in ask.requests.extended
+        for name, amount in requirements.requests.extended
     ]
     return max(lacks, key=lambda lack: lack.amount)
 
@@ -95,49 +103,52 @@ def _amount(taken: int, asked: int, limit: int, spelt: Callable[[int], str], wha
     return Lack(lacking, text) if asked <= limit else Lack(lacking, f"{text}, and all of it would not do", True)
 
 
-def _pods(node: Node, _ask: Ask, _parameters: Parameters) -> Lack:
+def _pods(node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
     limit = node.facts.allocatable.pods
-    return Lack(len(node.account.holdings) - limit, f"has {len(node.account.holdings)} Pods of {limit}")
+    return Lack(len(node.account.allocations) - limit, f"has {len(node.account.allocations)} Pods of {limit}")
 
 
-def _sandboxes(node: Node, _ask: Ask, _parameters: Parameters) -> Lack:
+def _sandboxes(node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
     limit = node.settings.max_sandboxes or 0
     return Lack(node.account.sandboxes - limit, f"has {node.account.sandboxes} Sandboxes, its maxSandboxes is {limit}")
 
 
-def _starting(node: Node, _ask: Ask, parameters: Parameters) -> Lack:
+def _starting(node: Node, _ask: Requirements, parameters: Parameters) -> Lack:
     limit = node.settings.max_starting or parameters.starting_cap or 0
     return Lack(node.account.starting - limit, f"has {node.account.starting} Sandboxes that start, its cap is {limit}")
 
 
-def _tainted(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
+def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     taints = [
         f"{taint.key}{'=' * bool(taint.value)}{taint.value}:{taint.effect}"
         for taint in node.facts.taints
-        if taint.effect != "PreferNoSchedule" and not any(each.tolerates(taint) for each in ask.constraints.tolerations)
+        if taint.effect != "PreferNoSchedule"
+        and not any(each.tolerates(taint) for each in requirements.constraints.tolerations)
     ]
     return Lack(len(taints), f"has the taint {', '.join(taints)}")
 
 
-def _selector(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
-    missing = [f"{key}={value}" for key, value in ask.constraints.node_selector if node.facts.labels.get(key) != value]
+def _selector(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    missing = [
+        f"{key}={value}" for key, value in requirements.constraints.node_selector if node.facts.labels.get(key) != value
+    ]
     return Lack(len(missing), f"lacks the label {', '.join(missing)}")
 
 
-def _operating_system(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
-    return Lack(0.0, f"runs {node.facts.labels.get(OS_LABEL, LINUX)}, not {ask.constraints.operating_system}")
+def _operating_system(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    return Lack(0.0, f"runs {node.facts.labels.get(OS_LABEL, LINUX)}, not {requirements.constraints.operating_system}")
 
 
-def _ports(node: Node, ask: Ask, _parameters: Parameters) -> Lack:
+def _ports(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     taken = [
         f"{protocol} {port}"
-        for address, protocol, port in ask.requests.host_ports
+        for address, protocol, port in requirements.requests.host_ports
         if node.account.host_port_taken(address, protocol, port)
     ]
     return Lack(len(taken), f"has a Pod on port {', '.join(taken)}")
 
 
-_LACKS: Mapping[Rejection, Callable[[Node, Ask, Parameters], Lack]] = {
+_LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.OVERCOMMIT: _overcommit,
     Rejection.CPU: _cpu,
     Rejection.MEMORY: _memory,

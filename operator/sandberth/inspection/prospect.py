@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Ask
-from sandberth.core.placement import survey
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import evaluate_all
 from sandberth.inspection.forecast import Forecast, forecast
 from sandberth.inspection.look import Look
 from sandberth.inspection.obstacles import Obstacle, obstacles
@@ -26,7 +26,7 @@ class NotRunnable(SandberthError):  # noqa: N818 - an answer, not a fault
 class Prospect:
     """`present` is how many Sandboxes each node has now, by name; `obstacles` is what stops the next one."""
 
-    ask: Ask
+    requirements: Requirements
     forecast: Forecast
     present: Mapping[str, int]
     obstacles: tuple[Obstacle, ...]
@@ -36,22 +36,22 @@ class Prospect:
 async def prospect(look: Look, sandbox: Sandbox, count: int) -> Prospect:
     """Place `count` Sandboxes like this one in the look's ledger. Raises NotRunnable, ApiError or Unreachable."""
     sandbox = in_namespace(sandbox, look.own_namespace)
-    verdict = await look.review.of(sandbox, Track(look.now_s))
-    ask, parameters = verdict.ask, look.parameters
-    if ask is None:
+    verdict = await look.validator.of(sandbox, SandboxMemory(look.now_s))
+    requirements, parameters = verdict.requirements, look.parameters
+    if requirements is None:
         raise NotRunnable(f"no such Sandbox may run: {verdict.message}")
     present = {node.facts.name: node.account.sandboxes for node in look.fleet.nodes.values()}
-    found = forecast(look.fleet, ask, count, parameters=parameters, rng=look.state.rng, now_s=look.now_s)
+    found = forecast(look.fleet, requirements, count, parameters=parameters, rng=look.state.rng, now_s=look.now_s)
     stops: list[Obstacle] = []
     if found.stopped is not None:
-        _, rejected = survey(look.fleet, ask, parameters=parameters, now_s=look.now_s)
-        stops = obstacles(rejected, ask, parameters)
+        _, rejected = evaluate_all(look.fleet, requirements, parameters=parameters, now_s=look.now_s)
+        stops = obstacles(rejected, requirements, parameters)
     notes = [*_notes(look, sandbox), *await _namespace_notes(look, sandbox.namespace)]
-    if unlisted := look.fleet.unlisted(ask.requests):
+    if unlisted := look.fleet.unlisted(requirements.requests):
         notes.append(
             f"No node lists {', '.join(unlisted)}: these go to kube-scheduler, for a DRA driver or an autoscaler."
         )
-    return Prospect(ask, found, present, tuple(stops), tuple(notes))
+    return Prospect(requirements, found, present, tuple(stops), tuple(notes))
 
 
 def _notes(look: Look, sandbox: Sandbox) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
 from sandberth.kube.constraints import merged_selector
@@ -45,7 +45,7 @@ def base_pod_spec(spec: SandboxSpec, run_as: RunAs = RunAs.ROOT) -> dict[str, An
 def build_pod(
     sandbox: Sandbox,
     attempt: int,
-    ask: Ask,
+    requirements: Requirements,
     *,
     node_name: str,
     node_uid: str,
@@ -59,43 +59,53 @@ def build_pod(
     pod_spec = base_pod_spec(sandbox.spec, run_as)
     annotations = {names.NODE_UID_ANNOTATION: node_uid}
     if scheduler_features(sandbox.spec):
-        selects_nodes = bool(ask.constraints.node_selector) or ask.constraints.affinity is not None
+        selects_nodes = bool(requirements.constraints.node_selector) or requirements.constraints.affinity is not None
         pin(pod_spec, node_name, selects_nodes=selects_nodes)
         annotations[names.NODE_NAME_ANNOTATION] = node_name
     else:
         pod_spec["nodeName"] = node_name
     return _pod(
-        sandbox, attempt, ask, pod_spec=pod_spec, annotations=annotations, overcommit_percent=overcommit_percent
+        sandbox,
+        attempt,
+        requirements,
+        pod_spec=pod_spec,
+        annotations=annotations,
+        overcommit_percent=overcommit_percent,
     )
 
 
 def build_unplaced_pod(
-    sandbox: Sandbox, attempt: int, ask: Ask, *, overcommit_percent: int, run_as: RunAs = RunAs.ROOT
+    sandbox: Sandbox, attempt: int, requirements: Requirements, *, overcommit_percent: int, run_as: RunAs = RunAs.ROOT
 ) -> dict[str, Any]:
     """Return the Pod of one attempt on whatever node kube-scheduler likes.
 
     Raises PodSpecError where the template asks for another architecture than the Sandbox.
     """
     pod_spec = base_pod_spec(sandbox.spec, run_as)
-    labels = {ARCHITECTURE_LABEL: ask.constraints.architecture, OS_LABEL: ask.constraints.operating_system}
+    labels = {
+        ARCHITECTURE_LABEL: requirements.constraints.architecture,
+        OS_LABEL: requirements.constraints.operating_system,
+    }
     wanted = {key: value for key, value in labels.items() if value is not None}
     pod_spec["nodeSelector"] = merged_selector(
         pod_spec.get("nodeSelector") or {}, wanted, "podTemplate.spec", "spec.placement"
     )
-    return _pod(sandbox, attempt, ask, pod_spec=pod_spec, annotations={}, overcommit_percent=overcommit_percent)
+    return _pod(
+        sandbox, attempt, requirements, pod_spec=pod_spec, annotations={}, overcommit_percent=overcommit_percent
+    )
 
 
 def _pod(
     sandbox: Sandbox,
     attempt: int,
-    ask: Ask,
+    requirements: Requirements,
     *,
     pod_spec: dict[str, Any],
     annotations: Mapping[str, str],
     overcommit_percent: int,
 ) -> dict[str, Any]:
-    if ask.divides_cpu:
-        request = ask.requests_at(overcommit_percent).cpu_millicores
+    if requirements.divides_cpu:
+        request = requirements.requests_at(overcommit_percent).cpu_millicores
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
     template = sandbox.spec.pod_template
     own_annotations = {key: value for key, value in sandbox.annotations.items() if key != _KUBECTL_ANNOTATION}
@@ -113,7 +123,7 @@ def _pod(
             "annotations": {
                 **own_annotations,
                 **(template.metadata.annotations if template else {}),
-                **_nominal_annotations(sandbox.spec, ask),
+                **_nominal_annotations(sandbox.spec, requirements),
                 **annotations,
                 names.GENERATION_ANNOTATION: str(sandbox.generation),
             },
@@ -131,13 +141,13 @@ def _pod(
     }
 
 
-def _nominal_annotations(spec: SandboxSpec, ask: Ask) -> dict[str, str]:
+def _nominal_annotations(spec: SandboxSpec, requirements: Requirements) -> dict[str, str]:
     """Return the sizes that were given; the others are the Pod's effective request, which the server may change."""
     annotations = {}
     if spec.resources.cpu is not None:
-        annotations[names.NOMINAL_CPU_ANNOTATION] = format_cpu(ask.nominal.cpu_millicores)
+        annotations[names.NOMINAL_CPU_ANNOTATION] = format_cpu(requirements.nominal.cpu_millicores)
     if spec.resources.memory is not None:
-        annotations[names.NOMINAL_MEMORY_ANNOTATION] = format_bytes(ask.nominal.memory_bytes)
+        annotations[names.NOMINAL_MEMORY_ANNOTATION] = format_bytes(requirements.nominal.memory_bytes)
     return annotations
 
 

@@ -1,6 +1,6 @@
 """Short requests over connections that stay open: HTTP/1.1, one request at a time on each.
 
-A request costs a third of the CPU that aiohttp's client takes for it (docs/performance.md), and an operator sends
+A request costs a third of the CPU that aiohttp's client takes for it (bench/client_cost.py), and an operator sends
 thousands. What is parsed is httptools' work; how to reach a host that has several addresses, aiohappyeyeballs'.
 """
 

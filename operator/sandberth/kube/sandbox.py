@@ -188,7 +188,7 @@ class SandboxSpec(ApiModel):
         return self
 
     @property
-    def substance(self) -> int:
+    def fingerprint(self) -> int:
         """A number that another spec does not share within this process, unless they differ in their lifetime alone."""
         return hash(self.model_dump_json(exclude={"lifetime"}))
 

@@ -110,7 +110,7 @@ class Store(Generic[T]):
         """Take in that an object is gone, where its last state is not looked at."""
         known = self._versions.get(key.uid)
         if known is None:
-            self._bury(key.uid, key.resource_version)
+            self._add_tombstone(key.uid, key.resource_version)
         elif key.resource_version >= known:  # equal: sources exist that report a deletion with the last state
             self._remove(key.uid, key.resource_version)
 
@@ -143,7 +143,7 @@ class Store(Generic[T]):
         if holder is not None and holder != key.uid:
             if key.resource_version < self._versions[holder]:
                 # The name has a younger holder, so this object was gone before it came.
-                self._bury(key.uid, key.resource_version)
+                self._add_tombstone(key.uid, key.resource_version)
                 return
             self._remove(holder, key.resource_version)
         old = self._items.get(key.uid)
@@ -158,10 +158,10 @@ class Store(Generic[T]):
         del self._versions[uid]
         key = self._key(old)
         del self._uids[key.namespace, key.name]
-        self._bury(uid, resource_version)
+        self._add_tombstone(uid, resource_version)
         self._tell(old, None)
 
-    def _bury(self, uid: str, resource_version: int) -> None:
+    def _add_tombstone(self, uid: str, resource_version: int) -> None:
         self._tombstones[uid] = max(resource_version, self._tombstones.pop(uid, 0))
         if len(self._tombstones) > self._tombstone_limit:
             del self._tombstones[next(iter(self._tombstones))]

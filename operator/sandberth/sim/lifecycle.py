@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 
-from sandberth.core.fit import Ask
-from sandberth.core.ledger import PodHolding
+from sandberth.core.fit import Requirements
+from sandberth.core.ledger import PodAllocation
 from sandberth.core.resources import Requests, Resources
 from sandberth.sim.distributions import MICROSECONDS, Distribution
 from sandberth.sim.node import GIB, Attempt, TrueNode
@@ -34,7 +34,7 @@ class Lifecycle:
         self._watch_delays = world.stream("watch delays")
         self._share_delays = world.stream("share delays")
         self._requests = requests(world.settings, world.run)
-        self._asks: dict[int, Ask] = {}
+        self._asks: dict[int, Requirements] = {}
         self._waiting: deque[Wish] = deque()
 
     def start(self) -> None:
@@ -83,13 +83,17 @@ class Lifecycle:
         world = self._world
         owner = request.number % len(world.replicas)
         attempt_id = f"{request.number}.{number}"
-        ask = self._ask(request.cpu_millicores)
-        index = world.replicas[owner].choose(attempt_id, ask, excluded, self._clock.now_s)
+        requirements = self._ask(request.cpu_millicores)
+        index = world.replicas[owner].choose(attempt_id, requirements, excluded, self._clock.now_s)
         if index is None:
             return False
         node = world.nodes[index]
-        pod = PodHolding(
-            f"pod {attempt_id}", attempt_id, node.name, ask.nominal, ask.requests_at(self._settings.overcommit)
+        pod = PodAllocation(
+            f"pod {attempt_id}",
+            attempt_id,
+            node.name,
+            requirements.nominal,
+            requirements.requests_at(self._settings.overcommit),
         )
         attempt = Attempt(attempt_id, number, request, owner, node, node.uid, pod)
         node.assigned[attempt_id] = attempt
@@ -106,12 +110,14 @@ class Lifecycle:
         world.compare(node)
         return True
 
-    def _ask(self, cpu_millicores: int) -> Ask:
-        ask = self._asks.get(cpu_millicores)
-        if ask is None:
+    def _ask(self, cpu_millicores: int) -> Requirements:
+        requirements = self._asks.get(cpu_millicores)
+        if requirements is None:
             nominal = Resources(cpu_millicores, GIB)
-            ask = self._asks[cpu_millicores] = Ask(nominal, Requests(cpu_millicores, GIB), divides_cpu=True)
-        return ask
+            requirements = self._asks[cpu_millicores] = Requirements(
+                nominal, Requests(cpu_millicores, GIB), divides_cpu=True
+            )
+        return requirements
 
     def _place_again(self, attempt: Attempt, excluded: frozenset[str] = NOWHERE) -> None:
         self._tally.starting -= 1

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from sandberth.core.ledger import PodHolding
+from sandberth.core.ledger import PodAllocation
 from sandberth.core.node import Allocatable, NodeFacts
 from sandberth.core.report import Report
 from sandberth.core.resources import Requests, Resources
@@ -22,7 +22,7 @@ class Attempt:
     owner: int  # the replica that placed it
     node: "TrueNode"
     node_uid: str
-    pod: PodHolding
+    pod: PodAllocation
     answer_us: int = 0
     present: bool = False  # it runs
     lost: bool = False  # its node failed
@@ -79,12 +79,12 @@ class TrueNode:
         )
 
     @property
-    def foreign_pod(self) -> PodHolding | None:
+    def foreign_pod(self) -> PodAllocation | None:
         """The Pod of somebody else that makes the noise."""
         if not self.noise_millicores:
             return None
         size = Resources(self.noise_millicores, 0)
-        return PodHolding(f"noise/{self.uid}", None, self.name, size, Requests(size.cpu_millicores))
+        return PodAllocation(f"noise/{self.uid}", None, self.name, size, Requests(size.cpu_millicores))
 
     def has_room(self, millicores: int) -> bool:
         """Whether the node itself would admit it."""

@@ -3,7 +3,7 @@
 from random import Random
 
 from sandberth.core.account import Account
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.ledger import Ledger
 from sandberth.core.placement import Parameters, place
@@ -40,10 +40,16 @@ class Replica:
         del self._accounts[node.index]
         del self._indices[node.uid]
 
-    def choose(self, attempt_id: str, ask: Ask, excluded: frozenset[str], now_s: float) -> int | None:
+    def choose(self, attempt_id: str, requirements: Requirements, excluded: frozenset[str], now_s: float) -> int | None:
         """Place one attempt and return the index of its node, or None where there is no room."""
         decision = place(
-            self.fleet, attempt_id, ask, excluded=excluded, parameters=self._parameters, rng=self._rng, now_s=now_s
+            self.fleet,
+            attempt_id,
+            requirements,
+            excluded=excluded,
+            parameters=self._parameters,
+            rng=self._rng,
+            now_s=now_s,
         )
         return None if decision.chosen is None else self._indices[decision.chosen.node.facts.uid]
 

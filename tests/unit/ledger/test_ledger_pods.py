@@ -209,9 +209,9 @@ def test_a_late_answer_of_a_first_pod_leaves_the_second_alone(ledger: Ledger) ->
 
     ledger.create_answered(a_pod(pod_uid="pod-1"), 10)
 
-    holding = ledger.attempt(X)
-    assert holding is not None
-    assert holding.pod_uid == "pod-2"
+    allocation = ledger.attempt(X)
+    assert allocation is not None
+    assert allocation.pod_uid == "pod-2"
     assert held(ledger) == SIZE
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from sandberth.core.ledger import PodHolding
+from sandberth.core.ledger import PodAllocation
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.core.report import Report
 from sandberth.core.resources import Resources
@@ -12,13 +12,13 @@ from sandberth.kube.pods import PodFacts
 from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
 
 
-def holding_of(pod: PodFacts) -> PodHolding:
+def allocation_of(pod: PodFacts) -> PodAllocation:
     """Return what a Pod holds on its node, as the ledger counts it; a Pod that is not ours holds its requests.
 
     A Sandbox's Pod that is not bound yet holds its room where it is to be bound.
     """
     own = pod.attempt_id is not None
-    return PodHolding(
+    return PodAllocation(
         pod_uid=pod.uid,
         attempt_id=pod.attempt_id,
         node_name=pod.node_name,

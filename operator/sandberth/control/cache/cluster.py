@@ -8,7 +8,7 @@ from random import Random
 
 from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
-from sandberth.control.telemetry.decisions import Journal
+from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.control.telemetry.events import Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -30,14 +30,14 @@ class State:
     flags: Flags = field(default_factory=Flags)
     events: Events = field(default_factory=Events)
     pods_of: dict[str, set[str]] = field(default_factory=dict)  # Sandbox UID -> UIDs of its Pods
-    journal: Journal = field(default_factory=Journal)
+    decisions: DecisionLog = field(default_factory=DecisionLog)
     quiet: str | None = None  # UID of the Sandbox whose own write is being taken in: no reason to look at it again
     rng: Random = field(default_factory=Random)
     now_s: Callable[[], float] = time.monotonic
     wall_s: Callable[[], float] = time.time
 
     @contextmanager
-    def quietly(self, uid: str) -> Iterator[None]:
+    def without_requeue(self, uid: str) -> Iterator[None]:
         """Take the answer to an own write in, without having the Sandbox looked at again because of it."""
         self.quiet = uid
         try:

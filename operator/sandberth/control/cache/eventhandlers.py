@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol, TypeGuard
 
-from sandberth.control.cache.accounting import holding_of, report_of
+from sandberth.control.cache.accounting import allocation_of, report_of
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.streams import SandboxSeen
+from sandberth.control.cache.streams import CachedSandbox
 from sandberth.core.fleet import Node as FleetNode
 from sandberth.core.node import NodeSettings
 from sandberth.kube.nodecapacity import NodeCapacity
@@ -22,7 +22,7 @@ LOG = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class CapacityTaken:
+class CapacityChange:
     """What a NodeCapacity changed on its node: the administrator's settings; whether its view is due to be written."""
 
     node: FleetNode
@@ -32,7 +32,7 @@ class CapacityTaken:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeTaken:
+class NodeChange:
     """A Node that is new or fares differently than before."""
 
     node: FleetNode
@@ -43,20 +43,20 @@ class NodeTaken:
 class Subscriber(Protocol):
     """Is called after a change was applied to the fleet."""
 
-    def node_changed(self, change: NodeTaken) -> None:
+    def node_changed(self, change: NodeChange) -> None:
         """A Node was added, or changed in a way that matters for placement."""
 
     def node_deleted(self, node: Node) -> None:
         """A Node was deleted."""
 
-    def capacity_changed(self, change: CapacityTaken) -> None:
+    def capacity_changed(self, change: CapacityChange) -> None:
         """The NodeCapacity of a known Node changed."""
 
     def flags_changed(self) -> None:
         """Other flags are in force."""
 
 
-class Intake:
+class EventHandlers:
     """Keeps one state in step with its streams, of which it hears everything first.
 
     `seen_s` tells when a report was first seen, by our own monotonic clock: now, for whoever follows the stream.
@@ -103,7 +103,7 @@ class Intake:
         if known is None:
             self.capacity(self._state.streams.capacities.by_name("", facts.name))
         for subscriber in self._subscribers:
-            subscriber.node_changed(NodeTaken(fleet.nodes[facts.uid], known is None, was_ready != facts.ready))
+            subscriber.node_changed(NodeChange(fleet.nodes[facts.uid], known is None, was_ready != facts.ready))
 
     def capacity(self, capacity: NodeCapacity | None) -> None:
         """Give a node its administrator's settings and its newest report."""
@@ -121,7 +121,7 @@ class Intake:
         has_new_report = node.account.report is not last
         view_is_due = status.view is None or (has_new_report and last is None)
         for subscriber in self._subscribers:
-            subscriber.capacity_changed(CapacityTaken(node, settings_changed, view_is_due, has_new_report))
+            subscriber.capacity_changed(CapacityChange(node, settings_changed, view_is_due, has_new_report))
 
     def _report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> None:
         last, reports = node.account.report, self._state.metrics.reports
@@ -156,7 +156,7 @@ class Intake:
         owner = None if pod.owner_uid is None else self._state.streams.sandboxes.get(pod.owner_uid)
         return pod if owner is None else _disowned_elsewhere(pod, owner)
 
-    def sandbox(self, old: SandboxSeen | None, new: SandboxSeen | None) -> None:
+    def sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Have the Pods that were seen before the Sandbox that they name read again: the streams have no order."""
         if old is not None or new is None:
             return
@@ -171,14 +171,14 @@ class Intake:
         pod, ledger = new or old, self._state.ledger
         if pod is None:
             return
-        if is_set_free(old, pod):
+        if lost_its_owner(old, pod):
             self._index(old, present=False)
             ledger.pod_ended(old.uid, old.attempt_id, old.node_name)
         self._index(pod, present=new is not None)
         if new is None or new.terminal:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif pod.node_name:
-            ledger.pod_observed(holding_of(pod))
+            ledger.pod_observed(allocation_of(pod))
         elif old is not None and old.owner_uid is None:  # kube-scheduler may have meant to bind it where it was counted
             ledger.pod_ended(old.uid, None, old.node_name)
         ledger.pods_passed(self._state.streams.pods.resource_version)
@@ -197,12 +197,12 @@ class Intake:
                 del pods_of[owner]
 
 
-def is_set_free(old: PodFacts | None, pod: PodFacts) -> TypeGuard[PodFacts]:
+def lost_its_owner(old: PodFacts | None, pod: PodFacts) -> TypeGuard[PodFacts]:
     """Return whether a Pod lost its Sandbox as owner (`kubectl delete --cascade=orphan`): it is somebody else's now."""
     return old is not None and old.owner_uid is not None and pod.owner_uid != old.owner_uid
 
 
-def _disowned_elsewhere(pod: PodFacts, owner: SandboxSeen) -> PodFacts:
+def _disowned_elsewhere(pod: PodFacts, owner: CachedSandbox) -> PodFacts:
     if owner.namespace == pod.namespace:
         return pod
     LOG.warning(

@@ -7,12 +7,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from sandberth.control.cache.streams import SandboxSeen
+from sandberth.control.cache.streams import CachedSandbox
 
 _AT_ONCE = 10  # waits of one reason that are told of in one go
 
 
-class Standing:
+class PhaseCounts:
     """The phases and the waits of all Sandboxes; it listens to their store.
 
     A wait begins when it is first seen, by our own clock: a process that has just started knows no older one.
@@ -24,7 +24,7 @@ class Standing:
         self._waits: dict[str, dict[str, float]] = {}  # reason -> UID -> since when, the longest wait first
         self._untold: dict[str, dict[str, float]] = {}  # of these, those that nobody has been told of
 
-    def changed(self, old: SandboxSeen | None, new: SandboxSeen | None) -> None:
+    def changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Take in one change of one Sandbox."""
         old_phase, old_reason = ("", "") if old is None else (old.phase, old.waits_for)
         new_phase, new_reason = ("", "") if new is None else (new.phase, new.waits_for)

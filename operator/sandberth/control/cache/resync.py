@@ -45,11 +45,11 @@ class _Stream(msgspec.Struct):
     store: Store[Any]
     observe: Callable[[Mapping[str, Any]], None]
     path_of: Callable[[Key], str]
-    heard: int = 0  # how many events kopf had brought at the last look
+    event_counts: int = 0  # how many events kopf had brought at the last look
     missed_in_a_row: int = 0
 
 
-class Healing:
+class Resync:
     """The lists of Nodes, NodeCapacities and Sandboxes, and the read of the flags.
 
     `obstacle` says why a read that the operator cannot begin without has failed, None once it has succeeded.
@@ -89,8 +89,8 @@ class Healing:
     async def read_all(self) -> None:
         """Take in everything as it is now by consistent reads, Nodes first; retried until it succeeds."""
         for stream in self._streams:
-            await self.patiently(partial(self._list, stream), stream.name)
-        await self.patiently(self._read_flags, "the flags")
+            await self.until_success(partial(self._list, stream), stream.name)
+        await self.until_success(self._read_flags, "the flags")
 
     def listed(self, name: str) -> None:
         """Hear that kopf has listed a resource anew: what vanished before that, it will not tell."""
@@ -120,7 +120,7 @@ class Healing:
                 next_round_s = self._state.now_s() + self._interval()
 
     def _interval(self) -> float:
-        interval = self._state.settings.healing_interval_seconds
+        interval = self._state.settings.resync_interval_seconds
         if self.access.is_refused:
             interval = min(interval, _REFUSED_INTERVAL_SECONDS)
         return interval * self._state.rng.uniform(0.9, 1.1)
@@ -137,14 +137,14 @@ class Healing:
             return
         self.access.answered(stream.name)
         if is_round:
-            heard, stream.heard = stream.heard, self._state.streams.heard[stream.name]
-            is_silent = missed and heard == stream.heard  # one that is merely late still brings something
+            event_counts, stream.event_counts = stream.event_counts, self._state.streams.event_counts[stream.name]
+            is_silent = missed and event_counts == stream.event_counts  # one that is merely late still brings something
             stream.missed_in_a_row = stream.missed_in_a_row + 1 if is_silent else 0
         if missed:
             LOG.warning("The stream of %s had missed %d changes.", stream.name, missed)
             self._state.metrics.healed.labels(stream.name).inc(missed)
 
-    async def patiently(self, read: Callable[[], Awaitable[None]], what: str) -> None:
+    async def until_success(self, read: Callable[[], Awaitable[None]], what: str) -> None:
         """Read until it succeeds; `obstacle` tells meanwhile why it does not. Raises WentBack."""
         pause = 0.2
         while True:

@@ -32,7 +32,7 @@ _REASONS = {reason.value: reason.value for reason in PlacedReason}
 
 
 @dataclass(frozen=True, slots=True)
-class SandboxSeen:
+class CachedSandbox:
     """One version of one Sandbox, kept as compact JSON: ten thousand of them fit into a small process."""
 
     uid: str
@@ -50,7 +50,7 @@ class SandboxSeen:
         return Sandbox.from_object(orjson.loads(self.content))
 
 
-def sandbox_seen(body: Mapping[str, Any]) -> SandboxSeen:
+def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     """Return what is kept of a Sandbox as the API gives it: all but the managed fields."""
     metadata = {key: value for key, value in body["metadata"].items() if key != "managedFields"}
     kept = {"metadata": metadata, "spec": body.get("spec") or {}, "status": body.get("status") or {}}
@@ -63,8 +63,8 @@ def sandbox_seen(body: Mapping[str, Any]) -> SandboxSeen:
         content = orjson.dumps({**kept, **{part: {} for part in wrong}, "spec": {}})  # without a spec, nothing is done
     version = int(metadata["resourceVersion"])
     content = bytes(memoryview(content))  # what orjson returns holds up to three times its length
-    phase, waits_for = _standing(kept["status"])
-    return SandboxSeen(
+    phase, waits_for = _phase_and_reason(kept["status"])
+    return CachedSandbox(
         metadata["uid"],
         metadata["namespace"],
         metadata["name"],
@@ -77,7 +77,7 @@ def sandbox_seen(body: Mapping[str, Any]) -> SandboxSeen:
     )
 
 
-def _standing(status: object) -> tuple[str, str]:
+def _phase_and_reason(status: object) -> tuple[str, str]:
     """Return the phase and, of a Pending Sandbox, why it has no place; both are of few values, whatever is stored."""
     if not isinstance(status, dict):
         return NEW, ""
@@ -90,7 +90,7 @@ def _standing(status: object) -> tuple[str, str]:
     return phase, ""
 
 
-def lived_seconds(seen: SandboxSeen, wall_s: float) -> float | None:
+def lived_seconds(seen: CachedSandbox, wall_s: float) -> float | None:
     """Return how long a Sandbox has run by now, None where it does not say since when; 0 where clocks differ."""
     try:
         started_at = datetime.fromisoformat(orjson.loads(seen.content)["status"]["startedAt"])
@@ -107,9 +107,9 @@ def _can_be_kept(part: object) -> bool:
     return True
 
 
-def decode_sandbox(content: bytes) -> SandboxSeen:
+def decode_sandbox(content: bytes) -> CachedSandbox:
     """Return what is kept of a Sandbox as JSON. Raises ValueError, KeyError or RecursionError for what is none."""
-    return sandbox_seen(decoded(content))
+    return cached_sandbox(decoded(content))
 
 
 def _capacity_key(capacity: NodeCapacity) -> Key:
@@ -120,7 +120,7 @@ class Streams:
     """The newest known state of everything, and the ports through which it comes in."""
 
     def __init__(self) -> None:
-        self.sandboxes: Store[SandboxSeen] = Store()
+        self.sandboxes: Store[CachedSandbox] = Store()
         self.nodes: Store[Node] = Store(node_key)
         self.capacities: Store[NodeCapacity] = Store(_capacity_key)
         self.pods: Store[PodFacts] = Store()
@@ -130,7 +130,7 @@ class Streams:
             "nodes": self.nodes,
             "nodecapacities": self.capacities,
         }
-        self.heard: Counter[str] = Counter()  # events that kopf brought, by stream: a sign of life
+        self.event_counts: Counter[str] = Counter()  # events that kopf brought, by stream: a sign of life
         self.unreadable: Counter[str] = Counter()  # versions of objects that could not be read, or not whole, by stream
         self._told: dict[str, str] = {}  # UID of a Node or NodeCapacity -> what was said to be wrong with it
         self.unverified: set[str] = set()  # Sandboxes that are read again before acting on them
@@ -142,16 +142,16 @@ class Streams:
         if deleted:
             self.sandboxes.end(key)
         elif not self.sandboxes.has_seen(key):
-            seen = sandbox_seen(body)
+            seen = cached_sandbox(body)
             if seen.problem:
                 self.unreadable["Sandbox"] += 1
             self.sandboxes.observe(seen, in_stream=False)
 
-    def doubt_sandboxes(self) -> None:
+    def mark_sandboxes_unverified(self) -> None:
         """Have every Sandbox known now read again before anything is created or deleted for it."""
         self.unverified.update(seen.uid for seen in self.sandboxes)
 
-    def _sandbox_changed(self, old: SandboxSeen | None, new: SandboxSeen | None) -> None:
+    def _sandbox_changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         if new is None and old is not None:
             self.unverified.discard(old.uid)
 

@@ -34,7 +34,7 @@ def shares_of(fleet: Fleet) -> list[float]:
     return [
         (node.account.held_cpu + node.account.reported_only_cpu) / node.facts.allocatable.cpu_millicores
         for node in fleet.nodes.values()
-        if node.barred is None
+        if node.unschedulable_reason is None
     ]
 
 

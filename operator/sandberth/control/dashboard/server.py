@@ -35,7 +35,7 @@ _HEADERS = {
 }
 
 
-class PageServer:
+class DashboardServer:
     """Serves `page` at / and a stream of snapshots at /events, to sixteen browsers at once; `port` is the one it got.
 
     A slow browser misses snapshots and then gets the newest one; it keeps nobody else waiting.

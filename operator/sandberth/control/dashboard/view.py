@@ -10,7 +10,7 @@ from sandberth import __version__
 from sandberth.control.cache.cluster import State
 from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, shares_of, spread_of
 from sandberth.control.dashboard.rows import Rows
-from sandberth.control.dashboard.server import PageServer
+from sandberth.control.dashboard.server import DashboardServer
 from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 
 
@@ -28,7 +28,7 @@ class Page:
         self._history = History()
         self._started = uuid.uuid4().hex
         self._started_s = state.now_s()
-        self.server = PageServer(self.compose, now_s=state.now_s)
+        self.server = DashboardServer(self.compose, now_s=state.now_s)
 
     async def remember(self) -> None:
         """Note the CV every five seconds until cancelled, so that who looks later sees how it came about."""
@@ -49,7 +49,7 @@ class Page:
                 spread=spread_of(shares_of(state.fleet)),
                 history=self._history.values(),
                 flags=state.flags,
-                entries=state.journal.newest_first(),
+                entries=state.decisions.newest_first(),
                 history_interval_seconds=INTERVAL_SECONDS,
             )
         )

@@ -145,8 +145,8 @@ def fresh_reason(account: Account, now_s: float) -> tuple[bool, FreshReason]:
 
 def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tuple[bool, SchedulableReason]:
     """Return whether the node takes Sandboxes without tolerations; a node without a fresh report still does."""
-    if node.barred is not None:
-        return False, _SCHEDULABLE[node.barred]
+    if node.unschedulable_reason is not None:
+        return False, _SCHEDULABLE[node.unschedulable_reason]
     if any(taint.effect != "PreferNoSchedule" for taint in node.facts.taints):
         return False, SchedulableReason.TAINTED
     if _is_full(node, node.overcommit_percent(overcommit_percent)):
@@ -160,7 +160,7 @@ def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tup
 def _is_full(node: Node, overcommit_percent: int) -> bool:
     account, allocatable, limit = node.account, node.facts.allocatable, node.settings.max_sandboxes
     return (
-        len(account.holdings) >= allocatable.pods
+        len(account.allocations) >= allocatable.pods
         or account.requested_cpu >= allocatable.cpu_millicores
         or account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores
         or max(account.held_memory, account.requested_memory) >= allocatable.memory_bytes

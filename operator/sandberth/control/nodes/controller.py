@@ -7,11 +7,11 @@ from typing import Any
 import kopf
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import CapacityTaken, Intake, NodeTaken
+from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.nodes.events import tell_low_overcommit
-from sandberth.control.nodes.statuswriter import ViewWriter
-from sandberth.control.queue.workqueue import Lane
+from sandberth.control.nodes.events import report_low_overcommit
+from sandberth.control.nodes.statuswriter import NodeStatusWriter
+from sandberth.control.queue.workqueue import WorkerPool
 from sandberth.kube import names
 from sandberth.kube.nodecapacity import NodeCapacity
 from sandberth.kube.nodes import Node
@@ -23,14 +23,14 @@ _WORKERS = 8
 class NodeController:
     """Reconciles NodeCapacities. `backlog` returns how many Sandboxes have no status yet."""
 
-    def __init__(self, state: State, intake: Intake, backlog: Callable[[], int]) -> None:
+    def __init__(self, state: State, handlers: EventHandlers, backlog: Callable[[], int]) -> None:
         self._state = state
-        self._works = False
+        self._is_active = False
         self.capacities = Capacities(state)
-        self._views = ViewWriter(state, self.capacities, backlog)
+        self._views = NodeStatusWriter(state, self.capacities, backlog)
         state.streams.capacities.subscribe(self._check_owner)
         state.streams.pods.subscribe(self._pod_changed)
-        intake.subscribe(self)
+        handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Add the kopf handlers for NodeCapacities and Nodes."""
@@ -39,18 +39,18 @@ class NodeController:
         @kopf.on.event(names.GROUP, names.VERSION, names.NODECAPACITIES, registry=registry)
         async def capacity_event(event: kopf.RawEvent, **_: Any) -> None:
             """Reconcile the accounting with the node's load report, and apply the node's settings."""
-            streams.heard[names.NODECAPACITIES] += 1
+            streams.event_counts[names.NODECAPACITIES] += 1
             streams.observe_capacity(event["object"], deleted=event["type"] == "DELETED")
 
         @kopf.on.event("", "v1", "nodes", registry=registry)
         async def node_event(event: kopf.RawEvent, **_: Any) -> None:
             """Update the cache on a node status update. It calls `node_changed` of every controller."""
-            streams.heard["nodes"] += 1
+            streams.event_counts["nodes"] += 1
             streams.observe_node(event["object"], deleted=event["type"] == "DELETED")
 
     def resync(self) -> None:
         """Queue every node, and from now on each one that changes."""
-        self._works = True
+        self._is_active = True
         for node in self._state.fleet.nodes.values():
             self._enqueue(node.facts.name)
 
@@ -62,10 +62,10 @@ class NodeController:
         """Work until closed."""
         async with asyncio.TaskGroup() as group:
             views = group.create_task(self._views.run(), name="views")
-            await self.capacities.queue.run({"": Lane(_WORKERS)})
+            await self.capacities.queue.run({"": WorkerPool(_WORKERS)})
             views.cancel()
 
-    def node_changed(self, change: NodeTaken) -> None:
+    def node_changed(self, change: NodeChange) -> None:
         """Update the node's status; give a new node its NodeCapacity."""
         self._views.node_changed(change.node.facts.uid)
         if change.is_new:
@@ -75,14 +75,14 @@ class NodeController:
         """Forget the node. The garbage collector deletes its NodeCapacity."""
         self._views.forget(node.metadata.uid)
 
-    def capacity_changed(self, change: CapacityTaken) -> None:
+    def capacity_changed(self, change: CapacityChange) -> None:
         """Update the status after a report or a change of settings."""
         if change.settings_changed or change.view_is_due:
             self._views.node_changed(change.node.facts.uid)
         elif change.has_new_report:
             self._views.load_changed(change.node.facts.uid)
         if change.settings_changed:
-            tell_low_overcommit(self._state, change.node)
+            report_low_overcommit(self._state, change.node)
 
     def flags_changed(self) -> None:
         """Update every status, because the flags choose the accounted sum."""
@@ -97,9 +97,9 @@ class NodeController:
 
     def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
-        if self._works and pod is not None and (node := self._state.fleet.by_name(pod.node_name)):
+        if self._is_active and pod is not None and (node := self._state.fleet.by_name(pod.node_name)):
             self._views.load_changed(node.facts.uid, pod_came_or_went=old is None or new is None)
 
     def _enqueue(self, name: str) -> None:
-        if self._works:
+        if self._is_active:
             self.capacities.queue.add(name)

@@ -9,7 +9,7 @@ from sandberth.kube import names
 ZOMBIES = "Zombies"
 
 
-def tell_zombies(state: State, node: Node) -> None:
+def report_orphans(state: State, node: Node) -> None:
     """Tell of a node that still runs sandboxes whose Pods are gone; one beyond what may be told now comes later."""
     count = node.account.zombies
     if not count:
@@ -22,7 +22,7 @@ def tell_zombies(state: State, node: Node) -> None:
         state.events.tell(state.metrics, now_s, about, ZOMBIES, message)
 
 
-def tell_low_overcommit(state: State, node: Node) -> None:
+def report_low_overcommit(state: State, node: Node) -> None:
     """Warn of a NodeCapacity whose overcommitPercent looks like a factor."""
     capacity = state.streams.capacities.by_name("", node.facts.name)
     message = low_overcommit("spec.overcommitPercent", node.settings.overcommit_percent)

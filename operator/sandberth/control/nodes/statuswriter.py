@@ -12,7 +12,7 @@ from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.nodes.events import tell_zombies
+from sandberth.control.nodes.events import report_orphans
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 from sandberth.kube.objects import utc
@@ -27,7 +27,7 @@ _BACKLOG = 16  # Sandboxes without a status, from which the round pauses
 _LONGEST_PAUSE_SECONDS = 30.0
 
 
-class ViewWriter:
+class NodeStatusWriter:
     """Writes the operator's view of nodes, named by UID. `backlog` returns how many Sandboxes have no status yet."""
 
     def __init__(self, state: State, capacities: Capacities, backlog: Callable[[], int]) -> None:
@@ -89,7 +89,7 @@ class ViewWriter:
         node = self._state.fleet.nodes.get(uid)
         if node is None:
             return False
-        tell_zombies(self._state, node)
+        report_orphans(self._state, node)
         if node.account.in_progress:
             self.load_changed(uid)  # the answer to a create may come after its Pod's event
         try:

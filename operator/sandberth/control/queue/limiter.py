@@ -16,7 +16,7 @@ _BUSY = 0.5
 _ONE_STEP_SECONDS = 0.25  # answers to requests that were sent together are one piece of news
 
 
-class Pace:
+class Limiter:
     """A gate that lets at most `limit` through at once, between `least` and `most`; an async context manager.
 
     `clock` gives seconds; `answered` says how the last request went.

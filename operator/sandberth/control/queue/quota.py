@@ -6,7 +6,7 @@ A change that could help has the first one tried; one that gets in, or leaves, b
 from collections.abc import Callable
 
 
-class QuotaLines:
+class QuotaQueues:
     """One line for each namespace; `try_now` has a Sandbox tried at once."""
 
     def __init__(self, try_now: Callable[[str], None]) -> None:

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 K = TypeVar("K", bound=Hashable)
 
 
-class FairLine(Generic[K]):
+class RoundRobinQueue(Generic[K]):
     """Keys in the order in which their turns come; how long one tenant's part is makes no difference to the others."""
 
     def __init__(self) -> None:

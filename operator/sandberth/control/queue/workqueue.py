@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from sandberth.control.queue.roundrobin import FairLine
+from sandberth.control.queue.roundrobin import RoundRobinQueue
 
 K = TypeVar("K", bound=Hashable)
 
@@ -21,7 +21,7 @@ _LAST_BACKOFF_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Lane:
+class WorkerPool:
     """How many keys of one sort are worked on at once at most; `gate` may let fewer through."""
 
     workers: int
@@ -32,7 +32,7 @@ class _Waiting(Generic[K]):
     """The keys that wait in one lane."""
 
     def __init__(self, is_closed: bool) -> None:
-        self.line: FairLine[K] = FairLine()
+        self.line: RoundRobinQueue[K] = RoundRobinQueue()
         self.count = asyncio.Semaphore(int(is_closed))  # wakes one worker a key, not all of them; one more closes
 
 
@@ -106,7 +106,7 @@ class WorkQueue(Generic[K]):
             timer.cancel()
         self._timers[key] = loop.call_at(moment, self._ring, key)
 
-    async def run(self, lanes: Mapping[str, Lane]) -> None:
+    async def run(self, lanes: Mapping[str, WorkerPool]) -> None:
         """Work until cancelled, or closed."""
         async with asyncio.TaskGroup() as group:
             for name, lane in lanes.items():

@@ -12,20 +12,20 @@ import kopf
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.eventhandlers import CapacityTaken, Intake, NodeTaken, is_set_free
-from sandberth.control.cache.streams import SandboxSeen, lived_seconds
-from sandberth.control.queue.workqueue import Lane, WorkQueue
+from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange, lost_its_owner
+from sandberth.control.cache.streams import CachedSandbox, lived_seconds
+from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.lifetime import Lifetime
-from sandberth.control.sandboxes.memory import Track, Tracks
+from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.placing import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.unbound import Unbound
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.binder import NameTaken, Refused, Unanswered
+from sandberth.control.scheduling.binder import NameTaken, Rejected, Unanswered
 from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
@@ -42,22 +42,22 @@ _CREATES, _STATUSES, _STARTS, _DELETES = "creates", "statuses", "starts", "delet
 class SandboxController:
     """Reconciles Sandboxes. `queue` holds their UIDs."""
 
-    def __init__(self, state: State, intake: Intake) -> None:
+    def __init__(self, state: State, handlers: EventHandlers) -> None:
         self._state = state
-        self._works = False
-        self.tracks = Tracks(state.now_s)
+        self._is_active = False
+        self.memories = Memories(state.now_s)
         self._errors: dict[str, int] = {}  # UID -> errors in a row
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self._reader = Reader(state)
         self._writer = StatusWriter(state, self._reader, self.queue)
-        self._remover = Remover(state, self.tracks, self._reader, self.queue)
-        self.placer = Placer(state, self.tracks, self._reader, self._writer, self.queue)
+        self._remover = Remover(state, self.memories, self._reader, self.queue)
+        self.placer = Placer(state, self.memories, self._reader, self._writer, self.queue)
         parts = (state, self._reader, self._writer, self._remover)
         self._lifetime = Lifetime(*parts, self.placer, self.queue)
         self._pods = Pods(*parts, self.placer, self.queue, Unbound(*parts, self.queue), self._lifetime)
         state.streams.sandboxes.subscribe(self._sandbox_changed)
         state.streams.pods.subscribe(self._pod_changed)
-        intake.subscribe(self)
+        handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Add the kopf handler for Sandboxes."""
@@ -66,12 +66,12 @@ class SandboxController:
         @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXES, registry=registry)
         async def sandbox_event(event: kopf.RawEvent, **_: Any) -> None:
             """Update the cache. It calls `_sandbox_changed`, which queues the Sandbox for `reconcile`."""
-            streams.heard[names.SANDBOXES] += 1
+            streams.event_counts[names.SANDBOXES] += 1
             streams.observe_sandbox(event["object"], deleted=event["type"] == "DELETED")
 
     def resync(self) -> None:
         """Queue every Sandbox, also deleted ones that left a Pod, and from now on each one that changes."""
-        self._works = True
+        self._is_active = True
         for uid in (*(seen.uid for seen in self._state.streams.sandboxes), *self._state.pods_of):
             self.queue.add(uid)
 
@@ -89,10 +89,10 @@ class SandboxController:
         api = self._state.api
         await self.queue.run(
             {
-                _CREATES: Lane(api.creates.most, api.creates),
-                _STATUSES: Lane(quarter),
-                _STARTS: Lane(few),
-                _DELETES: Lane(api.deletes.most, api.deletes),
+                _CREATES: WorkerPool(api.creates.most, api.creates),
+                _STATUSES: WorkerPool(quarter),
+                _STARTS: WorkerPool(few),
+                _DELETES: WorkerPool(api.deletes.most, api.deletes),
             }
         )
 
@@ -108,12 +108,12 @@ class SandboxController:
 
     # --- events that queue a Sandbox ---
 
-    def _sandbox_changed(self, old: SandboxSeen | None, new: SandboxSeen | None) -> None:
+    def _sandbox_changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         seen = new or old
-        if seen is None or not self._works:
+        if seen is None or not self._is_active:
             return
         if old is None:
-            self.tracks.of(seen.uid)  # its start is timed from here
+            self.memories.of(seen.uid)  # its start is timed from here
         elif new is None and old.phase == Phase.RUNNING:
             lived = lived_seconds(old, self._state.wall_s())
             if lived is not None:
@@ -123,9 +123,9 @@ class SandboxController:
 
     def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
-        if pod is None or not self._works:
+        if pod is None or not self._is_active:
             return
-        if is_set_free(old, pod) and old.owner_uid is not None:
+        if lost_its_owner(old, pod) and old.owner_uid is not None:
             self.queue.add(old.owner_uid)
         if pod.owner_uid is not None and pod.owner_uid != self._state.quiet and not self._only_goes(pod.owner_uid, new):
             self.queue.add(pod.owner_uid)
@@ -141,8 +141,8 @@ class SandboxController:
         """Return whether a Pod just follows its Sandbox out: there is nothing to do for it before it is gone."""
         if pod is None or not pod.deleting or owner_uid in self._state.streams.sandboxes:
             return False
-        track = self.tracks.get(owner_uid)
-        return track is None or track.attempt is None
+        memory = self.memories.get(owner_uid)
+        return memory is None or memory.attempt is None
 
     def _frees(self, old: PodFacts | None, new: PodFacts | None) -> bool:
         """Return whether a Pod that lives on leaves room: resized, bound elsewhere, or not starting any more."""
@@ -158,7 +158,7 @@ class SandboxController:
             self.placer.cause_is_gone(seen.uid, PlacedReason.POD_NAME_TAKEN)
 
     def _enqueue_pods_on(self, node_name: str) -> None:
-        if not self._works:
+        if not self._is_active:
             return
         for pod in self._state.streams.pods:
             if pod.owner_uid is not None and pod.node_name == node_name:
@@ -166,10 +166,10 @@ class SandboxController:
 
     def _wake_waiting(self) -> None:
         """Have the waiting Sandboxes tried again, once for all the changes of a moment."""
-        if self._works:
+        if self._is_active:
             self.placer.waiting.wake_soon()
 
-    def node_changed(self, change: NodeTaken) -> None:
+    def node_changed(self, change: NodeChange) -> None:
         """Queue the Sandboxes that a node's new status affects."""
         if change.is_new or change.readiness_changed:
             self._enqueue_pods_on(change.node.facts.name)
@@ -179,7 +179,7 @@ class SandboxController:
         """Queue the Sandboxes that ran on it."""
         self._enqueue_pods_on(node.metadata.name)
 
-    def capacity_changed(self, change: CapacityTaken) -> None:
+    def capacity_changed(self, change: CapacityChange) -> None:
         """Try waiting Sandboxes under a node's new settings."""
         if change.settings_changed:
             self._wake_waiting()
@@ -226,17 +226,17 @@ class SandboxController:
             await self._writer.write_unreadable(seen, problem)
             return
         now_s, now = self._state.now_s(), utc(self._state.wall_s())
-        work = Work(uid, seen, sandbox, self.tracks.of(uid), now_s, now)
+        work = Work(uid, seen, sandbox, self.memories.of(uid), now_s, now)
         if work.status.started_at is not None:
-            work.track.has_run = True  # also where another process saw it start
+            work.memory.has_run = True  # also where another process saw it start
         pod = self._state.pod_of(uid)
-        if pod is not None and work.track.attempt is not None:
-            pod = await self._answered_by_cache(uid, work.track, pod)
+        if pod is not None and work.memory.attempt is not None:
+            pod = await self._answered_by_cache(uid, work.memory, pod)
         if sandbox.deletion_timestamp is not None:
             await self._being_deleted(work, pod)
         elif work.status.phase is not None and work.status.phase.is_terminal:
             await self._lifetime.after_end(work, pod)
-        elif pod is None and work.track.attempt is not None:
+        elif pod is None and work.memory.attempt is not None:
             await self._continue(work)  # its outcome comes first, whatever else is due
         elif await self._lifetime.expired(work, pod):
             return
@@ -245,10 +245,10 @@ class SandboxController:
         elif not await self._pods.lost(work):
             await self._place(work)
 
-    async def _answered_by_cache(self, uid: str, track: Track, pod: PodFacts) -> PodFacts | None:
+    async def _answered_by_cache(self, uid: str, memory: SandboxMemory, pod: PodFacts) -> PodFacts | None:
         """The cache shows a Pod while the outcome of the create is unknown: what is there now is the answer."""
         newest = await self._reader.pod_of_attempt(uid, pod)
-        return None if newest is None else self.placer.binder.seen(track, newest)
+        return None if newest is None else self.placer.binder.seen(memory, newest)
 
     async def _place(self, work: Work) -> None:
         pod = await self.placer.place(work)
@@ -257,7 +257,7 @@ class SandboxController:
 
     async def _continue(self, work: Work) -> None:
         """Send the create whose outcome is not known again, and not before the server wants it."""
-        left = work.track.attempt.not_before_s - work.now_s if work.track.attempt is not None else 0.0
+        left = work.memory.attempt.not_before_s - work.now_s if work.memory.attempt is not None else 0.0
         if left > 0:
             self.queue.add_after(work.uid, left)
             return
@@ -268,7 +268,7 @@ class SandboxController:
     async def _being_deleted(self, work: Work, pod: PodFacts | None) -> None:
         """Somebody's finalizer keeps the object: the Pod goes all the same, and nothing new starts."""
         self.placer.waits_no_more(work)
-        if pod is None and work.track.attempt is not None:
+        if pod is None and work.memory.attempt is not None:
             pod = await self.placer.send(work)
         if pod is None or work.sandbox.is_orphaning:
             return
@@ -289,23 +289,23 @@ class SandboxController:
 
     async def _gone(self, uid: str) -> None:
         """The Sandbox is gone: its create is followed to an answer, then its Pod goes by UID."""
-        track = self.tracks.get(uid)
+        memory = self.memories.get(uid)
         pod = self._state.pod_of(uid)
-        if track is not None and track.attempt is not None:
+        if memory is not None and memory.attempt is not None:
             try:
                 if pod is not None:
-                    pod = await self._answered_by_cache(uid, track, pod)
-                if track.attempt is not None:
-                    pod = await self.placer.binder.send(uid, track)
-            except (Refused, NameTaken):
+                    pod = await self._answered_by_cache(uid, memory, pod)
+                if memory.attempt is not None:
+                    pod = await self.placer.binder.send(uid, memory)
+            except (Rejected, NameTaken):
                 pod = None
             except Unanswered as error:
-                self.placer.again(uid, track, error)
+                self.placer.again(uid, memory, error)
                 return
         if pod is None:
             self.placer.forget(uid)
-            self.tracks.pop(uid, None)
+            self.memories.pop(uid, None)
             self._errors.pop(uid, None)
-        elif track is not None or await self._reader.sandbox_is_gone(uid, pod):
+        elif memory is not None or await self._reader.sandbox_is_gone(uid, pod):
             self.placer.forget(uid)
             await self._remover.remove_left_behind(uid, pod)

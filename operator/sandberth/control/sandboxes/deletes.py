@@ -2,7 +2,7 @@
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes.memory import Track, Tracks
+from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.pods import PodFacts
@@ -13,25 +13,25 @@ _STREAM_IS_LATE_SECONDS = 10.0
 class Remover:
     """Removes the Pods of Sandboxes. The room of a Pod is free when it is gone, not at the delete's answer."""
 
-    def __init__(self, state: State, tracks: Tracks, reader: Reader, queue: WorkQueue[str]) -> None:
+    def __init__(self, state: State, memories: Memories, reader: Reader, queue: WorkQueue[str]) -> None:
         self._state = state
-        self._tracks = tracks
+        self._memories = memories
         self._reader = reader
         self._queue = queue
 
     async def remove(self, work: Work, pod: PodFacts) -> None:
         """Delete the Pod of a Sandbox, unless the Sandbox has changed since it was seen."""
-        if pod.deleting or work.track.delete_sent == pod.uid:
+        if pod.deleting or work.memory.delete_sent == pod.uid:
             return
         if not await self._reader.is_current(work):
             self._queue.add(work.uid)
             return
         await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
-        self._note_sent(work.track, pod)
+        self._note_sent(work.memory, pod)
 
     async def remove_unbound(self, work: Work, pod: PodFacts) -> None:
         """Delete a Pod that was not bound, unless it changed since it was seen: it may have been bound just now."""
-        if pod.deleting or work.track.delete_sent == pod.uid:
+        if pod.deleting or work.memory.delete_sent == pod.uid:
             return
         if await self._reader.is_current(work):
             await self._delete_as_seen(work.uid, pod)
@@ -40,7 +40,7 @@ class Remover:
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
         """Delete the Pod of a Sandbox that is gone, unless it was set free (`--cascade=orphan`) since it was seen."""
-        if not pod.deleting and self._tracks.of(uid).delete_sent != pod.uid:
+        if not pod.deleting and self._memories.of(uid).delete_sent != pod.uid:
             await self._delete_as_seen(uid, pod)
 
     async def _delete_as_seen(self, uid: str, pod: PodFacts) -> None:
@@ -49,11 +49,11 @@ class Remover:
         In a mass delete that is every second Pod: the garbage collector deletes them too.
         """
         if await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
-            self._note_sent(self._tracks.of(uid), pod)
+            self._note_sent(self._memories.of(uid), pod)
         else:
             self._queue.add_after(uid, _STREAM_IS_LATE_SECONDS)
 
-    def _note_sent(self, track: Track, pod: PodFacts) -> None:
-        track.delete_sent = pod.uid
+    def _note_sent(self, memory: SandboxMemory, pod: PodFacts) -> None:
+        memory.delete_sent = pod.uid
         if pod.attempt_id is not None:
             self._state.ledger.delete_answered(pod.attempt_id)

@@ -5,8 +5,8 @@ import logging
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.phases import Standing
-from sandberth.control.cache.streams import SandboxSeen
+from sandberth.control.cache.phases import PhaseCounts
+from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.telemetry.events import About
 from sandberth.kube import names
 from sandberth.kube.names import PlacedReason, SandboxCondition
@@ -15,30 +15,30 @@ LOG = logging.getLogger(__name__)
 TOLD_AFTER_SECONDS = 30.0  # a wait that is shorter concerns nobody
 
 
-def of_sandbox(seen: SandboxSeen) -> About:
+def of_sandbox(seen: CachedSandbox) -> About:
     """Return what Events about a Sandbox refer to."""
     return About(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
 
 
-def tell_attempt_ended(state: State, seen: SandboxSeen, reason: PlacedReason, message: str) -> None:
+def report_attempt_ended(state: State, seen: CachedSandbox, reason: PlacedReason, message: str) -> None:
     """A Pod was lost, or refused by its node: the Sandbox is placed anew, elsewhere as a rule."""
     text = f"{message}; it is placed anew"
     state.events.tell(state.metrics, state.now_s(), of_sandbox(seen), reason.value, text)
 
 
-def tell_waits(state: State, standing: Standing) -> None:
+def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
     """Tell of Sandboxes that have waited long for one reason; those beyond what may be told now come later."""
     now_s = state.now_s()
-    for uid, reason in standing.overdue(TOLD_AFTER_SECONDS):
+    for uid, reason in phase_counts.overdue(TOLD_AFTER_SECONDS):
         seen = state.streams.sandboxes.get(uid)
         if seen is not None and not state.events.has_room(of_sandbox(seen), reason, now_s):
             continue
-        standing.told(uid, reason)
+        phase_counts.told(uid, reason)
         if seen is not None:
             state.events.tell(state.metrics, now_s, of_sandbox(seen), reason, _why(seen))
 
 
-def _why(seen: SandboxSeen) -> str:
+def _why(seen: CachedSandbox) -> str:
     """Return what the status says of a wait."""
     try:
         placed = seen.parse().status.condition(SandboxCondition.PLACED)

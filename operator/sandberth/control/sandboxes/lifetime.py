@@ -46,10 +46,10 @@ class Lifetime:
 
     def age_seconds(self, work: Work, pod: PodFacts) -> float:
         """Return how long this process has known a Pod. Its creationTimestamp comes from another clock."""
-        track = work.track
-        if track.pod_made is None or track.pod_made[0] != pod.uid:
-            track.pod_made = (pod.uid, work.now_s)
-        return work.now_s - track.pod_made[1]
+        memory = work.memory
+        if memory.pod_made is None or memory.pod_made[0] != pod.uid:
+            memory.pod_made = (pod.uid, work.now_s)
+        return work.now_s - memory.pod_made[1]
 
     async def expired(self, work: Work, pod: PodFacts | None) -> bool:
         """End a Sandbox whose shutdown time has come; False while there is time, or if it has ended by itself."""
@@ -97,8 +97,8 @@ class Lifetime:
 
         An age that no clock skew explains counts too: else a TTL longer than the time between restarts would never end.
         """
-        if work.track.ended_s is None:
+        if work.memory.ended_s is None:
             finished = work.status.condition(SandboxCondition.FINISHED)
             age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
-            work.track.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
-        return work.now_s - work.track.ended_s
+            work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
+        return work.now_s - work.memory.ended_s

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from sandberth.control.scheduling.attempt import Attempts
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 
 LONGEST_EXCLUSION_SECONDS = 300.0
 
@@ -37,7 +37,7 @@ class Exclusion:
 
 
 @dataclass(slots=True)
-class Track(Attempts):
+class SandboxMemory(Attempts):
     """The memory of one Sandbox."""
 
     has_run: bool = False
@@ -64,19 +64,19 @@ class Track(Attempts):
     lost_at_s: float = 0.0
     taken_by: str | None = None  # who or what takes its Pod away, as far as that is told
     next_attempt_at_s: float = 0.0  # not before this moment is a lost Pod replaced
-    ask: tuple[int, Ask] | None = None  # (generation, what it asks for)
+    requirements: tuple[int, Requirements] | None = None  # (generation, what it asks for)
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
     pending_written_s: float = 0.0
 
 
-class Tracks(dict[str, Track]):
+class Memories(dict[str, SandboxMemory]):
     """The memory of all Sandboxes, by UID."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
 
-    def of(self, uid: str) -> Track:
+    def of(self, uid: str) -> SandboxMemory:
         """Return the memory of a Sandbox, a new one at first sight."""
         if uid not in self:
-            self[uid] = Track(first_seen_s=self._now_s())
+            self[uid] = SandboxMemory(first_seen_s=self._now_s())
         return self[uid]

@@ -8,21 +8,21 @@ from typing import Any
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.queue.quota import QuotaLines
+from sandberth.control.queue.quota import QuotaQueues
 from sandberth.control.queue.unschedulable import Waiting
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes.memory import Track, Tracks
+from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.requirements import Review
+from sandberth.control.sandboxes.requirements import Validator
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import Attempt, Record
-from sandberth.control.scheduling.binder import Binder, NameTaken, Refused, Unanswered
+from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
 from sandberth.control.scheduling.bindings import CreatePod
 from sandberth.control.scheduling.explanation import decision_record, no_node_message
 from sandberth.control.scheduling.scheduler import schedule
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision
 from sandberth.kube.building import build_pod, build_unplaced_pod
 from sandberth.kube.errors import ApiError
@@ -42,28 +42,28 @@ class Placer:
     """Chooses nodes and makes Pods; keeps what waits, for room or for a quota."""
 
     def __init__(
-        self, state: State, tracks: Tracks, reader: Reader, writer: StatusWriter, queue: WorkQueue[str]
+        self, state: State, memories: Memories, reader: Reader, writer: StatusWriter, queue: WorkQueue[str]
     ) -> None:
         self._state = state
-        self._tracks = tracks
-        self._review = Review(state)
+        self._memories = memories
+        self._validator = Validator(state)
         self._reader = reader
         self._writer = writer
         self._queue = queue
         self.waiting = Waiting(queue.add)
-        self.quota = QuotaLines(self._try_within_quota)
+        self.quota = QuotaQueues(self._try_within_quota)
         self.binder = Binder(state, self.waiting.wake_soon)
 
     def cause_is_gone(self, uid: str, reason: PlacedReason) -> None:
         """What a Sandbox was refused for is no more: try it at once."""
-        track = self._tracks.get(uid)
-        if track is not None and track.refused_reason == reason and track.retry_at_s:
-            track.retry_at_s = 0.0
+        memory = self._memories.get(uid)
+        if memory is not None and memory.refused_reason == reason and memory.retry_at_s:
+            memory.retry_at_s = 0.0
             self._queue.add(uid)
 
     def waits_no_more(self, work: Work) -> None:
         """The Sandbox has its Pod, or needs none any more."""
-        work.track.waits_since_s = None
+        work.memory.waits_since_s = None
         self.waiting.remove(work.uid)
         self.quota.left(work.sandbox.namespace, work.uid)
 
@@ -74,50 +74,50 @@ class Placer:
 
     async def place(self, work: Work) -> PodFacts | None:
         """Choose a node and make the Pod; return it where it was made and the Sandbox is still as it was seen."""
-        track = work.track
+        memory = work.memory
         if self._must_pause(work):
             self.waiting.remove(work.uid)  # it must not use up the turn of those behind it
             return None
-        verdict = await self._review.of(work.sandbox, track)
-        if verdict.ask is None:
+        verdict = await self._validator.of(work.sandbox, memory)
+        if verdict.requirements is None:
             await self._refuse(work, PlacedReason.INVALID_POD, verdict.message)
             return None
         if not await self._reader.is_current(work) or self._state.streams.sandboxes.get(work.uid) is not work.seen:
             self._queue.add(work.uid)  # it changed while something was read
             return None
         excluded = self._excluded(work)
-        decision = self._start(work, verdict.ask, excluded)
+        decision = self._start(work, verdict.requirements, excluded)
         if decision.chosen is not None:
-            track.retry_at_s = 0.0
+            memory.retry_at_s = 0.0
             self.waiting.placed(work.uid)
             return await self.send(work)
-        if self._goes_anywhere(work, verdict.ask):
+        if self._goes_anywhere(work, verdict.requirements):
             self.waiting.remove(work.uid)
             return await self.send(work)
         is_new = work.uid not in self.waiting
-        self.waiting.add(work.uid, (verdict.ask, excluded))
-        if track.ask is None or track.ask[0] != work.sandbox.generation:
+        self.waiting.add(work.uid, (verdict.requirements, excluded))
+        if memory.requirements is None or memory.requirements[0] != work.sandbox.generation:
             self._queue.add_after(work.uid, _LOOK_AGAIN_SECONDS)
-        message = no_node_message(decision, len(self._state.fleet.nodes), verdict.ask)
+        message = no_node_message(decision, len(self._state.fleet.nodes), verdict.requirements)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if self._retry_unbindable_nodes(work):
             reason = PlacedReason.UNSCHEDULABLE
-        if excluded and track.last_node_refusal:
-            message += f"; the last was {track.last_node_refusal}"
+        if excluded and memory.last_node_refusal:
+            message += f"; the last was {memory.last_node_refusal}"
         record = decision_record(decision, work.stored_attempt, self._state.flags.parameters, work.now)
         if is_new:  # one that waits is tried again and again
-            self._state.journal.add(work.sandbox.namespace, work.sandbox.name, record, message)
-        await self._writer.write_waiting(work, reason, message, record=record, ask=verdict.ask)
+            self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
+        await self._writer.write_waiting(work, reason, message, record=record, requirements=verdict.requirements)
         return None
 
-    def _start(self, work: Work, ask: Ask, excluded: frozenset[str]) -> Decision:
+    def _start(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Decision:
         """Choose a node. If there is one, the attempt is ready to be sent."""
         sandbox, number = work.sandbox, work.next_attempt
         decision, record = schedule(
             self._state,
             sandbox,
             number,
-            ask,
+            requirements,
             excluded=excluded,
             ignored=ignored_preferences(sandbox.spec),
             left_to_scheduler=scheduler_features(sandbox.spec),
@@ -127,7 +127,7 @@ class Placer:
             body = build_pod(
                 sandbox,
                 number,
-                ask,
+                requirements,
                 node_name=node.facts.name,
                 node_uid=node.facts.uid,
                 overcommit_percent=node.overcommit_percent(self._state.flags.best_of_k_max_overcommit),
@@ -137,12 +137,12 @@ class Placer:
         return decision
 
     def _open_attempt(self, work: Work, node_name: str, body: dict[str, Any], record: Record | None) -> None:
-        sandbox, number, track = work.sandbox, work.next_attempt, work.track
-        track.attempt = Attempt(number, sandbox.attempt_id(number), node_name, CreatePod(self._state.api, body))
-        track.record, track.made_from = record, (sandbox.generation, sandbox.spec.substance)
+        sandbox, number, memory = work.sandbox, work.next_attempt, work.memory
+        memory.attempt = Attempt(number, sandbox.attempt_id(number), node_name, CreatePod(self._state.api, body))
+        memory.record, memory.made_from = record, (sandbox.generation, sandbox.spec.fingerprint)
 
     def _user_of(self, work: Work) -> RunAs:
-        if work.track.root_is_forbidden:
+        if work.memory.root_is_forbidden:
             return RunAs.NON_ROOT
         return RunAs(work.sandbox.spec.run_as or self._state.settings.run_as)
 
@@ -150,21 +150,21 @@ class Placer:
         """Send the attempt's create; return the Pod where it was made and the Sandbox is still as it was seen."""
         try:
             pod = await self._sent(work)
-        except Refused as refused:
+        except Rejected as refused:
             is_root = work.sandbox.spec.image and self._user_of(work) is RunAs.ROOT
             if is_root and "violates PodSecurity" in refused.error.message:
-                work.track.root_is_forbidden = True
+                work.memory.root_is_forbidden = True
                 self._queue.add(work.uid)
             else:
-                await self._refuse(work, refusal_reason(refused.error), refused.error.message)
+                await self._refuse(work, rejection_reason(refused.error), refused.error.message)
         except NameTaken as taken:
             await self._refuse(work, PlacedReason.POD_NAME_TAKEN, str(taken))
         except Unanswered as error:
-            self.again(work.uid, work.track, error)
-            if self._is_worth_telling(work.track):
+            self.again(work.uid, work.memory, error)
+            if self._is_worth_telling(work.memory):
                 await self._tell_unanswered(work, f"the create is not answered, the same one is sent again: {error}")
         else:
-            work.track.refusals = 0
+            work.memory.refusals = 0
             if pod is not None and self._state.streams.sandboxes.get(work.uid) is work.seen:
                 return pod
             self._queue.add(work.uid)
@@ -172,21 +172,21 @@ class Placer:
 
     async def _sent(self, work: Work) -> PodFacts | None:
         """Send the attempt's create once, and say meanwhile that it takes long, where it does."""
-        if work.track.attempt is not None and work.track.attempt.began_s is None:
-            work.track.attempt.began_s = work.now_s
-        sending = asyncio.ensure_future(self.binder.send(work.uid, work.track))
+        if work.memory.attempt is not None and work.memory.attempt.began_s is None:
+            work.memory.attempt.began_s = work.now_s
+        sending = asyncio.ensure_future(self.binder.send(work.uid, work.memory))
         try:
             done, _ = await asyncio.wait({sending}, timeout=_TELL_SILENCE_AFTER_SECONDS)
-            if not done and not work.track.refusals:  # the last refusal says more than that this create takes long
+            if not done and not work.memory.refusals:  # the last refusal says more than that this create takes long
                 with suppress(SandberthError):  # the answer comes first; what is not told now is told after it
                     await self._tell_unanswered(work, "the create is not answered yet")
             return await sending
         finally:
             sending.cancel()
 
-    def _is_worth_telling(self, track: Track) -> bool:
+    def _is_worth_telling(self, memory: SandboxMemory) -> bool:
         """Return whether an attempt has been unanswered so often, or for so long, that it is worth a write."""
-        attempt = track.attempt
+        attempt = memory.attempt
         if attempt is None or attempt.began_s is None:
             return False
         return (
@@ -211,34 +211,34 @@ class Placer:
         if sandbox.generation == work.sandbox.generation and sandbox.deletion_timestamp is None:
             work.seen, work.sandbox = newest, sandbox
 
-    def again(self, uid: str, track: Track, error: Unanswered) -> None:
+    def again(self, uid: str, memory: SandboxMemory, error: Unanswered) -> None:
         """Have the same create sent again after a pause."""
-        tries = track.attempt.tries if track.attempt is not None else 1
+        tries = memory.attempt.tries if memory.attempt is not None else 1
         self._state.metrics.retries.labels("create", failure_of(error.error)).inc()
         pause = pause_after(error.error, tries, self._state.rng)
-        if track.attempt is not None and isinstance(error.error, ApiError) and error.error.retry_after_seconds:
-            track.attempt.not_before_s = self._state.now_s() + pause
+        if memory.attempt is not None and isinstance(error.error, ApiError) and error.error.retry_after_seconds:
+            memory.attempt.not_before_s = self._state.now_s() + pause
         self._queue.add_after(uid, pause)
 
     def _must_pause(self, work: Work) -> bool:
         """Return whether it is too early for another try, which is then due later."""
-        track = work.track
-        refused = track.retry_at_s if track.refused_generation == work.sandbox.generation else 0.0
-        left = max(refused, track.next_attempt_at_s) - work.now_s
+        memory = work.memory
+        refused = memory.retry_at_s if memory.refused_generation == work.sandbox.generation else 0.0
+        left = max(refused, memory.next_attempt_at_s) - work.now_s
         if left > 0:
             self._queue.add_after(work.uid, left)
         return left > 0
 
     def _try_within_quota(self, uid: str) -> None:
         # The server counts the quota anew a moment later, so the pauses between further tries are short again.
-        track = self._tracks.get(uid)
-        if track is not None:
-            track.refusals = 0
+        memory = self._memories.get(uid)
+        if memory is not None:
+            memory.refusals = 0
         self.cause_is_gone(uid, PlacedReason.QUOTA_EXCEEDED)
 
     def _excluded(self, work: Work) -> frozenset[str]:
         """Return the nodes that refused this Sandbox and must not be tried yet."""
-        excluded = work.track.excluded
+        excluded = work.memory.excluded
         for node_uid, exclusion in list(excluded.items()):
             node = self._state.fleet.nodes.get(node_uid)
             if node is None or exclusion.is_over(work.now_s, node.changes, work.sandbox.generation):
@@ -249,26 +249,26 @@ class Placer:
                 self._queue.add_after(work.uid, due - work.now_s)
         return frozenset(excluded)
 
-    def _goes_anywhere(self, work: Work, ask: Ask) -> bool:
+    def _goes_anywhere(self, work: Work, requirements: Requirements) -> bool:
         """Leave a Sandbox that no node took for `scheduler_after_seconds` to kube-scheduler; return whether it is.
 
         One that asks for a resource which no node lists goes there at once.
         """
-        track, after = work.track, self._state.settings.scheduler_after_seconds
-        if self._state.fleet.unlisted(ask.requests):
+        memory, after = work.memory, self._state.settings.scheduler_after_seconds
+        if self._state.fleet.unlisted(requirements.requests):
             after = 0.0
         if after is None:
             return False
-        if track.waits_since_s is None:
-            track.waits_since_s = work.now_s
-        left = track.waits_since_s + after - work.now_s
+        if memory.waits_since_s is None:
+            memory.waits_since_s = work.now_s
+        left = memory.waits_since_s + after - work.now_s
         if left > 0:
             self._queue.add_after(work.uid, left)
             return False
         try:
             percent = self._state.flags.parameters.overcommit_percent
             body = build_unplaced_pod(
-                work.sandbox, work.next_attempt, ask, overcommit_percent=percent, run_as=self._user_of(work)
+                work.sandbox, work.next_attempt, requirements, overcommit_percent=percent, run_as=self._user_of(work)
             )
         except PodSpecError:
             return False  # no node will ever do
@@ -277,33 +277,33 @@ class Placer:
 
     def _retry_unbindable_nodes(self, work: Work) -> bool:
         """Try nodes where kube-scheduler could not bind the Sandbox again, but later; return whether there are any."""
-        track = work.track
-        tried = [exclusion for exclusion in track.excluded.values() if exclusion.generation is not None]
+        memory = work.memory
+        tried = [exclusion for exclusion in memory.excluded.values() if exclusion.generation is not None]
         for exclusion in tried:
             if exclusion.expires_s == inf:
-                exclusion.expires_s = track.retry_unschedulable_at_s
+                exclusion.expires_s = memory.retry_unschedulable_at_s
                 self._queue.add_after(work.uid, max(0.0, exclusion.expires_s - work.now_s))
         return bool(tried)
 
     async def _refuse(self, work: Work, reason: PlacedReason, message: str) -> None:
         """No node is to blame: say what the server said, and try again later or when the cause changes."""
-        track = work.track
+        memory = work.memory
         self.waiting.remove(work.uid)
         if reason is PlacedReason.QUOTA_EXCEEDED:
             self.quota.refused(work.sandbox.namespace, work.uid)
         else:
             self.quota.left(work.sandbox.namespace, work.uid)
-        track.refusals += 1
-        track.refused_generation = work.sandbox.generation
-        track.refused_reason = reason
-        pause = pause_of(Failure.REFUSED, track.refusals, self._state.rng)
-        track.retry_at_s = work.now_s + pause
+        memory.refusals += 1
+        memory.refused_generation = work.sandbox.generation
+        memory.refused_reason = reason
+        pause = pause_of(Failure.REFUSED, memory.refusals, self._state.rng)
+        memory.retry_at_s = work.now_s + pause
         self._queue.add_after(work.uid, pause)
-        ask = track.ask[1] if track.ask is not None else None
-        await self._writer.write_waiting(work, reason, message, ask=ask)
+        requirements = memory.requirements[1] if memory.requirements is not None else None
+        await self._writer.write_waiting(work, reason, message, requirements=requirements)
 
 
-def refusal_reason(error: ApiError) -> PlacedReason:
+def rejection_reason(error: ApiError) -> PlacedReason:
     """Return the condition reason for a definite refusal by namespace or policy."""
     if any(sign in error.message for sign in _POLICY_SIGNS):  # policies and webhooks choose reason and code at will
         return PlacedReason.REFUSED_BY_POLICY

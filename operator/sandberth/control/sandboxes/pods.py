@@ -45,7 +45,7 @@ class Pods:
         """There is a Pod: the status says what it does."""
         self._placer.waits_no_more(work)
         number = work.number_of(pod)
-        work.track.last_number = max(work.track.last_number, number)
+        work.memory.last_number = max(work.memory.last_number, number)
         if _is_outdated(work, pod):
             await self._remover.remove(work, pod)
             return
@@ -60,9 +60,9 @@ class Pods:
         if self._may_soon_run(work, pod):
             return
         node_is_gone = await self._reader.node_is_gone(pod)
-        work.track.taken_by = pod.disruption
+        work.memory.taken_by = pod.disruption
         if node_is_gone:
-            work.track.taken_by = f"node {pod.node_name} is gone"
+            work.memory.taken_by = f"node {pod.node_name} is gone"
             await self._remover.remove(work, pod)  # the Pod is lost, whatever it says
         elif await self._lifetime.start_deadline_passed(work, pod):
             return
@@ -77,24 +77,26 @@ class Pods:
                 generation=work.sandbox.generation,
                 now=work.now,
                 node_ready=node_is_gone or node is None or node.facts.ready,
-                taken_by=work.track.taken_by,
+                taken_by=work.memory.taken_by,
                 placed_message=message,
                 record=record,
             ),
         )
-        work.track.record = work.track.ask = None  # it stands in the status from here, and they are large
-        work.track.warnings = ()
+        work.memory.record = work.memory.requirements = None  # it stands in the status from here, and they are large
+        work.memory.warnings = ()
         if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
-            work.track.refusals = work.track.failed_starts = work.track.node_refusals = work.track.unschedulables = 0
+            work.memory.refusals = work.memory.failed_starts = work.memory.node_refusals = (
+                work.memory.unschedulables
+            ) = 0
             self._count_start(work, pod)
 
     def _count_start(self, work: Work, pod: PodFacts) -> None:
-        metrics, made, now_s = self._state.metrics, work.track.pod_made, self._state.now_s()
+        metrics, made, now_s = self._state.metrics, work.memory.pod_made, self._state.now_s()
         if made is not None and made[0] == pod.uid:
             metrics.pod_start_seconds.observe(now_s - made[1])
-        if not work.track.has_run:
-            work.track.has_run = True
-            metrics.start_seconds.observe(now_s - work.track.first_seen_s)
+        if not work.memory.has_run:
+            work.memory.has_run = True
+            metrics.start_seconds.observe(now_s - work.memory.first_seen_s)
 
     def _may_soon_run(self, work: Work, pod: PodFacts) -> bool:
         """Return whether the first status of a new Pod waits a moment for its start: one write then says both.
@@ -104,7 +106,7 @@ class Pods:
         is_new = pod.bound and pod.phase == "Pending" and not pod.deleting and not pod.waiting_message
         if not is_new or work.status.node_name is not None or work.stored_attempt >= work.number_of(pod):
             return False
-        others = max(0, work.track.made_beside - 1)
+        others = max(0, work.memory.made_beside - 1)
         patience = _START_UNTOLD_SECONDS + _START_UNTOLD_SECONDS_A_CREATE * others
         longest = min(_LONGEST_START_UNTOLD_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)
         left = min(patience, longest) - self._lifetime.age_seconds(work, pod)
@@ -115,12 +117,12 @@ class Pods:
     async def lost(self, work: Work) -> bool:
         """No Pod where one was: store that the attempt ended, or end the Sandbox; False if none was ever there."""
         placed = work.status.node_name is not None
-        number = max(work.track.last_number, work.stored_attempt)
+        number = max(work.memory.last_number, work.stored_attempt)
         if not placed and number == work.stored_attempt:
             return False
         if not await self._reader.pod_is_gone(work):
             return True
-        why = f": {work.track.taken_by}" if work.track.taken_by else ""
+        why = f": {work.memory.taken_by}" if work.memory.taken_by else ""
         if placed and work.sandbox.spec.recovery == "Never":
             message = f"the Pod on {work.status.node_name} is gone, and recovery is Never{why}"
             await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, message)
@@ -133,14 +135,14 @@ class Pods:
 
     def _count_loss(self, work: Work, number: int) -> None:
         """Have a lost Pod replaced at once, and one of many in a row after a growing pause: something removes them."""
-        track = work.track
-        if number <= track.lost_attempt:
+        memory = work.memory
+        if number <= memory.lost_attempt:
             return
-        recent = track.losses and work.now_s - track.lost_at_s < _LOSSES_FORGOTTEN_SECONDS
-        track.losses = track.losses + 1 if recent else 1
-        track.lost_attempt, track.lost_at_s = number, work.now_s
-        if track.losses > 1:
-            track.next_attempt_at_s = work.now_s + pause_seconds(track.losses - 1, self._state.rng)
+        recent = memory.losses and work.now_s - memory.lost_at_s < _LOSSES_FORGOTTEN_SECONDS
+        memory.losses = memory.losses + 1 if recent else 1
+        memory.lost_attempt, memory.lost_at_s = number, work.now_s
+        if memory.losses > 1:
+            memory.next_attempt_at_s = work.now_s + pause_seconds(memory.losses - 1, self._state.rng)
 
     async def _ended(self, work: Work, pod: PodFacts) -> None:
         """The Pod is terminal: the program's own end is final, everything else is made good."""
@@ -165,28 +167,28 @@ class Pods:
             message = f"{MAX_FAILED_STARTS} Pods failed before they ran; the last on {pod.node_name}: {why}"
             await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, message, pod=pod)
         else:
-            message = work.track.last_node_refusal = f"refused by {pod.node_name}: {why}"
+            message = work.memory.last_node_refusal = f"refused by {pod.node_name}: {why}"
             await self._writer.write_attempt_ended(work, number, PlacedReason.NODES_REFUSED, message)
 
     def _count_refusal(self, work: Work, pod: PodFacts, ending: Ending) -> int:
         """Keep the Sandbox from the node that did not run its Pod; return how many Pods failed before they ran."""
-        track = work.track
-        if track.counted_pod == pod.uid:
-            return track.failed_starts
-        track.counted_pod = pod.uid
+        memory = work.memory
+        if memory.counted_pod == pod.uid:
+            return memory.failed_starts
+        memory.counted_pod = pod.uid
         if ending is Ending.NEVER_RAN:
-            track.failed_starts += 1
+            memory.failed_starts += 1
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None:
-            track.node_refusals += 1
-            count, rng, longest = track.node_refusals, self._state.rng, LONGEST_EXCLUSION_SECONDS
+            memory.node_refusals += 1
+            count, rng, longest = memory.node_refusals, self._state.rng, LONGEST_EXCLUSION_SECONDS
             pause = pause_seconds(count, rng, longest=longest)
             # A kubelet may lack what the API does not show, and then nothing shows that it has it again either.
             blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
-            track.excluded[node.facts.uid] = Exclusion(
+            memory.excluded[node.facts.uid] = Exclusion(
                 work.now_s + pause, node.changes, expires_s=work.now_s + blind_pause
             )
-        return track.failed_starts
+        return memory.failed_starts
 
 
 def _is_outdated(work: Work, pod: PodFacts) -> bool:
@@ -200,5 +202,5 @@ def _is_outdated(work: Work, pod: PodFacts) -> bool:
         and work.stored_attempt < work.number_of(pod)  # else Placed was written, and somebody cleared the node's name
         and pod.generation is not None
         and pod.generation < work.sandbox.generation
-        and work.track.made_from != (pod.generation, work.sandbox.spec.substance)
+        and work.memory.made_from != (pod.generation, work.sandbox.spec.fingerprint)
     )

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.core.constraints import Term
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
@@ -30,22 +30,22 @@ _MOST_CLAIMS = 16  # looked up for one placement; of the others kube-scheduler t
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What a Sandbox asks for, or (`ask` None) why it may not run."""
+    """What a Sandbox asks for, or (`requirements` None) why it may not run."""
 
-    ask: Ask | None
+    requirements: Requirements | None
     message: str = ""
 
 
-class Review:
+class Validator:
     """Looks at each version of a spec once; what depends on other objects is looked at again for each placement."""
 
     def __init__(self, state: State) -> None:
         self._state = state
 
-    async def of(self, sandbox: Sandbox, track: Track) -> Verdict:
+    async def of(self, sandbox: Sandbox, memory: SandboxMemory) -> Verdict:
         """Return the verdict. Raises ApiError or Unreachable where something it depends on cannot be read."""
-        if track.ask is not None and track.ask[0] == sandbox.generation:
-            return Verdict(track.ask[1])
+        if memory.requirements is not None and memory.requirements[0] == sandbox.generation:
+            return Verdict(memory.requirements[1])
         refused = sandbox_refusals(sandbox)
         if refused:
             refused = sandbox_refusals(sandbox, await self._allowed_host_features())
@@ -53,12 +53,12 @@ class Review:
             return Verdict(None, "; ".join(refused))
         try:
             runtime_class, claims = await self._runtime_class(sandbox), claims_of(sandbox.spec)
-            ask = ask_of(sandbox.spec, runtime_class, await self._volumes(sandbox.namespace, claims))
+            requirements = requirements_of(sandbox.spec, runtime_class, await self._volumes(sandbox.namespace, claims))
         except PodSpecError as error:
             return Verdict(None, str(error))
         if runtime_class is None and not claims:
-            track.ask = (sandbox.generation, ask)
-        return Verdict(ask)
+            memory.requirements = (sandbox.generation, requirements)
+        return Verdict(requirements)
 
     async def _allowed_host_features(self) -> frozenset[str]:
         own = await self._state.api.get(namespace_path(self._state.settings.namespace))
@@ -99,9 +99,9 @@ class Review:
         return msgspec.convert(found, RuntimeClass)
 
 
-def ask_of(
+def requirements_of(
     spec: SandboxSpec, runtime_class: RuntimeClass | None = None, volumes: tuple[tuple[Term, ...], ...] = ()
-) -> Ask:
+) -> Requirements:
     """Return what a Sandbox asks of a node; `volumes` says of each that it claims where it can be mounted.
 
     With a template the nominal size is, where it is not given, the effective request.
@@ -116,11 +116,11 @@ def ask_of(
     except PodSpecError as error:
         raise PodSpecError(f"podTemplate.spec: {error}") from error
     _refuse_negative(requests)
-    cpu, memory = spec.resources.cpu, spec.resources.memory
-    return Ask(
+    cpu, size = spec.resources.cpu, spec.resources.memory
+    return Requirements(
         nominal=Resources(
             requests.cpu_millicores if cpu is None else cpu_millicores(cpu),
-            requests.memory_bytes if memory is None else whole_bytes(memory),
+            requests.memory_bytes if size is None else whole_bytes(size),
         ),
         requests=requests,
         divides_cpu=spec.image is not None,

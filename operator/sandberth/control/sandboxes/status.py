@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from sandberth.control.sandboxes.podends import UNSEEN_EXITS
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import (
@@ -70,7 +70,7 @@ def waiting_status(
     generation: int,
     now: datetime,
     record: DecisionStatus | None = None,
-    ask: Ask | None = None,
+    requirements: Requirements | None = None,
 ) -> SandboxStatus:
     """Return the status of a Sandbox that has no node: Pending, with why; an unchanged reason keeps its text."""
     update: dict[str, Any] = {
@@ -82,8 +82,8 @@ def waiting_status(
     }
     if record is not None:
         update["placement"] = record
-    if ask is not None:
-        update["resources"] = nominal_size(ask.nominal)
+    if requirements is not None:
+        update["resources"] = nominal_size(requirements.nominal)
     status = status.model_copy(update=update)
     status = with_condition(status, SandboxCondition.PLACED, False, reason, message, generation=generation, now=now)
     if status.condition(SandboxCondition.READY) is not None:

@@ -8,13 +8,13 @@ import orjson
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.streams import SandboxSeen
+from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.events import tell_attempt_ended
+from sandberth.control.sandboxes.events import report_attempt_ended
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.work import Work
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, SandboxCondition
 from sandberth.kube.objects import Condition, utc
@@ -51,7 +51,7 @@ class StatusWriter:
         message: str,
         *,
         record: Decision | None = None,
-        ask: Ask | None = None,
+        requirements: Requirements | None = None,
     ) -> None:
         """Write that a Sandbox has no node: at once when the reason changes, else (new counts) only now and then."""
         old = work.status.condition(SandboxCondition.PLACED)
@@ -63,12 +63,12 @@ class StatusWriter:
         ):
             if old.message == statuses.shortened(message):
                 return
-            left = work.track.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s
+            left = work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s
             if left > 0:
                 self._queue.add_after(work.uid, left)
                 return
-        await self.write(work, self._waiting(work, reason, message, record=record, ask=ask))
-        work.track.pending_written_s = work.now_s
+        await self.write(work, self._waiting(work, reason, message, record=record, requirements=requirements))
+        work.memory.pending_written_s = work.now_s
 
     async def write_attempt_ended(self, work: Work, number: int, reason: PlacedReason, message: str) -> None:
         """Store that an attempt ended, so that the next one may start after any restart."""
@@ -77,7 +77,7 @@ class StatusWriter:
             placement = Decision(attempt=number)
         await self.write(work, self._waiting(work, reason, message, record=placement))
         self._state.metrics.attempts_ended.labels(reason.value).inc()
-        tell_attempt_ended(self._state, work.seen, reason, message)
+        report_attempt_ended(self._state, work.seen, reason, message)
         self._queue.add(work.uid)  # the end being stored, what follows from it is due
 
     async def write_finished(
@@ -115,7 +115,7 @@ class StatusWriter:
             self._state.metrics.lifetime_seconds.labels(reason.value).observe(max(0.0, lived))
         self._queue.add(work.uid)  # the end being stored, what follows from it is due
 
-    async def write_unreadable(self, seen: SandboxSeen, why: str) -> None:
+    async def write_unreadable(self, seen: CachedSandbox, why: str) -> None:
         """Tell of a Sandbox that no model can hold; one that has a status keeps what it says but for Placed."""
         if not seen.has_whole_status:
             return  # it would be lost
@@ -142,12 +142,12 @@ class StatusWriter:
         await self._store(seen, changes)
         self._queue.add(seen.uid)  # what was in the place of the conditions is gone: it may be readable now
 
-    async def _store(self, seen: SandboxSeen, changes: Mapping[str, Any]) -> None:
+    async def _store(self, seen: CachedSandbox, changes: Mapping[str, Any]) -> None:
         """Write the status as it was seen with these changes: a PUT costs the API server less than a PATCH."""
         document = orjson.loads(seen.content)
         status = statuses.patched(document["status"], changes)
         answer = await self._state.api.put_sandbox_status(document["metadata"], status)
-        with self._state.quietly(seen.uid):
+        with self._state.without_requeue(seen.uid):
             self._state.streams.observe_sandbox(answer)
 
     def _waiting(
@@ -157,7 +157,7 @@ class StatusWriter:
         message: str,
         *,
         record: Decision | None = None,
-        ask: Ask | None = None,
+        requirements: Requirements | None = None,
     ) -> SandboxStatus:
         return statuses.waiting_status(
             work.status,
@@ -166,7 +166,7 @@ class StatusWriter:
             generation=work.sandbox.generation,
             now=work.now,
             record=record,
-            ask=ask,
+            requirements=requirements,
         )
 
 

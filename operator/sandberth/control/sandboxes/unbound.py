@@ -41,7 +41,7 @@ class Unbound:
         if pod.deleting:
             return False
         if not pod.node_name:
-            work.track.pod_made = (pod.uid, work.now_s)  # the start deadline counts from the binding
+            work.memory.pod_made = (pod.uid, work.now_s)  # the start deadline counts from the binding
             said = f": {pod.unschedulable}" if pod.unschedulable else ""
             message = f"the Pod waits for kube-scheduler to bind it to any node{said}"
             if unlisted := self._state.fleet.unlisted(pod.requests):
@@ -52,7 +52,7 @@ class Unbound:
         if why is None:
             return False
         self._count(work, pod)
-        message = work.track.last_node_refusal = f"not bound to {pod.node_name}: {why}"
+        message = work.memory.last_node_refusal = f"not bound to {pod.node_name}: {why}"
         await self._writer.write_attempt_ended(work, number, PlacedReason.UNSCHEDULABLE, message)
         return True
 
@@ -60,13 +60,13 @@ class Unbound:
         """Return why an unbound Pod is given up, None while it is too early for that."""
         if await self._reader.node_is_gone(pod):
             return "the node is gone"
-        track, limit = work.track, self._state.settings.unschedulable_after_seconds
+        memory, limit = work.memory, self._state.settings.unschedulable_after_seconds
         if pod.unschedulable is None:
-            track.unschedulable = None
+            memory.unschedulable = None
             return None
-        if track.unschedulable is None or track.unschedulable[0] != pod.uid:
-            track.unschedulable = (pod.uid, work.now_s)
-        left = track.unschedulable[1] + limit - work.now_s
+        if memory.unschedulable is None or memory.unschedulable[0] != pod.uid:
+            memory.unschedulable = (pod.uid, work.now_s)
+        left = memory.unschedulable[1] + limit - work.now_s
         if left > 0:
             self._queue.add_after(work.uid, left)
             return None
@@ -77,7 +77,7 @@ class Unbound:
 
         Its caches may be behind by a moment, and then it says no and binds the Pod at once.
         """
-        since, ready = work.track.unschedulable, work.status.condition(SandboxCondition.READY)
+        since, ready = work.memory.unschedulable, work.status.condition(SandboxCondition.READY)
         if pod.unschedulable is None or since is None:
             return False
         if ready is not None and ready.message.startswith(statuses.SCHEDULER_SAYS):
@@ -90,19 +90,19 @@ class Unbound:
 
     def _count(self, work: Work, pod: PodFacts) -> None:
         """Keep the Sandbox from a node where kube-scheduler could not bind it, and let it rest after a few of them."""
-        track = work.track
-        if track.counted_pod == pod.uid:
+        memory = work.memory
+        if memory.counted_pod == pod.uid:
             return
-        track.counted_pod = pod.uid
-        track.unschedulables += 1
-        rests, tries_since = divmod(track.unschedulables, _NODES_BEFORE_A_REST)
+        memory.counted_pod = pod.uid
+        memory.unschedulables += 1
+        rests, tries_since = divmod(memory.unschedulables, _NODES_BEFORE_A_REST)
         first = self._state.settings.unschedulable_after_seconds / 2
         pause = pause_seconds(rests + 1, self._state.rng, first=first, longest=LONGEST_EXCLUSION_SECONDS)
-        track.retry_unschedulable_at_s = work.now_s + pause
+        memory.retry_unschedulable_at_s = work.now_s + pause
         generation = work.sandbox.generation
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None:
-            track.excluded[node.facts.uid] = Exclusion(work.now_s + pause, None, generation)
+            memory.excluded[node.facts.uid] = Exclusion(work.now_s + pause, None, generation)
         if tries_since == 0:
-            track.retry_at_s, track.refused_generation = work.now_s + pause, generation
-            track.refused_reason = PlacedReason.UNSCHEDULABLE
+            memory.retry_at_s, memory.refused_generation = work.now_s + pause, generation
+            memory.refused_reason = PlacedReason.UNSCHEDULABLE

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from sandberth.control.cache.streams import SandboxSeen
-from sandberth.control.sandboxes.memory import Track
+from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, Sandbox, SandboxStatus
 
@@ -16,9 +16,9 @@ class Work:
     """The Sandbox as it was seen, what is remembered of it, and the moment."""
 
     uid: str
-    seen: SandboxSeen
+    seen: CachedSandbox
     sandbox: Sandbox
-    track: Track
+    memory: SandboxMemory
     now_s: float
     now: datetime
 
@@ -35,7 +35,7 @@ class Work:
     @property
     def next_attempt(self) -> int:
         """The number of the attempt that is due."""
-        return 1 + max(self.track.last_number, self.stored_attempt)
+        return 1 + max(self.memory.last_number, self.stored_attempt)
 
     def number_of(self, pod: PodFacts) -> int:
         """Return the n of a Pod's attempt ID `<uid>.<n>`; 1 where the label was tampered with.
@@ -48,15 +48,15 @@ class Work:
 
     def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return how a Pod's node was chosen, and the message for Placed; "" where this process has nothing to say."""
-        record, decision, message = self.track.record, None, ""
+        record, decision, message = self.memory.record, None, ""
         if record is not None and record.number == self.number_of(pod):
             decision, message = record.decision(), record.message
             if decision.node != pod.node_name:  # kube-scheduler bound it elsewhere
                 decision, message = None, ""
         if self.status.node_name == pod.node_name:
             return decision, message
-        notes = [f"warning: {text}" for text in self.track.warnings]
-        if self.track.root_is_forbidden:
+        notes = [f"warning: {text}" for text in self.memory.warnings]
+        if self.memory.root_is_forbidden:
             notes.insert(0, "it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
         template = self.sandbox.spec.pod_template
         if template is not None and template.spec.get("restartPolicy") is None:

@@ -5,7 +5,7 @@ An attempt with an unknown outcome is repeated unchanged until the API server an
 
 from collections.abc import Callable
 
-from sandberth.control.cache.accounting import holding_of
+from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.core.errors import SandberthError
@@ -14,7 +14,7 @@ from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import Outcome, outcome_of
 
 
-class Refused(SandberthError):  # noqa: N818 - an answer, not a fault
+class Rejected(SandberthError):  # noqa: N818 - an answer, not a fault
     """The server definitely refused the create; the room is given back."""
 
     def __init__(self, error: ApiError) -> None:
@@ -70,7 +70,7 @@ class Binder:
             raise Unanswered(error) from error
         if outcome is Outcome.REFUSED and attempt.tries == 0 and isinstance(error, ApiError):
             self._give_back(attempts, attempt)
-            raise Refused(error) from error
+            raise Rejected(error) from error
         # Either the name is taken, or an earlier try of this attempt may have been carried out before this refusal.
         try:
             pod = await attempt.binding.find()
@@ -79,7 +79,7 @@ class Binder:
             raise Unanswered(unread) from unread
         if pod is None and outcome is Outcome.REFUSED and isinstance(error, ApiError):
             self._give_back(attempts, attempt)
-            raise Refused(error) from error
+            raise Rejected(error) from error
         if pod is None:  # it went in between: the name is free again
             attempt.tries += 1
             raise Unanswered(error) from error
@@ -106,12 +106,12 @@ class Binder:
             ledger.release(attempt.attempt_id)
         else:
             ledger.pods_passed(pods.resource_version)
-            ledger.create_answered(holding_of(pod), pod.resource_version)
+            ledger.create_answered(allocation_of(pod), pod.resource_version)
         if ledger.attempt(attempt.attempt_id) is None:
             self._room_given_back()  # no event tells it: the Pod may have ended while the answer was under way
         if pod.uid not in pods and pod.resource_version <= pods.resource_version:
             return None  # the stream is past it and does not know it: it has come and gone
-        with self._state.quietly(pod.owner_uid or ""):
+        with self._state.without_requeue(pod.owner_uid or ""):
             pods.observe(pod, in_stream=False)
         return pods.get(pod.uid)
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, Parameters
 from sandberth.core.quantity import format_cpu
 from sandberth.kube.sandbox import MAX_CANDIDATES, Candidate, DecisionFlags
@@ -45,7 +45,11 @@ def decision_record(decision: Decision, attempt: int, parameters: Parameters, no
 
 
 def placed_message(
-    decision: Decision, parameters: Parameters, ask: Ask, ignored: Sequence[str], left_to_scheduler: Sequence[str] = ()
+    decision: Decision,
+    parameters: Parameters,
+    requirements: Requirements,
+    ignored: Sequence[str],
+    left_to_scheduler: Sequence[str] = (),
 ) -> str:
     """Return why this node, in a sentence or two, and what leaves the binding to kube-scheduler."""
     chosen = decision.chosen
@@ -61,12 +65,12 @@ def placed_message(
         parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} view"]
     if decision.preferred is False:
         why = decision.preferred_rejection or "there is no such node"
-        parts.append(f"the preferred node {ask.preferred_node} was not eligible: {why}")
-    if decision.second_choice:
+        parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")
+    if decision.fallback:
         parts.append("it has no fresh report, and no node that has one was eligible")
     if left_to_scheduler:
         parts.append(f"bound by kube-scheduler: {', '.join(left_to_scheduler)}")
-    avoided = ask.constraints.avoided_taints(chosen.node.facts)
+    avoided = requirements.constraints.avoided_taints(chosen.node.facts)
     if avoided and not decision.preferred:
         parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
     if ignored:
@@ -74,7 +78,7 @@ def placed_message(
     return "; ".join(parts)
 
 
-def no_node_message(decision: Decision, node_count: int, ask: Ask) -> str:
+def no_node_message(decision: Decision, node_count: int, requirements: Requirements) -> str:
     """Return why no node could take a Sandbox, by counts."""
     if node_count == 0:
         return "the cluster has no nodes"
@@ -82,8 +86,8 @@ def no_node_message(decision: Decision, node_count: int, ask: Ask) -> str:
     text = ", ".join(f"{count} {why}" for why, count in counts)
     message = f"0 of {node_count} nodes are eligible: {text}"
     if decision.preferred is False and decision.preferred_rejection is None:
-        message += f"; the preferred node {ask.preferred_node} does not exist"
-    constraints, requests = ask.constraints, ask.requests
+        message += f"; the preferred node {requirements.preferred_node} does not exist"
+    constraints, requests = requirements.constraints, requirements.requests
     needs = {
         Rejection.NODE_SELECTOR: [f"the label {key}={value}" for key, value in constraints.node_selector],
         Rejection.ARCHITECTURE: [f"the architecture {constraints.architecture}"],

@@ -7,7 +7,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.attempt import Record
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.telemetry.logfilter import EVERY_ONE
-from sandberth.core.fit import Ask
+from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, place
 from sandberth.kube.objects import ApiObject, utc
 
@@ -18,7 +18,7 @@ def schedule(
     state: State,
     owner: ApiObject,
     number: int,
-    ask: Ask,
+    requirements: Requirements,
     *,
     excluded: frozenset[str],
     ignored: Sequence[str] = (),
@@ -33,7 +33,7 @@ def schedule(
         decision = place(
             state.fleet,
             owner.attempt_id(number),
-            ask,
+            requirements,
             excluded=excluded,
             parameters=parameters,
             rng=state.rng,
@@ -53,6 +53,6 @@ def schedule(
         extra=EVERY_ONE,
     )
     record = decision_record(decision, number, parameters, utc(state.wall_s()))
-    message = placed_message(decision, parameters, ask, ignored, left_to_scheduler)
-    state.journal.add(namespace, owner.name, record, message)
+    message = placed_message(decision, parameters, requirements, ignored, left_to_scheduler)
+    state.decisions.add(namespace, owner.name, record, message)
     return decision, Record.of(number, record, message)

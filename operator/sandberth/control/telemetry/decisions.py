@@ -18,7 +18,7 @@ class Entry(NamedTuple):
     message: str
 
 
-class Journal:
+class DecisionLog:
     """The newest decisions. An entry costs the hot path one append: all that it holds was made for the status."""
 
     def __init__(self, length: int = LENGTH) -> None:

@@ -14,7 +14,7 @@ _LINES = 20
 _KINDS = 1000  # so many are remembered; more there are not, unless somebody formats before logging
 
 
-class Repeats(logging.Filter):
+class RepeatFilter(logging.Filter):
     """Lets the first lines of a kind through, then counts; the next window's first line tells the count."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:

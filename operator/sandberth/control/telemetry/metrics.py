@@ -29,7 +29,7 @@ _REQUEST_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _START_BUCKETS = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _LIFETIME_BUCKETS = (1, 10, 60, 300, 900, 3600, 4 * 3600, 12 * 3600, 24 * 3600, 7 * 24 * 3600)
 UNANSWERED = "none"  # in the place of a status code
-PLACED, SECOND_CHOICE, NO_NODE = "placed", "second-choice", "none"
+PLACED, FALLBACK, NO_NODE = "placed", "second-choice", "none"
 DELETED = "Deleted"  # in the place of the reason of a Sandbox's end
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
 RETRIED = ("create", "sandbox", "nodecapacity")
@@ -53,7 +53,7 @@ class Metrics:
             registry=registry,
         )  # fmt: skip
         for view in (View.METRICS, View.OPTIMISTIC, View.RECONCILED):  # those that flags can put in force
-            for outcome in (PLACED, SECOND_CHOICE, NO_NODE):
+            for outcome in (PLACED, FALLBACK, NO_NODE):
                 self._placements.labels(view, outcome)
         self.placement_seconds = Histogram(
             "sandberth_placement_seconds",
@@ -187,7 +187,7 @@ class Metrics:
 
     def decided(self, view: View, decision: Decision) -> None:
         """Count one decision."""
-        placed = SECOND_CHOICE if decision.second_choice else PLACED
+        placed = FALLBACK if decision.fallback else PLACED
         outcome = NO_NODE if decision.chosen is None else placed
         self._placements.labels(view.value, outcome).inc()
         self._compared.inc(decision.compared)

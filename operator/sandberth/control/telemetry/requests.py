@@ -4,7 +4,7 @@ import time
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-from sandberth.control.queue.limiter import Pace
+from sandberth.control.queue.limiter import Limiter
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client, Params, whole_object
@@ -24,7 +24,7 @@ class Api:
 
     def __init__(self, client: Client, metrics: Metrics, sandboxes_at_once: int = 96) -> None:
         self.client = client
-        self.creates, self.deletes = Pace(max(1, sandboxes_at_once // 2)), Pace(max(1, sandboxes_at_once // 4))
+        self.creates, self.deletes = Limiter(max(1, sandboxes_at_once // 2)), Limiter(max(1, sandboxes_at_once // 4))
         self._metrics = metrics
 
     async def get(self, path: str) -> dict[str, Any] | None:
@@ -103,18 +103,18 @@ class Api:
         return whole_object(await self.client.put(path, body, {"fieldValidation": "Ignore"}), "PUT", path)
 
     async def _delete(
-        self, resource: str, path: str, uid: str, resource_version: int | None = None, pace: Pace | None = None
+        self, resource: str, path: str, uid: str, resource_version: int | None = None, limiter: Limiter | None = None
     ) -> bool:
         request = self.client.delete(path, uid=uid, resource_version=resource_version)
         try:
-            await self._write("delete", resource, request, pace)
+            await self._write("delete", resource, request, limiter)
         except ApiError as error:
             if error.is_absence or error.conflict:
                 return False
             raise
         return True
 
-    async def _write(self, verb: str, resource: str, request: Awaitable[R], pace: Pace | None = None) -> R:
+    async def _write(self, verb: str, resource: str, request: Awaitable[R], limiter: Limiter | None = None) -> R:
         began = time.monotonic()
         is_busy = False
         try:
@@ -126,5 +126,5 @@ class Api:
             self._metrics.api_errors.labels(verb, resource, reason).inc()
             raise
         finally:
-            if pace is not None:
-                pace.answered(time.monotonic() - began, busy=is_busy)
+            if limiter is not None:
+                limiter.answered(time.monotonic() - began, busy=is_busy)

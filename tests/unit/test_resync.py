@@ -9,7 +9,7 @@ import pytest
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.cache.resync import Healing
+from sandberth.control.cache.resync import Resync
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -31,8 +31,8 @@ async def state(server: ScriptedServer) -> AsyncIterator[State]:
 
 
 @pytest.fixture
-async def healing(state: State) -> Healing:
-    return Healing(state, FlagSource(state, lambda: None))
+async def resync(state: State) -> Resync:
+    return Resync(state, FlagSource(state, lambda: None))
 
 
 def a_sandbox(name: str, version: int) -> dict[str, Any]:
@@ -53,7 +53,7 @@ def names_of(state: State) -> set[str]:
 
 
 async def test_what_vanished_unseen_is_gone_after_everything_was_read(
-    server: ScriptedServer, state: State, healing: Healing
+    server: ScriptedServer, state: State, resync: Resync
 ) -> None:
     for name, version in (("stays", 5), ("gone", 6), ("younger", 40)):
         state.streams.observe_node(a_node(name, version))
@@ -62,13 +62,13 @@ async def test_what_vanished_unseen_is_gone_after_everything_was_read(
     server.answer(a_list(version=30)).answer(a_list(version=30))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
-    await healing.read_all()
+    await resync.read_all()
 
     assert names_of(state) == {"stays", "new", "younger"}
 
 
 async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
-    server: ScriptedServer, state: State, healing: Healing
+    server: ScriptedServer, state: State, resync: Resync
 ) -> None:
     state.streams.observe_node(a_node("gone", 5))
     server.answer(a_list(a_node("gone", 5), version=30, more="next"))
@@ -76,7 +76,7 @@ async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
     server.answer(a_list(version=50)).answer(a_list(version=50)).answer(a_list(version=50))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
-    await healing.read_all()
+    await resync.read_all()
 
     assert names_of(state) == set()
 
@@ -85,7 +85,7 @@ async def test_doubted_sandboxes_are_all_that_are_known(state: State) -> None:
     state.streams.observe_sandbox(a_sandbox("one", 5))
     assert state.streams.unverified == set()
 
-    state.streams.doubt_sandboxes()
+    state.streams.mark_sandboxes_unverified()
 
     assert state.streams.unverified == {"uid-one"}
 
@@ -95,41 +95,41 @@ async def test_doubted_sandboxes_are_all_that_are_known(state: State) -> None:
     assert state.streams.unverified == set()
 
 
-async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, state: State, healing: Healing) -> None:
+async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, state: State, resync: Resync) -> None:
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
-    reading = asyncio.create_task(healing.read_all())
+    reading = asyncio.create_task(resync.read_all())
     async with asyncio.timeout(60):
-        while healing.obstacle is None:  # noqa: ASYNC110 - nothing announces it
+        while resync.obstacle is None:  # noqa: ASYNC110 - nothing announces it
             await asyncio.sleep(0.01)
 
-    assert "nodes cannot be read" in healing.obstacle
+    assert "nodes cannot be read" in resync.obstacle
 
     for _ in range(3):
         server.answer(a_list(version=30))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     await asyncio.wait_for(reading, 60)
-    assert healing.obstacle is None
+    assert resync.obstacle is None
 
 
 @pytest.mark.parametrize("garbage", [b"<html>502</html>", [], {}, {"metadata": {}, "items": [{}]}], ids=str)
 async def test_an_answer_that_is_no_list_is_waited_out(
-    server: ScriptedServer, state: State, healing: Healing, garbage: Any
+    server: ScriptedServer, state: State, resync: Resync, garbage: Any
 ) -> None:
     server.answer(garbage).answer(a_list(a_node("one", 5), version=30)).answer(garbage).answer(a_list(version=30))
     server.answer(a_list(version=30))
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
-    await asyncio.wait_for(healing.read_all(), 60)
+    await asyncio.wait_for(resync.read_all(), 60)
 
     assert names_of(state) == {"one"}
 
 
 async def test_a_look_that_fails_for_a_fault_of_ours_ends_no_net(
-    state: State, healing: Healing, caplog: pytest.LogCaptureFixture
+    state: State, resync: Resync, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def read() -> None:
         raise KeyError("metadata")
 
-    await healing._try_to_read("the flags", read)
+    await resync._try_to_read("the flags", read)
 
     assert "the flags" in caplog.text

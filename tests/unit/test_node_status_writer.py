@@ -3,7 +3,7 @@
 from collections import Counter
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.nodes.statuswriter import TICK_SECONDS, ViewWriter
+from sandberth.control.nodes.statuswriter import TICK_SECONDS, NodeStatusWriter
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.errors import ApiError
@@ -20,7 +20,7 @@ class Cluster:
         for number in range(10):
             state.fleet.observe_node(a_node(f"node-{number}"))
         self.uids = list(state.fleet.nodes)
-        self.writer = ViewWriter(state, self, lambda: self.backlog)
+        self.writer = NodeStatusWriter(state, self, lambda: self.backlog)
 
     async def write_view(self, node, _):
         if node.facts.uid not in self.outdated:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from sandberth.control import manager
-from sandberth.control.cache.streams import sandbox_seen
+from sandberth.control.cache.streams import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.scheduling.attempt import Attempt
@@ -34,7 +34,7 @@ async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
 
 
 async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(server, operator):
-    healing, operator._is_synced = operator.healing, True
+    resync, operator._is_synced = operator.resync, True
     answers = []
     for now_s, answer in (
         (0, b"no list"),
@@ -42,9 +42,9 @@ async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(
         (31, b"no list"),
         (32, {"metadata": {"resourceVersion": "1"}}),
     ):
-        healing.access._now_s = lambda now_s=now_s: now_s
+        resync.access._now_s = lambda now_s=now_s: now_s
         server.answer(answer)
-        await healing._look_at(healing._streams[-1], is_round=True)
+        await resync._look_at(resync._streams[-1], is_round=True)
         answers.append((operator._what_is_missing() or "ready").partition(":")[0])
 
     assert answers == ["ready", "ready", "sandboxes cannot be read", "ready"]
@@ -101,8 +101,8 @@ def a_sandbox(uid: str, version: int = 8) -> dict[str, Any]:
 
 async def test_a_foreign_pod_that_is_seen_before_the_sandbox_it_names_is_not_its_pod(operator: Operator) -> None:
     state, pods = operator.state, operator.state.streams.pods
-    pods.observe(operator._intake.decode_pod(a_pod("uid-box", namespace="evil")))
-    pods.observe(operator._intake.decode_pod(a_pod("uid-box")))
+    pods.observe(operator._handlers.decode_pod(a_pod("uid-box", namespace="evil")))
+    pods.observe(operator._handlers.decode_pod(a_pod("uid-box")))
 
     state.streams.observe_sandbox(a_sandbox("uid-box"))
 
@@ -117,12 +117,12 @@ async def test_a_foreign_pod_that_is_seen_before_the_sandbox_it_names_is_not_its
 
 
 async def test_a_pod_that_follows_its_sandbox_out_is_looked_at_again_when_it_is_gone(operator: Operator) -> None:
-    operator.sandboxes._works = True
+    operator.sandboxes._is_active = True
     pods, queue = operator.state.streams.pods, operator.sandboxes.queue
     told = [len(queue)]
 
     for version in (7, 8, 9):
-        pods.observe(operator._intake.decode_pod(a_pod("uid-gone", version=version, deleting=True)))
+        pods.observe(operator._handlers.decode_pod(a_pod("uid-gone", version=version, deleting=True)))
     told.append(len(queue))
     pods.end(Key("pod-team", "team", "box", 10))
     told.append(len(queue))
@@ -134,13 +134,13 @@ async def test_a_pod_that_goes_is_looked_at_where_its_sandbox_stays_or_its_creat
     operator: Operator,
 ) -> None:
     streams, queue = operator.state.streams, operator.sandboxes.queue
-    streams.sandboxes.observe(sandbox_seen(a_sandbox("uid-stays")))
-    operator.sandboxes.tracks.of("uid-asked").attempt = Attempt(1, "uid-asked.1", "node-a", {})
-    operator.sandboxes._works = True
+    streams.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
+    operator.sandboxes.memories.of("uid-asked").attempt = Attempt(1, "uid-asked.1", "node-a", {})
+    operator.sandboxes._is_active = True
     told = [len(queue)]
 
     for owner, namespace in (("uid-stays", "team"), ("uid-asked", "other")):
-        streams.pods.observe(operator._intake.decode_pod(a_pod(owner, namespace=namespace, deleting=True)))
+        streams.pods.observe(operator._handlers.decode_pod(a_pod(owner, namespace=namespace, deleting=True)))
         told.append(len(queue))
 
     assert told == [0, 1, 2]
@@ -166,7 +166,7 @@ async def test_the_page_tells_what_part_this_process_plays(server: ScriptedServe
         parts.append(told())
         leadership.extend(now_s + 10)
         parts.append(told())
-        operator._works = True
+        operator._is_active = True
         parts.append(told())
         now_s += 11
         parts.append(told())
@@ -206,7 +206,7 @@ async def test_an_event_that_cannot_be_made_does_not_end_the_operator(
     async def create(*_: Any) -> None:
         sent.set()
 
-    monkeypatch.setattr(manager, "tell_waits", tell)
+    monkeypatch.setattr(manager, "report_long_waits", tell)
     monkeypatch.setattr(manager, "_EVENTS_SECONDS", 0.01)
     monkeypatch.setattr(state.api, "create_event", create)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")

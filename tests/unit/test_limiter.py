@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from sandberth.control.queue.limiter import Pace
+from sandberth.control.queue.limiter import Limiter
 
 
 class Clock:
@@ -20,29 +20,29 @@ def clock() -> Clock:
     return Clock()
 
 
-async def inside(pace: Pace, entered: list[int], number: int, leave: asyncio.Event) -> None:
-    async with pace:
+async def inside(limiter: Limiter, entered: list[int], number: int, leave: asyncio.Event) -> None:
+    async with limiter:
         entered.append(number)
         await leave.wait()
 
 
 async def test_no_more_than_the_limit_are_inside_and_they_enter_in_their_order() -> None:
-    pace, entered, leave = Pace(2), list[int](), asyncio.Event()
-    tasks = [asyncio.create_task(inside(pace, entered, number, leave)) for number in range(5)]
+    limiter, entered, leave = Limiter(2), list[int](), asyncio.Event()
+    tasks = [asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(5)]
     await asyncio.sleep(0.1)
     assert entered == [0, 1]
-    assert pace.asked_for == 5
+    assert limiter.asked_for == 5
 
     leave.set()
     await asyncio.gather(*tasks)
 
     assert entered == [0, 1, 2, 3, 4]
-    assert pace.under_way == 0
+    assert limiter.under_way == 0
 
 
 async def test_one_that_gives_up_waiting_leaves_its_turn_to_the_next() -> None:
-    pace, entered, leave = Pace(1), list[int](), asyncio.Event()
-    first, second, third = (asyncio.create_task(inside(pace, entered, number, leave)) for number in range(3))
+    limiter, entered, leave = Limiter(1), list[int](), asyncio.Event()
+    first, second, third = (asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(3))
     await asyncio.sleep(0)
     leave.set()
     await first  # its end has given the second its turn
@@ -53,55 +53,55 @@ async def test_one_that_gives_up_waiting_leaves_its_turn_to_the_next() -> None:
 
     assert entered[0] == 0
     assert entered[-1] == 2
-    assert pace.under_way == 0
+    assert limiter.under_way == 0
 
 
 def test_a_busy_server_gets_half_as_many_once_for_all_that_were_sent_together(clock: Clock) -> None:
-    pace = Pace(64, clock=clock)
+    limiter = Limiter(64, clock=clock)
 
     for _ in range(64):
-        pace.answered(0.1, busy=True)
-    assert pace.limit == 32
+        limiter.answered(0.1, busy=True)
+    assert limiter.limit == 32
     clock.now += 1
-    pace.answered(0.1, busy=True)
+    limiter.answered(0.1, busy=True)
 
-    assert pace.limit == 16
+    assert limiter.limit == 16
 
 
 def test_slow_answers_lower_the_limit_gently_and_never_below_the_least(clock: Clock) -> None:
-    pace = Pace(64, least=2, clock=clock)
+    limiter = Limiter(64, least=2, clock=clock)
 
-    pace.answered(1.5)
-    assert pace.limit == pytest.approx(51.2)
+    limiter.answered(1.5)
+    assert limiter.limit == pytest.approx(51.2)
     for _ in range(100):
         clock.now += 1
-        pace.answered(5.0)
+        limiter.answered(5.0)
 
-    assert pace.limit == 2
+    assert limiter.limit == 2
 
 
 async def test_quick_answers_raise_it_again_by_one_a_round_up_to_the_most(clock: Clock) -> None:
-    pace = Pace(8, clock=clock)
-    pace.answered(0.1, busy=True)
-    assert pace.limit == 4
+    limiter = Limiter(8, clock=clock)
+    limiter.answered(0.1, busy=True)
+    assert limiter.limit == 4
 
     for _ in range(4):
-        pace.answered(0.01)
-    assert 4.8 < pace.limit <= 5
+        limiter.answered(0.01)
+    assert 4.8 < limiter.limit <= 5
     for _ in range(1000):
-        pace.answered(0.01)
+        limiter.answered(0.01)
 
-    assert pace.limit == 8
+    assert limiter.limit == 8
 
 
 async def test_a_raised_limit_lets_those_who_wait_in(clock: Clock) -> None:
-    pace, entered, leave = Pace(2, least=1, clock=clock), list[int](), asyncio.Event()
-    pace.answered(0.1, busy=True)
-    tasks = [asyncio.create_task(inside(pace, entered, number, leave)) for number in range(2)]
+    limiter, entered, leave = Limiter(2, least=1, clock=clock), list[int](), asyncio.Event()
+    limiter.answered(0.1, busy=True)
+    tasks = [asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(2)]
     await asyncio.sleep(0.1)
     assert entered == [0]
 
-    pace.answered(0.01)
+    limiter.answered(0.01)
     await asyncio.sleep(0.1)
 
     assert entered == [0, 1]

@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.control.queue.roundrobin import FairLine
+from sandberth.control.queue.roundrobin import RoundRobinQueue
 
 
-def drained(line: FairLine[str]) -> list[str]:
+def drained(line: RoundRobinQueue[str]) -> list[str]:
     return [line.pop() for _ in range(len(line))]
 
 
 def test_a_newcomer_waits_for_one_turn_of_each_other_tenant_and_not_for_their_thousands() -> None:
-    line: FairLine[str] = FairLine()
+    line: RoundRobinQueue[str] = RoundRobinQueue()
     for number in range(5000):
         line.push(f"a{number}", "a")
     line.push("b0", "b")
@@ -25,12 +25,12 @@ def test_a_newcomer_waits_for_one_turn_of_each_other_tenant_and_not_for_their_th
 
 def test_nobody_to_take_is_an_error() -> None:
     with pytest.raises(IndexError):
-        FairLine[str]().pop()
+        RoundRobinQueue[str]().pop()
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=60))
 def test_each_key_comes_once_and_the_oldest_of_its_tenant_first(tenants: list[str]) -> None:
-    line: FairLine[str] = FairLine()
+    line: RoundRobinQueue[str] = RoundRobinQueue()
     keys = [f"{tenant}{number}" for number, tenant in enumerate(tenants)]
     for key in keys:
         line.push(key, key[0])
@@ -44,7 +44,7 @@ def test_each_key_comes_once_and_the_oldest_of_its_tenant_first(tenants: list[st
 
 @given(st.lists(st.sampled_from("abc"), min_size=1, max_size=60))
 def test_no_tenant_is_passed_over_twice(tenants: list[str]) -> None:
-    line: FairLine[str] = FairLine()
+    line: RoundRobinQueue[str] = RoundRobinQueue()
     for number, tenant in enumerate(tenants):
         line.push(f"{tenant}{number}", tenant)
     left = {tenant: tenants.count(tenant) for tenant in set(tenants)}

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from sandberth.control.telemetry.logfilter import EVERY_ONE, Repeats
+from sandberth.control.telemetry.logfilter import EVERY_ONE, RepeatFilter
 
 
 class Clock:
@@ -22,7 +22,7 @@ def clock() -> Clock:
 @pytest.fixture
 def log(clock: Clock, caplog: pytest.LogCaptureFixture) -> logging.Logger:
     logger = logging.getLogger("test.repeats")
-    logger.filters[:] = [Repeats(clock)]
+    logger.filters[:] = [RepeatFilter(clock)]
     caplog.set_level(logging.INFO, logger.name)
     return logger
 
