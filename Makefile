@@ -154,11 +154,11 @@ reference: venv ## write the parts of the pages that are made from the code: sch
 bench: programs ## Sandboxes and plain Pods in turn on 100 nodes of a bed: build/bench.json (COUNT=1000, REPEAT=3, AT_ONCE=50, AS=tenant)
 	$(BIN)/sandberth bench --bed bench --bed-nodes 100 --compare sandbox,pod --count $(COUNT) --cpu 1 --memory 1Gi --burst \
 		--concurrency $(AT_ONCE) $(if $(filter tenant,$(AS)),--as-tenant) --repeat $(REPEAT) --singles 200 \
-		--flag sandbox-placement-id-reconciliation=true --output-dir build
+		--output-dir build
 
 bench-gate: programs ## ratios that may not get worse, Sandboxes to plain Pods in one run (2 minutes)
 	$(BIN)/sandberth bench --bed gate --bed-nodes 100 --compare sandbox,pod --count 300 --cpu 1 --memory 1Gi --burst \
-		--repeat 5 --flag sandbox-placement-id-reconciliation=true --output-dir build/gate
+		--repeat 5 --output-dir build/gate
 	$(BIN)/python -m tests.bench.gate build/gate/bench.json
 
 scale: programs ## 10,000 Sandboxes on 1,000 nodes of a bed: memory, a restart, a storm of reports

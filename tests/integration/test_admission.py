@@ -209,6 +209,7 @@ TWO_VALUES: dict[str, tuple[Any, Any]] = {
     "ports": ([{"containerPort": 80}], [{"containerPort": 81}]),
     "imagePullSecrets": ([{"name": "one"}], [{"name": "other"}]),
     "serviceAccountName": ("one", "other"),
+    "runAs": ("Root", "NonRoot"),
     "podTemplate": ({"spec": {"containers": CONTAINERS}}, {"spec": {"containers": CONTAINERS, "hostname": "other"}}),
     "resources": ({"cpu": 1, "memory": "1Gi"}, {"cpu": 2}),
     "placement": ({"architecture": "amd64"}, {"preferredNode": "node-2"}),

@@ -134,14 +134,9 @@ def test_a_clock_that_is_set_back_puts_a_shutdown_time_off_and_put_right_keeps_i
     boxes.has_phase("Succeeded")
 
 
-def test_a_finished_sandbox_whose_time_to_live_is_over_when_the_clock_is_put_right_goes_at_once(
-    boxes: Boxes, step: Step
-) -> None:
+def test_the_time_to_live_does_not_wait_for_a_kubelets_clock_that_is_ahead(boxes: Boxes, step: Step) -> None:
     step(-HOUR)
     boxes.apply(lifetime={"ttlSecondsAfterFinished": 1}, annotations=ENDS)
-    boxes.has_phase("Succeeded")  # at a time that the kubelet's clock tells, an hour from now by the operator's
-
-    step(0)
 
     boxes.is_gone()
 

@@ -202,14 +202,21 @@ def test_without_the_configmap_the_defaults_hold_until_it_is_made_again(
     again = {
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": names.FLAGS_CONFIGMAP, "namespace": names.NAMESPACE},
+        "metadata": {
+            "name": names.FLAGS_CONFIGMAP,
+            "namespace": names.NAMESPACE,
+            "annotations": before["metadata"]["annotations"],
+        },
         "data": before["data"],
     }
 
     objects.delete("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
     try:
         wait_for(lambda: _in_force(operator) == FlagValues().by_key(), what="the defaults")
-        wait_for(lambda: len(events.messages("FlagReturnedToDefault")) == 2, what="one event for each key")
+        wait_for(
+            lambda: len(events.messages("FlagReturnedToDefault")) == 4,
+            what="one event for each key that was set or installed",
+        )
         berths.apply("box")
         record = berths.placed("box")["placement"]
     finally:

@@ -167,8 +167,9 @@ def test_no_time_of_a_report_keeps_it_from_being_taken(berths: Berths, reporter:
 
 
 def test_an_equal_report_a_later_epoch_never_heard_of_and_one_that_goes_back(
-    berths: Berths, reporter: HandReporter
+    berths: Berths, reporter: HandReporter, flags
 ) -> None:
+    flags(sandbox_placement_optimistic_resource_accounting="false")
     node = berths.add_node(cpu="16", memory="64Gi")
     steps = [
         ((3, 7, "2"), "taken", "2"),  # an operator that has seen no report takes any epoch

@@ -169,7 +169,7 @@ AT_THE_LIMIT: dict[str, tuple[dict[str, Any], str, str]] = {
 def test_a_quantity_at_or_beyond_the_limit_waits_with_its_reason_and_takes_no_room(
     berths: Berths, spec: dict[str, Any], reason: str, text: str
 ) -> None:
-    berths.add_node()
+    berths.add_node(extended={"a.b/c": "1"})
 
     berths.apply("giant", spec)
     berths.apply("other")

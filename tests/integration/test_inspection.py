@@ -21,7 +21,7 @@ from tests.integration.hand_reporter import HandReporter
 pytestmark = pytest.mark.integration
 RBAC = "rbac.authorization.k8s.io/v1"
 Flags = Callable[..., None]
-Requirements = Callable[..., Any]
+Ask = Callable[..., Any]
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def inspector(cluster: LocalCluster, objects: Objects, home: str, tmp_path: Path
 
 
 @pytest.fixture
-def ask(inspector: Path) -> Requirements:
+def ask(inspector: Path) -> Ask:
     """Run a command of Sandberth as one who may only read, and return what its JSON says."""
 
     def run(*arguments: str, input: str | None = None, codes: tuple[int, ...] = (0,)) -> Any:  # noqa: A002
@@ -65,7 +65,7 @@ def _selector(berths: Berths, **more: str) -> str:
     return ",".join(f"{key}={value}" for key, value in (berths.selector | more).items())
 
 
-def _what_if(ask: Requirements, berths: Berths, cpu: str, memory: str, count: int, **labels: str) -> Object:
+def _what_if(ask: Ask, berths: Berths, cpu: str, memory: str, count: int, **labels: str) -> Object:
     size = ("--cpu", cpu, "--memory", memory, "--count", str(count))
     answer: Object = ask("what-if", *size, "--selector", _selector(berths, **labels), codes=(0, 1))
     assert answer["asked"] == count
@@ -118,7 +118,7 @@ def _mixed_nodes(berths: Berths, objects: Objects, operator: OperatorProgram) ->
 
 
 def test_as_many_as_what_if_says_are_placed_and_the_rest_waits(
-    berths: Berths, objects: Objects, operator: OperatorProgram, ask: Requirements
+    berths: Berths, objects: Objects, operator: OperatorProgram, ask: Ask
 ) -> None:
     _mixed_nodes(berths, objects, operator)
     zone_a = {"zone": "a"}
@@ -137,7 +137,7 @@ def test_as_many_as_what_if_says_are_placed_and_the_rest_waits(
 
 
 def test_with_a_cap_on_starting_it_says_how_many_fit_at_once_and_in_the_end(
-    berths: Berths, objects: Objects, flags: Flags, ask: Requirements
+    berths: Berths, objects: Objects, flags: Flags, ask: Ask
 ) -> None:
     flags(best_of_k_too_many_starting="true", max_starting_instances_per_node="2")
     own_cap, _ = berths.add_node(cpu="1"), berths.add_node(cpu="1")  # four Sandboxes of 1 CPU fit on each
@@ -164,7 +164,7 @@ def _all_start(berths: Berths, objects: Objects) -> Counter[str]:
     return berths.phases()
 
 
-def test_a_manifest_is_counted_as_it_would_be_applied(berths: Berths, objects: Objects, ask: Requirements) -> None:
+def test_a_manifest_is_counted_as_it_would_be_applied(berths: Berths, objects: Objects, ask: Ask) -> None:
     berths.add_node(cpu="4", memory="8Gi")
     berths.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     tolerant: dict[str, Any] = {"tolerations": [{"key": "team", "operator": "Exists"}], "nodeSelector": berths.selector}
@@ -183,8 +183,9 @@ def test_a_manifest_is_counted_as_it_would_be_applied(berths: Berths, objects: O
 
 
 def test_top_shows_what_each_node_holds_and_would_score(
-    berths: Berths, objects: Objects, operator: OperatorProgram, ask: Requirements
+    berths: Berths, objects: Objects, operator: OperatorProgram, ask: Ask, flags
 ) -> None:
+    flags(best_of_k_projected_usage="false")
     busy, idle = berths.add_nodes(2, cpu="16")
     berths.set_node(idle, unschedulable=True)
     berths.closed(idle)
@@ -230,7 +231,7 @@ def test_a_user_who_may_read_no_node_is_told_what_was_recorded(
     assert "the ClusterRole sandberth-inspector allows it" in result.stdout
 
 
-def test_explain_tells_the_decision_and_what_would_have_to_change(berths: Berths, ask: Requirements) -> None:
+def test_explain_tells_the_decision_and_what_would_have_to_change(berths: Berths, ask: Ask) -> None:
     small, tainted = berths.add_node(memory="4Gi"), berths.add_node()
     berths.set_node(tainted, taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     berths.closed(tainted)

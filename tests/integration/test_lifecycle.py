@@ -150,7 +150,7 @@ def test_the_shutdown_time_ends_a_running_sandbox_and_its_pod(boxes: Boxes) -> N
 def test_a_shutdown_time_in_the_past_ends_a_sandbox_before_it_gets_a_pod(boxes: Boxes) -> None:
     boxes.apply(lifetime={"shutdownTime": in_seconds(-60)})
 
-    status = boxes.has_phase("Succeeded")
+    status = boxes.has_phase("Failed")
 
     assert condition(status, "Finished")["reason"] == "Expired"
     assert "nodeName" not in status
@@ -161,7 +161,7 @@ def test_the_shutdown_time_ends_a_sandbox_that_waits_for_a_node(boxes: Boxes) ->
     boxes.apply(placement=NOWHERE, lifetime={"shutdownTime": in_seconds(12)})
     boxes.has_reason("Placed", "NoEligibleNode")
 
-    boxes.has_phase("Succeeded", seconds=40)
+    boxes.has_phase("Failed", seconds=40)
 
     assert boxes.reason("Finished") == "Expired"
 

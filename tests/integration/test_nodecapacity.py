@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime
 
 import pytest
 
@@ -118,7 +119,7 @@ def test_accounted_is_the_sum_of_the_next_placement_everywhere_also_after_a_rest
     berths, cluster, objects, operator, flags
 ):
     node = berths.add_node(cpu="16")
-    HandReporter(berths, objects, operator).report(node, 1, 1, "5")
+    HandReporter(berths, objects, operator).report(node, 1, 1, "5", reportedAt=f"{datetime.now(UTC):%FT%TZ}")
     berths.apply("first")
     berths.running("first")
     operator.kill()

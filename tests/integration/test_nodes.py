@@ -58,7 +58,9 @@ def test_a_taint_for_preferences_keeps_nobody_away_and_is_named(berths: Berths) 
     status = berths.running("box")
 
     assert status["nodeName"] == node
-    assert condition(status, "Placed")["message"].endswith("; not scored: taint slow:PreferNoSchedule")
+    assert condition(status, "Placed")["message"].endswith(
+        "slow:PreferNoSchedule, and no node without one was eligible"
+    )
 
 
 def test_a_taint_for_preferences_that_is_tolerated_is_not_named(berths: Berths) -> None:

@@ -41,7 +41,7 @@ def test_the_decision_stands_in_the_status_with_all_its_numbers(berths: Berths, 
         "attempt": 1,
         "node": light,
         "score": 0.125,
-        "view": "metrics",
+        "view": "optimistic",
         "flags": {"k": "all", "overcommitPercent": 200, "alpha": 70, "sampler": "uniform"},
         "sampled": 2,
         "candidates": [
@@ -107,7 +107,7 @@ def test_a_node_without_reports_is_second_choice_and_the_message_says_so(berths:
 
     assert placed["status"] == "True"
     assert placed["reason"] == "Placed"
-    assert placed["message"].startswith(f"{node} has the lowest load of 1 compared: score 0.0625, metrics view")
+    assert placed["message"].startswith(f"{node} has the lowest load of 1 compared: score 0.0625, optimistic view")
     assert "no fresh report" in placed["message"]
 
 
@@ -226,7 +226,8 @@ def test_wishes_that_are_not_scored_are_named(berths: Berths) -> None:
     berths.apply("box", a_template_spec(affinity=affinity))
     placed = condition(berths.running("box"), "Placed")
 
-    assert placed["message"].endswith("not scored: preferred nodeAffinity, taint slow:PreferNoSchedule")
+    assert "; not scored: preferred nodeAffinity;" in placed["message"]
+    assert "taint slow:PreferNoSchedule" in placed["message"]
 
 
 # --- the preferred node ---

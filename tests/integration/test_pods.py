@@ -13,6 +13,7 @@ from tests.integration.applying import CONTAINERS, a_sandbox, a_template_spec, a
 from tests.integration.bed import AuditLog, Objects, OperatorProgram, wait_for
 from tests.integration.berths import Berths, berths_in, pod_creates
 from tests.integration.conftest import Kubectl
+from tests.unit.test_run_as import ROOT
 
 pytestmark = pytest.mark.integration
 
@@ -49,10 +50,7 @@ def test_a_bare_image_is_secured_and_keeps_what_was_asked_for(berths: Berths) ->
     assert spec["imagePullSecrets"] == [{"name": "pull"}]
     assert not spec.get("volumes")
     (container,) = spec["containers"]
-    assert container["securityContext"] == {
-        "allowPrivilegeEscalation": False,
-        "capabilities": {"drop": ["ALL"]},
-    }
+    assert container["securityContext"] == ROOT
     assert (container["command"], container["args"]) == (["sleep"], ["60"])
     assert container["env"][0] == {"name": "A", "value": "1"}
     assert container["env"][1]["valueFrom"]["fieldRef"]["fieldPath"] == "spec.nodeName"
@@ -89,7 +87,9 @@ def test_in_a_template_only_what_is_absent_is_filled_in(berths: Berths) -> None:
     assert spec["initContainers"][0]["securityContext"] == restricted
 
 
-def test_a_pod_passes_the_restricted_standard_by_default_but_for_its_user(berths: Berths, objects: Objects) -> None:
+def test_in_a_restricted_namespace_an_image_runs_and_a_template_must_name_its_user(
+    berths: Berths, objects: Objects
+) -> None:
     objects.patch(
         "Namespace",
         berths.namespace,
@@ -99,8 +99,10 @@ def test_a_pod_passes_the_restricted_standard_by_default_but_for_its_user(berths
 
     berths.apply("image")
     berths.apply("template", a_template_spec(securityContext={"runAsNonRoot": True}))
-    message = berths.refused("image", "RefusedByPolicy")
+    berths.apply("root", a_template_spec())
+    message = berths.refused("root", "RefusedByPolicy")
 
+    assert "runs as non-root" in berths.running("image")["conditions"][0]["message"]
     berths.running("template")
     assert 'violates PodSecurity "restricted:latest": runAsNonRoot != true' in message
     assert "seccomp" not in message
@@ -241,7 +243,7 @@ MALFORMED: dict[str, tuple[dict[str, Any], str]] = {
     "overhead": ({"overhead": "much"}, "overhead"),
     "runtime": ({"runtimeClassName": 5}, "runtimeClassName"),
     "spread": ({"topologySpreadConstraints": 5}, "topologySpreadConstraints"),
-    "os": ({"os": "windows"}, "spec.os"),
+    "os": ({"os": "windows"}, "$.os"),
     "policy": ({"restartPolicy": "Sometimes"}, "restartPolicy"),
 }
 

@@ -150,7 +150,8 @@ def test_a_misspelt_field_of_a_template_ends_the_wait_at_once(client: Client) ->
 def test_ends_are_waited_for(client: Client) -> None:
     with client.sandbox(**SMALL, annotations=plays(exit="0", exit_after="1s"), until="finished") as sandbox:
         assert sandbox.phase is names.Phase.SUCCEEDED
-        assert sandbox.wait("ready") is sandbox  # there is nothing more to come
+        with pytest.raises(SandboxFailed, match="exit code 0"):
+            sandbox.wait("ready")
     with (
         client.sandbox(**SMALL, annotations=plays(exit="3", exit_after="1s"), until="finished") as sandbox,
         pytest.raises(SandboxFailed) as raised,

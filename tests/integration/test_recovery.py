@@ -197,13 +197,13 @@ def test_a_refused_sandbox_runs_once_something_on_a_node_that_refused_it_changes
 
 def test_three_pods_that_fail_before_they_run_fail_their_sandbox(boxes: Boxes, berths: Berths) -> None:
     berths.add_nodes(3)  # of its own: on one that an earlier test has just removed a Pod would be lost, not failed
-    berths.apply("box", annotations=plays(fail_reason="SomethingElse"))
+    berths.apply("box", annotations=plays(fail_reason="SysctlForbidden"))
 
     status = boxes.has_phase("Failed")
 
     finished = condition(status, "Finished")
     assert finished["reason"] == "Failed"
-    assert "SomethingElse" in finished["message"]
+    assert "SysctlForbidden" in finished["message"]
     assert status["placement"]["attempt"] == 3
     assert attempt_of(boxes.pod() or {}) == 3
 

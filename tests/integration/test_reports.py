@@ -48,7 +48,10 @@ def test_the_score_is_made_of_the_report_and_its_usage(berths: Berths, reporter:
     assert "no fresh report" not in condition(status, "Placed")["message"]
 
 
-def test_only_a_report_that_is_newer_by_epoch_and_sequence_counts(berths: Berths, reporter: HandReporter) -> None:
+def test_only_a_report_that_is_newer_by_epoch_and_sequence_counts(
+    berths: Berths, reporter: HandReporter, flags
+) -> None:
+    flags(sandbox_placement_optimistic_resource_accounting="false")
     node = berths.add_node(cpu="16", memory="64Gi")
     steps = [
         ((1, 5, "2"), "taken", "2"),
@@ -103,6 +106,7 @@ def test_a_new_nodecapacity_is_a_new_history(berths: Berths, reporter: HandRepor
 
 
 def test_the_views_sum_up_what_they_say(berths: Berths, reporter: HandReporter, flags: Flags) -> None:
+    flags(sandbox_placement_optimistic_resource_accounting="false")
     node = berths.add_node(cpu="16", memory="64Gi")
     berths.foreign_pod("other", node, {"cpu": "500m"})
     wait_for(lambda: berths.nodes_of(phases=["Running"]) == {node: 1}, what="the other pod runs")

@@ -99,6 +99,7 @@ def test_a_paused_reporter_costs_its_node_first_the_usage_then_the_first_choice(
     flags.set(
         {
             "sandbox-placement-id-reconciliation": "true",
+            "best-of-k-projected-usage": "false",
             "best-of-k-alpha": str(ALPHA_PERCENT),
             "best-of-k-max-overcommit": str(OVERCOMMIT_PERCENT),
         }

@@ -153,8 +153,12 @@ async def measure(bed: LocalCluster, many: int) -> None:
         tell("operator, largest memory", f"{max(seen) / MIB:.0f} MiB")
         looking.cancel()
         await restart(bed, cluster)
+        seen.clear()
+        looking = asyncio.create_task(peak(programs_of_bed(bed.server)[services.OPERATOR], seen))
         await storm(bed, cluster)
         await steady(bed)
+        tell("operator, largest memory after the restart", f"{max(seen) / MIB:.0f} MiB")
+        looking.cancel()
         began = time.monotonic()
         async with asyncio.timeout(PATIENCE_SECONDS):
             while len(cluster.pods):  # the server ends a request after a minute, whatever is left of it
@@ -172,8 +176,7 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--sandboxes", type=int, default=10_000)
     given = parser.parse_args()
-    flags = {"sandbox-placement-id-reconciliation": "true"}
-    with raised(BedPlan("scale", given.nodes, flags=flags), display_for_stderr()) as bed:
+    with raised(BedPlan("scale", given.nodes), display_for_stderr()) as bed:
         asyncio.run(measure(bed, given.sandboxes))
     return 0
 

@@ -44,7 +44,6 @@ def asking(**limits):
     ("pod", "words"),
     [
         ({"nodeSelector": {"a": "b", "example.org/agents": True}}, "[example.org/agents]`; put the value in quotes"),
-        ({"nodeSelector": {"pool": "gpu"}}, "the label pool=gpu"),
         ({"os": {"name": "windows"}}, "the operating system windows"),
         (asking(**{"example.com/gpu": 2}), "2 free example.com/gpu"),
         (asking(cpu=1, memory=["1Gi"]), "limits[memory]"),

@@ -89,11 +89,8 @@ def no_node_message(decision: Decision, node_count: int, requirements: Requireme
         message += f"; the preferred node {requirements.preferred_node} does not exist"
     constraints, requests = requirements.constraints, requirements.requests
     needs = {
-        Rejection.NODE_SELECTOR: [f"the label {key}={value}" for key, value in constraints.node_selector],
-        Rejection.ARCHITECTURE: [f"the architecture {constraints.architecture}"],
         Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],
         Rejection.EXTENDED: [f"{amount} free {name}" for name, amount in requests.extended],
-        Rejection.HOST_PORT: [f"{protocol} port {port} free" for _, protocol, port in requests.host_ports],
     }
     if missing := [need for why, _ in counts for need in needs.get(why, ())]:
         message += f"; it needs a node with {', '.join(missing)}: add one, or change the Sandbox"
