@@ -71,7 +71,7 @@ def _key(field_name: str) -> str:
 
 
 class Flags(BaseModel):
-    """Every switch, with the value that holds when the ConfigMap is absent."""
+    """All flags, with the defaults that apply without the ConfigMap."""
 
     model_config = ConfigDict(frozen=True, alias_generator=_key, populate_by_name=True)
 
@@ -102,7 +102,7 @@ class Flags(BaseModel):
 
     @property
     def parameters(self) -> Parameters:
-        """The flags as the core takes them."""
+        """The flags as placement parameters."""
         return Parameters(
             sample_size=None if self.best_of_k_sample_size == "all" else self.best_of_k_sample_size,
             overcommit_percent=self.best_of_k_max_overcommit,
@@ -114,7 +114,7 @@ class Flags(BaseModel):
         )
 
     def by_key(self) -> dict[str, str]:
-        """Return every key of the ConfigMap with its value in force, spelled as a ConfigMap would."""
+        """Return every key with its effective value, as ConfigMap strings."""
         return {
             key: str(value).lower() if isinstance(value, bool) else str(value)
             for key, value in self.model_dump(by_alias=True).items()
@@ -126,7 +126,7 @@ KEYS = frozenset(_key(name) for name in Flags.model_fields)
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One value that was not taken over: its key keeps the last good one."""
+    """An invalid value. Its key keeps the last good one."""
 
     key: str
     value: str
@@ -134,25 +134,25 @@ class Problem:
 
     @property
     def claim(self) -> str:
-        """What is wrong, as one text."""
+        """The key, the value and the error, as one text."""
         return f"{self.key}={short(self.value)}: {self.message}"
 
     def told(self, last_good: str) -> str:
-        """Return the message of the Event about it; `last_good` is what the key stays at."""
+        """Return the Event message. `last_good` is the value that the key keeps."""
         return f"{self.claim}{_STAYS}{last_good}"
 
     def last_good(self, told: str) -> str | None:
-        """Return what the key stays at, as an Event's message says; None where that is about something else."""
+        """Return the kept value from an Event message, or None if the Event is about something else."""
         claim, stays, value = told.rpartition(_STAYS)
         return value if stays and claim == self.claim else None
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """What one version of the ConfigMap means: the flags in force, and what to tell the administrator.
+    """The effective flags and the problems of one version of the ConfigMap.
 
-    `returned` names the keys that went back to their default because they are no longer there, `installed` those
-    whose value comes from the annotation.
+    `returned` names removed keys that are back at their default. `installed` names keys whose value comes from the
+    annotation.
     """
 
     flags: Flags
@@ -163,7 +163,7 @@ class Reading:
 
     @property
     def warning(self) -> str | None:
-        """What is in force although it is hardly meant."""
+        """A warning about a valid value that is probably a mistake."""
         return low_overcommit(OVERCOMMIT, self.flags.best_of_k_max_overcommit)
 
 
@@ -176,13 +176,13 @@ def low_overcommit(name: str, percent: int | None) -> str | None:
 
 
 def short(text: str | None) -> str:
-    """Return a key or a value, cut to a length that a message can bear."""
+    """Truncate a key or a value for a message."""
     text = text or ""
     return text if len(text) <= _SHOWN_LIMIT else text[:_SHOWN_LIMIT] + "…"
 
 
 def read_configmap(body: Mapping[str, Any] | None, last_good: Flags | None = None) -> Reading:
-    """Read the ConfigMap; None stands for one that does not exist. At first the installed values are the last good."""
+    """Read the ConfigMap, or None if it does not exist. `last_good` defaults to the installed values."""
     body = body or {}
     annotations = (body.get("metadata") or {}).get("annotations") or {}
     installed, ignored = {}, []

@@ -1,1 +1,1 @@
-"""The operator: kopf handlers, work queue and reconcilers."""
+"""The operator: controllers, and the cache, queues and leader election that they share."""

@@ -1,4 +1,4 @@
-"""What is read off the operator's state when somebody scrapes it: nothing of it is kept up to date in between."""
+"""Metrics that are computed from the operator's state at each scrape."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ _CAPACITY_LANE = "nodecapacities"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Gauges(Collector):
-    """Everything that one operator's state says, but for its single nodes."""
+    """Collects the metrics of the state, except those of single nodes."""
 
     state: State
     reconciler: SandboxController
@@ -37,7 +37,7 @@ class Gauges(Collector):
     pods: Informer[Any]
 
     def describe(self) -> Iterable[Metric]:
-        """Return nothing: what there is to tell is known when it is asked for."""
+        """Return nothing, because the metrics are known only at a scrape."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
@@ -102,7 +102,7 @@ class Gauges(Collector):
     def _nodes(self) -> Iterator[Metric]:
         state, now_s = self.state, self.state.now_s()
         accounts = list(state.ledger.accounts())
-        # By the clock, not by the fleet's pools: these notice an old report only when a placement draws its node.
+        # The fleet's pools notice an old report only when its node is drawn, so use the clock.
         eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
         fresh = sum(now_s <= account.report_counts_until_s for account in eligible)
         yield _by(

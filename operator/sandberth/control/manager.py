@@ -1,6 +1,6 @@
-"""The operator: its parts, and the order of its start and its end.
+"""Builds the operator's parts, and starts and stops them in order.
 
-What reads runs in every replica, so a standby knows what the leader knows; what writes begins with leadership.
+Every replica watches the cluster. Only the leader writes.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ class Controller(Protocol):
 class Operator:
     """Everything that runs in one operator process.
 
-    `client` must ask `leadership` before every write; the Lease itself is read and written through `lease_client`.
+    `client` must check `leadership` before every write. `lease_client` reads and writes the Lease.
     """
 
     def __init__(
@@ -128,7 +128,7 @@ class Operator:
         self._work: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
-        """Serve until cancelled. Raises where a part ends that must not: the process is then to be started again."""
+        """Serve until cancelled. Raises if an essential task ends; the process must then restart."""
         await self.server.start(self.settings.metrics_host, self.settings.metrics_port)
         LOG.info("Probes and metrics on port %d.", self.server.port)
         try:
@@ -139,7 +139,7 @@ class Operator:
                 if self.page is not None:
                     group.create_task(self.page.remember(), name="page")
                 await self.resync.read_all()
-                group.create_task(self.pods.run(), name="pods")  # after the Sandboxes: see Intake.decode_pod
+                group.create_task(self.pods.run(), name="pods")  # EventHandlers.decode_pod needs the Sandboxes first
                 await self.pods.synced()
                 self._is_synced = True
                 LOG.info(
@@ -161,7 +161,7 @@ class Operator:
             await self.server.stop()
 
     async def step_down(self) -> None:
-        """Finish what is under way, let nothing be written from then on, and give the Lease up: two seconds at most."""
+        """Finish running work, stop writing and release the Lease, within two seconds."""
         for controller in self._controllers:
             controller.close()
         unfinished = [task for task in self._work if not task.done()]
@@ -177,9 +177,9 @@ class Operator:
             LOG.warning("The Lease was not given up in time, so others wait until it expires.")
 
     async def _catch_up(self) -> None:
-        """Return when everything stored before this process became the leader has been taken in.
+        """Wait until the cache has everything that was stored before this process became the leader.
 
-        The leader before may have created and deleted what our streams have not brought yet.
+        The watches may not have delivered the previous leader's last writes yet.
         """
         began_s = self.state.now_s()
         await asyncio.gather(self.resync.until_success(self.pods.catch_up, "pods"), self.resync.read_all())
@@ -196,7 +196,7 @@ class Operator:
         group.create_task(self._watch_the_clock(), name="clock")
 
     async def _run_kopf(self) -> None:
-        """Keep kopf running: an error in a watch, or 410 as the answer to one, ends it, and only it."""
+        """Restart kopf whenever a watch error or a 410 response stops it."""
         ends = 0
         while True:
             began_s = self.state.now_s()
@@ -217,14 +217,14 @@ class Operator:
             LOG.warning("kopf ended (%s); its streams begin again in %.1f s.", why, pause)
             self.state.metrics.shell_restarts.inc()
             await asyncio.sleep(pause)
-            await self.resync.read_all()  # kopf would not follow what is not served when it begins
+            await self.resync.read_all()  # kopf watches only resources that are served when it starts
 
     def _enqueue_everything(self) -> None:
         for controller in self._controllers:
             controller.resync()
 
     async def _watch_the_clock(self) -> None:
-        """Look at every Sandbox again when the wall clock was set: what is due by it waits by one that nobody sets."""
+        """Requeue everything when the wall clock jumps, because timers use the monotonic clock."""
         state = self.state
         ahead = state.wall_s() - state.now_s()
         while True:
@@ -236,16 +236,16 @@ class Operator:
                 self._enqueue_everything()
 
     async def _tell(self) -> None:
-        """Send the Events that are due, once a second; where the API server takes none, nothing else waits for it."""
+        """Send due Events once a second, in a separate task so that failures delay nothing else."""
         while True:
             try:
                 report_long_waits(self.state, self._phase_counts)
                 await self.state.events.post(self.state.api, self.state.metrics, self.state.now_s())
-            except Exception:  # an Event is not worth the operator's end
+            except Exception:  # a failed Event must not stop the operator
                 LOG.exception("The Events of this moment were not told.")
             await asyncio.sleep(_EVENTS_SECONDS)
 
-    # --- the page ---
+    # --- dashboard ---
 
     def _role(self) -> str:
         if self._is_active and self.leadership.holds:
@@ -253,7 +253,7 @@ class Operator:
         return "starting" if not self._is_synced or self.leadership.holds else "standby"
 
     def _leader(self) -> str:
-        return "" if self.election is None else self.election.holder.rpartition("_")[0]  # the host's name, the Pod's
+        return "" if self.election is None else self.election.holder.rpartition("_")[0]  # the Pod's name
 
     def _queues(self) -> Queues:
         return Queues(queued=len(self.sandboxes.queue), waiting=len(self.sandboxes.placer.waiting))
@@ -278,7 +278,7 @@ class Operator:
         return None
 
     def exposition(self) -> bytes:
-        """Return all metrics as Prometheus reads them."""
+        """Return all metrics in the Prometheus text format."""
         state = self.state
         if not self._is_active:
             state.ledger.rebuild_optimistic_sums()  # a standby sends no creates, and must show the same sums

@@ -1,4 +1,4 @@
-"""The operator as a process: logging, the event loop, and a prompt end at SIGTERM."""
+"""The operator's entry point: logging, the event loop, and a prompt exit at SIGTERM."""
 
 import asyncio
 import contextlib
@@ -26,11 +26,11 @@ from sandberth.kube.kubeconfig import cluster_access
 LOG = logging.getLogger(__name__)
 _GRACE_SECONDS = 1.0
 _LEASE_CONNECTIONS = 2
-_OTHER_CONNECTIONS = 16  # watches, lists, views, Events, beside those who work on Sandboxes
-# The API server stores templates nested up to 10,000 levels, and kopf reads every Sandbox of a stream or none: one such
-# object must not end the stream. (The JSON parser of the standard library needs 3 MB of stack for that.)
+_OTHER_CONNECTIONS = 16  # for watches, lists, node statuses and Events
+# The API server stores templates nested up to 10,000 levels, and one unreadable Sandbox would end kopf's watch. The
+# standard library's JSON parser needs 3 MB of stack for that depth.
 _RECURSION_LIMIT = 50_000
-# Few objects live in cycles here, and Python's own first threshold (700) looks for them several times a Sandbox.
+# Reference cycles are rare here, and Python's default threshold (700) collects several times per Sandbox.
 _GC_THRESHOLDS = (20_000, 20, 20)
 
 
@@ -62,10 +62,10 @@ def set_up_logging(*, json_logs: bool) -> None:
 
 
 def run_process(settings: Settings, *, json_logs: bool = False) -> None:
-    """Run an operator until SIGTERM or SIGINT; exit code 1 where a part of it failed."""
+    """Run an operator until SIGTERM or SIGINT; exit code 1 if a part of it failed."""
     sys.setrecursionlimit(_RECURSION_LIMIT)
     set_up_logging(json_logs=json_logs)
-    gc.freeze()  # what was imported stays
+    gc.freeze()  # imported objects are never garbage
     gc.set_threshold(*_GC_THRESHOLDS)
     sys.exit(uvloop.run(_run(settings)))
 
@@ -112,7 +112,7 @@ async def _run(settings: Settings) -> int:
         with contextlib.suppress(asyncio.CancelledError, Exception):
             await asyncio.wait({running}, timeout=_GRACE_SECONDS)
         if not running.done():
-            # Every step is safe to be cut off, and kopf takes many seconds to stop by itself.
+            # Every step can be interrupted safely, and kopf takes many seconds to stop.
             logging.shutdown()
             os._exit(0)
     return 0
@@ -128,7 +128,7 @@ def _failure(running: asyncio.Task[None]) -> int:
 
 
 def _stop_on_signals(stopped: asyncio.Event) -> None:
-    """Set our own handlers; kopf sets its own at its start, so this is called once more after it."""
+    """Install our signal handlers. kopf replaces them at its start, so call this again afterwards."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopped.set)

@@ -1,4 +1,4 @@
-"""What an operator process is told at its start."""
+"""The start options of an operator process."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,9 +16,9 @@ class Settings:
     metrics_host: str = "::"  # all addresses: probes and scrapes come from outside the Pod
     metrics_port: int = 8080
     dashboard_host: str = "127.0.0.1"
-    dashboard_port: int = 0  # 0: no page
+    dashboard_port: int = 0  # 0: no dashboard
     unschedulable_after_seconds: float = 30.0
-    scheduler_after_seconds: float | None = None  # None: a Sandbox without room waits for as long as it takes
+    scheduler_after_seconds: float | None = None  # None: a Sandbox waits for capacity indefinitely
     resync_interval_seconds: float = 60.0
     lease_duration_seconds: float = 15.0  # 0: no election, this process leads
     run_as: names.RunAs = names.RunAs.ROOT

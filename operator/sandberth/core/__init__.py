@@ -1,1 +1,1 @@
-"""Placement, accounting and sizes: pure functions and plain state, with time and chance as arguments."""
+"""Placement, accounting and sizes: pure functions and plain state, with time and randomness as arguments."""

@@ -1,7 +1,7 @@
-"""What one node holds, and the sums over it.
+"""Allocations on one node, with running totals.
 
-The sums are kept as the holdings come and go, so that reading one costs the same on any node. Every change ends with a
-new block of figures for the next decision. Only `sandberth.core.ledger` changes an account.
+Reading a total takes constant time. Every change repacks the `Figures` for the next decision. Only
+`sandberth.core.ledger` changes an account.
 """
 
 from collections import Counter, OrderedDict
@@ -22,10 +22,10 @@ NOTHING_ALLOCATABLE = Allocatable()
 
 @dataclass(slots=True, eq=False)
 class Allocation:
-    """Room held on one node: by an attempt of ours, or by one Pod of somebody else."""
+    """Capacity held on one node, by one of our attempts or by another Pod."""
 
     key: str
-    attempt_id: str | None  # None: a Pod of somebody else, or room kept `beside`
+    attempt_id: str | None  # None: another Pod, or a reservation kept in `beside`
     node_name: str
     nominal: Resources
     requests: Requests
@@ -35,20 +35,20 @@ class Allocation:
     reservation: tuple[str, Resources, Requests] | None = None  # node and sizes as reserved, while the create is open
     ended_pod_uid: str | None = None  # a Pod of this attempt that was seen to end
     ended_elsewhere: bool = False  # that Pod was on another node than this one
-    beside: "Allocation | None" = None  # the reserved room, where a Pod of the attempt showed up on another node
+    beside: "Allocation | None" = None  # the reservation, if the attempt's Pod appeared on another node
     pod_seen: bool = False  # by the Pod cache
-    created_version: int = 0  # resourceVersion in the create's answer, while the Pod cache has not shown the Pod
+    created_version: int = 0  # resourceVersion in the create's response, until the cache shows the Pod
     optimistically_removed: bool = False
 
     @property
     def counts_optimistically(self) -> bool:
-        """Whether the optimistic sum moves with this holding: it was added at its create, and not removed since."""
+        """Whether the optimistic sum includes this allocation: it was created and not removed since."""
         return self.attempt_id is not None and self.answered and not self.optimistically_removed
 
 
 @dataclass(slots=True)
 class Tombstone:
-    """An attempt that ended, with the Pod that did: what reports said of it since."""
+    """An ended attempt with its Pod, and how many reports have listed or omitted it since."""
 
     pod_uid: str | None
     listed: int = 0
@@ -57,7 +57,7 @@ class Tombstone:
 
 @dataclass(slots=True, eq=False)
 class Account:
-    """One node's holdings with their running sums; keyed by the Node's UID."""
+    """One node's allocations with their running sums; keyed by the Node's UID."""
 
     node_uid: str
     node_name: str
@@ -65,19 +65,19 @@ class Account:
     allocations: dict[str, Allocation] = field(default_factory=dict)
     reported_only: dict[str, Resources] = field(default_factory=dict)
     listed: Mapping[str, Resources] = field(default_factory=dict)  # by the last complete report
-    listed_alone: dict[str, int] = field(default_factory=dict)  # without a Pod or a tombstone, in so many in a row
+    listed_alone: dict[str, int] = field(default_factory=dict)  # ID without Pod or tombstone -> reports in a row
     tombstones: OrderedDict[str, Tombstone] = field(default_factory=OrderedDict)
     report: Report | None = None
     report_seen_at_s: float = 0.0
     reported_used_cpu: int | None = None
     usage_counts_until_s: float = -inf
     report_counts_until_s: float = -inf
-    accounted_at_report_cpu: int = 0  # what the last report's usage is the usage of, as the reconciled sum counts it
+    accounted_at_report_cpu: int = 0  # the reconciled CPU at the time of the last report
     retired_histories: set[str] = field(default_factory=set)
     sandboxes: int = 0
     starting: int = 0
-    in_progress: int = 0  # creates without an answer: the article's InProgress
-    changes: int = 0  # grows whenever a holding leaves or changes: a Sandbox that this node refused waits for that
+    in_progress: int = 0  # creates without a response: the article's InProgress
+    changes: int = 0  # grows when an allocation ends or changes, so rejected Sandboxes can retry
     held_cpu: int = 0
     held_memory: int = 0
     reported_only_cpu: int = 0
@@ -96,7 +96,7 @@ class Account:
     # --- reading ---
 
     def packed(self) -> bytes:
-        """Return what the block must be, in the order of the fields of `Figures`."""
+        """Return the current figures, packed in the field order of `Figures`."""
         allocatable, report = self.allocatable, self.report
         return pack(
             allocatable.cpu_millicores,
@@ -121,7 +121,7 @@ class Account:
 
     @property
     def figures(self) -> Figures:
-        """What a decision reads, unpacked."""
+        """The unpacked numbers that a decision reads."""
         return unpack(self.block)
 
     def freshness(self, now_s: float) -> Freshness:
@@ -137,7 +137,7 @@ class Account:
         return None if self.report is None else now_s - self.report_seen_at_s
 
     def accounted(self, view: View, now_s: float) -> Resources:
-        """Return what the node holds in this view, exactly; never below 0."""
+        """Return the node's exact sum in this accounting mode; never below 0."""
         report = self.report
         trusted = report is not None and now_s <= self.report_counts_until_s
         reported = ZERO if report is None else report.allocated
@@ -162,19 +162,19 @@ class Account:
 
     @property
     def held(self) -> Resources:
-        """Every holding once, by Pod or reservation: what the fit check counts, no report involved."""
+        """The sum of Pods and reservations, without reports. The fit check uses it."""
         return Resources(self.held_cpu, self.held_memory)
 
     @property
     def reconciled(self) -> Resources:
-        """Every holding once, and what only the last complete report knows of."""
+        """The sum of all allocations, plus sandboxes that only the last complete report lists."""
         return Resources(self.held_cpu + self.reported_only_cpu, self.held_memory + self.reported_only_memory)
 
     @property
     def zombies(self) -> int:
-        """Return how many sandboxes the node still reports long after their Pods ended.
+        """Return the number of orphaned sandboxes: still reported long after their Pods ended.
 
-        That end may have been before this process began, which then has no tombstone of it.
+        A Pod that ended before this process started has no tombstone.
         """
         return sum(
             attempt_id in self.tombstones or self.listed_alone.get(attempt_id, 0) >= LISTINGS_THAT_MAKE_A_ZOMBIE
@@ -211,20 +211,20 @@ class Account:
     # --- changing (by the ledger alone) ---
 
     def add(self, allocation: Allocation) -> None:
-        """Take a holding in; its key must be new."""
+        """Add an allocation; its key must be new."""
         self.allocations[allocation.key] = allocation
         self._count(allocation, 1)
         self._pack()
 
     def remove(self, allocation: Allocation) -> None:
-        """Give a holding's room back exactly."""
+        """Remove an allocation, freeing exactly what it held."""
         del self.allocations[allocation.key]
         self._count(allocation, -1)
         self.changes += 1
         self._pack()
 
     def resize(self, allocation: Allocation, nominal: Resources, requests: Requests) -> None:
-        """Replace the sizes of a holding of this account."""
+        """Replace the sizes of an allocation of this account."""
         if nominal == allocation.nominal and requests == allocation.requests:
             return
         if allocation.counts_optimistically:
@@ -236,7 +236,7 @@ class Account:
         self._pack()
 
     def set_starting(self, allocation: Allocation, *, starting: bool) -> None:
-        """Say whether the holding still counts towards the cap on starting sandboxes."""
+        """Set whether the allocation counts towards the cap on starting sandboxes."""
         if allocation.attempt_id is not None and allocation.starting != starting:
             self.starting += 1 if starting else -1
         allocation.starting = starting
@@ -252,24 +252,24 @@ class Account:
         self._pack()
 
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
-        """Say what the last report's usage is the usage of."""
+        """Set the reconciled CPU at the time of the last report."""
         self.accounted_at_report_cpu = cpu_millicores
         self._pack()
 
     def set_allocatable(self, allocatable: Allocatable) -> None:
-        """Say what the kubelet gives to Pods by now."""
+        """Set the node's allocatable resources."""
         self.allocatable = allocatable
         self._pack()
 
     def settle(self, allocation: Allocation) -> None:
-        """The create of a holding succeeded: no longer in progress, and added optimistically unless deleted already."""
+        """Move an allocation from in progress to the optimistic sum, unless it is already deleted."""
         self._count_in_progress(allocation, -1)
         if allocation.counts_optimistically:
             self.optimistic_add(allocation.nominal)
         self._pack()
 
     def set_reported_only(self, sandboxes: dict[str, Resources]) -> None:
-        """Replace what only the last complete report knows of."""
+        """Replace the sandboxes that only the last complete report lists."""
         self.reported_only = sandboxes
         self.reported_only_cpu = sum(size.cpu_millicores for size in sandboxes.values())
         self.reported_only_memory = sum(size.memory_bytes for size in sandboxes.values())
@@ -286,7 +286,7 @@ class Account:
         self.optimistic_add(ZERO - size)
 
     def add_tombstone(self, attempt_id: str, pod_uid: str | None) -> None:
-        """Remember that an attempt ended, so that an older report cannot bring it back; the oldest go first."""
+        """Record that an attempt ended, so an older report cannot revive it. The oldest tombstones are evicted."""
         if (tombstone := self.tombstones.get(attempt_id)) is not None:
             tombstone.pod_uid = pod_uid
             return
@@ -296,7 +296,7 @@ class Account:
             self.tombstones.popitem(last=False)
 
     def remove_tombstone(self, attempt_id: str) -> None:
-        """A Pod or a reservation speaks for the attempt from here: forget what a report or a tombstone said."""
+        """Drop an attempt's tombstone and reported size, because it now has a Pod or a reservation."""
         self._drop_reported_only(attempt_id)
         self.tombstones.pop(attempt_id, None)
 
@@ -335,5 +335,5 @@ class Account:
         self.in_progress_memory += sign * allocation.nominal.memory_bytes
 
     def _pack(self) -> None:
-        """Make the block anew: every change ends here."""
+        """Rebuild the block. Every change must call this last."""
         self.block = self.packed()

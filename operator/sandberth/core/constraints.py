@@ -1,6 +1,6 @@
-"""Which nodes a Sandbox may run on at all: selectors, required affinity, taints, architecture, operating system.
+"""Node constraints of a Sandbox: selectors, required affinity, taints, architecture, operating system.
 
-Preferred affinity is not looked at; the operator says so where it stands.
+Preferred affinity is ignored, and the operator reports that in the status.
 """
 
 import re
@@ -17,7 +17,7 @@ NAME_FIELD = "metadata.name"
 
 
 class Rejection(StrEnum):
-    """Why a node was passed over; the keys of `status.placement.rejected`."""
+    """Why a node was not eligible; the keys of `status.placement.rejected`."""
 
     NODE_NOT_READY = "NodeNotReady"
     CORDONED = "Cordoned"
@@ -121,10 +121,10 @@ class Term:
 
 @dataclass(frozen=True, slots=True)
 class Constraints:
-    """All that a Sandbox demands of a node apart from room."""
+    """A Sandbox's requirements other than capacity."""
 
     node_selector: tuple[tuple[str, str], ...] = ()
-    affinity: tuple[Term, ...] | None = None  # required node affinity: one term must match; None = no demand
+    affinity: tuple[Term, ...] | None = None  # required node affinity: one term must match; None: any node
     tolerations: tuple[Toleration, ...] = ()
     architecture: str | None = None
     volumes: tuple[tuple[Term, ...], ...] = ()  # of each volume: where it can be mounted; one term must match
@@ -132,7 +132,7 @@ class Constraints:
 
     @property
     def selective(self) -> bool:
-        """Whether it may refuse a Linux node without taints."""
+        """Whether it may reject a Linux node without taints."""
         if self.affinity is not None or self.architecture is not None or self.operating_system != LINUX:
             return True
         return bool(self.node_selector or self.volumes)
@@ -143,7 +143,7 @@ class Constraints:
         return [taint for taint in soft if not any(toleration.tolerates(taint) for toleration in self.tolerations)]
 
     def rejection(self, node: NodeFacts) -> Rejection | None:
-        """Return why `node` is out of the question, or None."""
+        """Return why `node` violates the constraints, or None."""
         for taint in node.taints:
             if taint.effect != "PreferNoSchedule" and not any(t.tolerates(taint) for t in self.tolerations):
                 return Rejection.TAINTED

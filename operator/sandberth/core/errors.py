@@ -4,19 +4,19 @@ SandberthError
 ├── LedgerError        a broken invariant of the accounting (here)
 ├── ApiError           the API server answered with an error (kube/errors.py)
 ├── Unreachable        the API server did not answer (kube/errors.py)
-├── SandboxError       what was asked of one Sandbox did not come to be (client/errors.py, with what is below it)
+├── SandboxError       an operation on a Sandbox failed (client/errors.py, with its subclasses)
 ├── ExecError          a command in a Sandbox could not be run (client/errors.py)
-├── ClusterError       a test bed could not do what was asked (cluster/errors.py)
+├── ClusterError       an operation on a local or kind cluster failed (cluster/errors.py)
 └── BenchError         a benchmark cannot run as asked (bench/errors.py)
 
-What one module raises for another to catch stands beside the code that raises it. `QuantityError` (core/quantity.py) is
-a ValueError and none of these.
+Errors that only pass between modules are defined beside the code that raises them.
+`QuantityError` (core/quantity.py) is a ValueError and none of these.
 """
 
 
 class SandberthError(Exception):
-    """Anything that Sandberth itself can say went wrong."""
+    """The base class of Sandberth's errors."""
 
 
 class LedgerError(SandberthError):
-    """The accounting contradicts itself: a fault of ours, never of the input."""
+    """The accounting is inconsistent. This is always a bug, never caused by input."""

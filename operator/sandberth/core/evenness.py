@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 def coefficient_of_variation(values: Sequence[float]) -> float:
-    """Return the population standard deviation over the mean; 0 where all are 0, or there are none."""
+    """Return the population standard deviation over the mean; 0 if all are 0, or there are none."""
     if not values:
         return 0.0
     mean = math.fsum(values) / len(values)
@@ -17,19 +17,19 @@ def coefficient_of_variation(values: Sequence[float]) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Evenness:
-    """One look at all nodes that are up.
+    """The spread of load over all nodes that are up.
 
-    `cv_count` is the article's measure. It rewards a placer for ignoring what else runs on a node.
-    `cv_allocated` is the honest one: the spread of the share of each node that is taken, by whomever.
+    `cv_count` is the article's measure, which rewards ignoring other Pods on a node. `cv_allocated` includes them: it
+    is the spread of each node's allocated share.
     """
 
     cv_count: float
     cv_allocated: float
-    max_over_mean: float  # of the share that is taken
+    max_over_mean: float  # of the allocated share
 
 
 def evenness(counts: Sequence[int], fractions: Sequence[float]) -> Evenness:
-    """Measure the sandboxes on each node and the share of its CPU that is taken."""
+    """Measure the spread from each node's sandbox count and allocated share of CPU."""
     mean = math.fsum(fractions) / len(fractions) if fractions else 0.0
     return Evenness(
         coefficient_of_variation(counts),

@@ -1,8 +1,8 @@
-"""What a decision reads of one node, as numbers side by side in one block of memory.
+"""The numbers that a decision reads for one node, packed into one block of memory.
 
-At thousands of nodes the time of a decision is the time to fetch what it reads. As objects of their own these numbers
-lie in some twenty places a node; packed they lie in one. The exact integers stay in the account: a block is a copy,
-made anew after every change. Its numbers are floats, exact to 2**53: nine trillion cores, or eight pebibytes.
+With thousands of nodes, CPU cache misses dominate a decision. As separate objects these numbers would be in about
+twenty places per node. The account keeps the exact integers and rebuilds the block after every change. The block has
+floats, exact to 2**53: nine trillion cores, or eight pebibytes.
 """
 
 from math import inf
@@ -13,9 +13,9 @@ from sandberth.core.views import View, view_sum
 
 
 class Figures(NamedTuple):
-    """One node's numbers: CPU in millicores, memory in bytes, times in seconds of our own monotonic clock.
+    """One node's numbers: CPU in millicores, memory in bytes, times in monotonic seconds.
 
-    Without a report both times until which it counts are -inf; `used_cpu` is -1 where no usage was reported.
+    Without a report both expiry times are -inf. `used_cpu` is -1 if no usage was reported.
     """
 
     allocatable_cpu: float = 0
@@ -46,7 +46,7 @@ class Figures(NamedTuple):
         return now_s > self.report_counts_until_s
 
     def accounted_cpu(self, view: View, now_s: float) -> float:
-        """Return the CPU that the node holds in this view, in millicores, never below 0."""
+        """Return the node's CPU in this accounting mode, in millicores; never below 0."""
         if view is View.RECONCILED:
             return self.reconciled_cpu
         return view_sum(
@@ -59,11 +59,11 @@ class Figures(NamedTuple):
         )
 
     def projected_cpu(self, now_s: float, usage_fraction: float = 0.0) -> float:
-        """Return the CPU usage in millicores, as reported or projected; 0 where none was reported or it is too old.
+        """Return the reported or projected CPU usage in millicores: at least 0, and 0 if none was reported.
 
-        With a `usage_fraction` the usage is projected: what came since that report is taken to use this share of its
-        size, and what went no longer to do so. Where the reported usage is too old, all that the node holds is taken to
-        use that share: at 0 the node would look emptier than its neighbours, and be flooded. Never below 0.
+        CPU added or removed since the report changes the usage by `usage_fraction` of its size. If the reported usage
+        has expired, that fraction of all held CPU counts. At 0 the node would seem emptier than the others and be
+        overloaded.
         """
         used = self.used_cpu
         if used < 0:

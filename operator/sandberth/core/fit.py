@@ -18,8 +18,8 @@ UNCONSTRAINED = Constraints()
 class Requirements:
     """What one Sandbox needs of a node.
 
-    With `divides_cpu` its CPU request is its nominal size divided by the node's R: that is how a node overcommitted
-    to 400 % really fits four times its CPU. Otherwise `requests` stand as they are.
+    With `divides_cpu` its CPU request is its nominal size divided by the node's R. So a node overcommitted to 400 %
+    really fits four times its CPU. Otherwise `requests` are used unchanged.
     """
 
     nominal: Resources
@@ -50,9 +50,9 @@ def divided_cpu(nominal_millicores: int, overcommit_percent: int) -> int:
 def shortage(
     node: Node, requirements: Requirements, overcommit_percent: int, figures: Figures | None = None
 ) -> Rejection | None:
-    """Return what `node` lacks for `requirements` with R = `overcommit_percent`, or None where it fits.
+    """Return what `node` lacks for `requirements` with R = `overcommit_percent`, or None if it fits.
 
-    `figures` are the node's, where they have been read already.
+    Pass the node's `figures` if they are already unpacked.
     """
     figures = figures or node.account.figures
     nominal, requests = requirements.nominal, requirements.requests

@@ -1,8 +1,8 @@
-"""The nodes as placement sees them: facts, settings and account, in two pools that can be sampled in O(K).
+"""The nodes with their facts, settings and accounts, in two pools that can be sampled in O(K).
 
-`fresh` holds the schedulable nodes whose report can be trusted, `fallback` those without one. What can never
-be chosen just now (not ready, cordoned, disabled, no CPU) is in neither and only counted. A report that grows old
-is noticed when its node is drawn, so nothing runs by the clock.
+`fresh` holds schedulable nodes with a usable report, `fallback` those without one. Unschedulable nodes (not ready,
+cordoned, disabled, no CPU) are only counted. An expired report is noticed when its node is drawn, so no timer is
+needed.
 """
 
 from collections import Counter
@@ -21,7 +21,7 @@ _NO_SETTINGS = NodeSettings()
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """One node with all that a decision needs; `changes` grows whenever a refused Sandbox may try it again."""
+    """One node with all that a decision needs; `changes` grows whenever a rejected Sandbox may try it again."""
 
     facts: NodeFacts
     account: Account
@@ -43,7 +43,7 @@ class Node:
 
 
 class Fleet:
-    """All nodes, kept in step with the ledger's accounts."""
+    """All nodes, kept in sync with the ledger's accounts."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -65,7 +65,7 @@ class Fleet:
         ]
 
     def observe_node(self, facts: NodeFacts) -> bool:
-        """Take in a Node as it is now; True if a Sandbox may fare differently on it than before."""
+        """Add or update a Node; return whether the change matters for placement."""
         node = self.nodes.get(facts.uid)
         if node is None:
             if (previous := self._by_name.get(facts.name)) is not None:
@@ -103,14 +103,14 @@ class Fleet:
         return True
 
     def accept_report(self, report: Report, now_s: float) -> bool:
-        """Take a report in; False where it is not newer than what is known, or not of this Node."""
+        """Apply a report; return False if it is outdated or belongs to another Node."""
         if not self.ledger.accept_report(report, now_s):
             return False
         self._place_in_pool(self.nodes[report.node_uid])
         return True
 
     def demote(self, node: Node) -> None:
-        """Move a node whose report grew old to the second choice."""
+        """Move a node with an expired report to the fallback pool."""
         self._leave(node)
         self.fallback.add(node)
 

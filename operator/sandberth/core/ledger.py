@@ -1,14 +1,14 @@
-"""What the operator believes every node holds: one set of attempts, counted once each, by ID.
+"""The ledger: allocations of all nodes, with each attempt counted once by ID.
 
-Membership changes on evidence only, never by time:
+Only evidence changes it, never time:
 
-- a reservation holds room until its create is answered; an unknown outcome keeps it, also when a Pod of the attempt
-  has come and gone meanwhile, because a create that was sent twice can make a second one;
-- a Pod object bound to the node holds room until it is gone or terminal, whatever a report says;
-- an ID that only the last complete report knows holds room unless it is a tombstone (its Pod was seen to end).
+- A reservation holds capacity until its create has a definite response. This applies even if a Pod of the attempt
+  has already ended, because a repeated create can make a second one.
+- A bound Pod holds capacity until it is gone or terminal, whatever reports say.
+- An ID that only the last complete report lists holds capacity, unless its Pod was seen to end (a tombstone).
 
-The answer to a delete gives nothing back; it moves the optimistic sum alone, as the article has it.
-Every map is keyed by UID. Node names are looked up to find the Node that a Pod is bound to, nothing else.
+The response to a delete frees nothing. It changes only the optimistic sum, as in the article. Maps are keyed by UID;
+node names only serve to find a Pod's Node.
 
 Source: E2B's optimistic accounting (e2b-dev/infra #2201), extended to a set of IDs.
 """
@@ -23,8 +23,8 @@ from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.core.usage import UsageFraction
 
 ABSENCES_THAT_END_A_TOMBSTONE = 2
-MOST_OVERCOMMITMENT = 100  # what a report says is allocated beyond this is absurd, and teaches nothing about usage
-RESERVATION = "reservation of "  # begins the key of room kept beside a Pod of the same attempt on another node
+MOST_OVERCOMMITMENT = 100  # reports that allocate more than this factor are ignored when learning usage
+RESERVATION = "reservation of "  # key prefix of an `Allocation.beside`
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,15 +40,15 @@ class PodAllocation:
 
 
 class Ledger:
-    """The holdings of all nodes. Every operation is idempotent: the same evidence twice counts once."""
+    """The allocations of all nodes. Every operation is idempotent: the same evidence twice counts once."""
 
     def __init__(self) -> None:
         self._accounts: dict[str, Account] = {}  # Node UID -> account
         self._node_uids: dict[str, str] = {}  # Node name -> UID of the current Node
-        self._without_node: dict[str, dict[str, Allocation]] = {}  # name of an unknown node -> holdings by key
+        self._without_node: dict[str, dict[str, Allocation]] = {}  # name of an unknown node -> allocations by key
         self._attempts: dict[str, Allocation] = {}
-        self._pods: dict[str, Allocation] = {}  # Pod UID -> holding
-        self._unseen: dict[str, Allocation] = {}  # holding key -> created, but not yet shown by the Pod cache
+        self._pods: dict[str, Allocation] = {}  # Pod UID -> allocation
+        self._unseen: dict[str, Allocation] = {}  # allocation key -> created, but not yet shown by the Pod cache
         self._pods_version = 0
         self._usage = UsageFraction()
 
@@ -63,7 +63,7 @@ class Ledger:
         return iter(self._accounts.values())
 
     def attempt(self, attempt_id: str) -> Allocation | None:
-        """Return the room that an attempt of ours holds, or None."""
+        """Return the allocation of an attempt, or None."""
         return self._attempts.get(attempt_id)
 
     @property
@@ -74,7 +74,7 @@ class Ledger:
     # --- nodes ---
 
     def node_appeared(self, node_uid: str, node_name: str) -> Account:
-        """Open the account of a Node and give it the holdings that name it; a Node of the same name is replaced."""
+        """Open the account of a Node and give it the allocations that name it; a Node of the same name is replaced."""
         account = self._accounts.get(node_uid)
         if account is not None:
             return account
@@ -101,7 +101,7 @@ class Ledger:
     def reserve(self, attempt_id: str, node_uid: str, nominal: Resources, requests: Requests) -> None:
         """Count a sandbox as in progress before its create is sent: the article's StartPlacing.
 
-        Raises LedgerError where the attempt holds room elsewhere.
+        Raises LedgerError if the attempt has an allocation on another node.
         """
         account = self._accounts[node_uid]
         existing = self._attempts.get(attempt_id)
@@ -114,9 +114,9 @@ class Ledger:
         self._reserve(attempt_id, account.node_name, nominal, requests, ended_pod_uid)
 
     def release(self, attempt_id: str) -> None:
-        """Give a reservation back after a definite refusal; an attempt whose Pod is known keeps its room.
+        """Release a reservation after a definite rejection. An attempt with a known Pod keeps its allocation.
 
-        What the last report lists under the ID counts again, unless it was seen to end.
+        If the last report lists the ID, that entry counts again, unless its Pod was seen to end.
         """
         allocation = self._attempts.get(attempt_id)
         if allocation is None:
@@ -132,9 +132,9 @@ class Ledger:
             account.set_reported_only({**account.reported_only, attempt_id: account.listed[attempt_id]})
 
     def create_answered(self, pod: PodAllocation, resource_version: int) -> None:
-        """The create of an attempt succeeded, or its Pod was found by name: the room is the Pod's from here.
+        """Turn a reservation into the Pod's allocation, after the create succeeded or the Pod was found by name.
 
-        An answer that comes after its Pod was seen to end holds no room, and ends what was held for it.
+        If the Pod has already ended, the reservation is released.
         """
         if not pod.attempt_id:
             return
@@ -147,7 +147,7 @@ class Ledger:
                 self._close(former, ours=False)
             return
         if former is not None and former.pod_uid not in {None, pod.pod_uid}:
-            self._end(former)  # the name is the fence: our create succeeded, so the Pod before it is gone
+            self._end(former)  # both have the same name, so the earlier Pod must be gone
         allocation = self._hold(pod, answered=False)
         if not allocation.pod_seen:
             self._resize(allocation, pod)
@@ -156,7 +156,7 @@ class Ledger:
         self._close(allocation, ours=True)
 
     def delete_answered(self, attempt_id: str) -> None:
-        """The delete of an attempt's Pod was accepted: the optimistic sum drops it, its room stays held."""
+        """Remove an attempt from the optimistic sum after its delete was accepted. Its allocation remains."""
         allocation = self._attempts.get(attempt_id)
         if allocation is not None:
             self._remove_optimistically(allocation)
@@ -176,10 +176,10 @@ class Ledger:
             allocation.starting = pod.starting
 
     def pod_ended(self, pod_uid: str, attempt_id: str | None, node_name: str) -> None:
-        """The Pod is gone or terminal: its room is free, and an older report cannot bring it back.
+        """Free the capacity of a deleted or terminal Pod. An older report cannot revive it.
 
-        Where the create is still open, the room stays the reservation's until that is answered. A Pod may have been
-        bound elsewhere and ended before that was seen: its node is to be told of the end.
+        An open create keeps its reservation until the response. If the Pod ended on another node before its binding was
+        seen, that node gets the tombstone.
         """
         allocation = self._pods.get(pod_uid)
         if (
@@ -196,7 +196,7 @@ class Ledger:
             self._add_tombstone(attempt_id, node_name, pod_uid)
 
     def pods_passed(self, resource_version: int) -> None:
-        """The Pod cache has everything up to `resource_version`: what it should have shown by then has ended."""
+        """Note that the Pod cache has reached `resource_version`. Older Pods that it never showed have ended."""
         self._pods_version = max(self._pods_version, resource_version)
         for allocation in [h for h in self._unseen.values() if h.created_version <= self._pods_version]:
             self._end(allocation)
@@ -204,7 +204,7 @@ class Ledger:
     # --- reports ---
 
     def accept_report(self, report: Report, now_s: float) -> bool:
-        """Take a report in; False for one of another Node, of a past history, or not newer than the last."""
+        """Apply a report; return False if it is of another Node or a past history, or not newer than the last."""
         account = self._accounts.get(report.node_uid)
         if account is None or report.history in account.retired_histories:
             return False
@@ -260,14 +260,14 @@ class Ledger:
         account.listed, account.listed_alone = report.sandboxes, alone
         account.set_reported_only(reported_only)
 
-    # --- inner workings ---
+    # --- internals ---
 
     def _account_of(self, allocation: Allocation) -> Account | None:
         node_uid = self._node_uids.get(allocation.node_name)
         return None if node_uid is None else self._accounts[node_uid]
 
     def _has_ended(self, pod: PodAllocation, former: Allocation | None, resource_version: int) -> bool:
-        """Return whether the Pod cache shows that a Pod it does not hold has come and gone."""
+        """Return whether a Pod that is not in the cache has already ended."""
         if resource_version <= self._pods_version or (former is not None and former.ended_pod_uid == pod.pod_uid):
             return True
         node_uid = self._node_uids.get(pod.node_name)
@@ -275,10 +275,10 @@ class Ledger:
         return tombstone is not None and tombstone.pod_uid == pod.pod_uid
 
     def _hold(self, pod: PodAllocation, *, answered: bool) -> Allocation:
-        """Return the one holding that stands for this Pod, moved to the Pod's node where it stood elsewhere.
+        """Return this Pod's allocation, moved to the Pod's node if necessary.
 
-        The answer to a create moves nothing that the Pod cache has shown: the Pod may have been bound elsewhere since.
-        Two live Pods may carry the ID of one attempt (anybody can copy a label): both hold room, the second by its UID.
+        A create's response does not move a cached Pod, which may have been bound elsewhere since. Labels can be copied,
+        so two live Pods may have one attempt ID. Both count, the second by its UID.
         """
         allocation = self._pods.get(pod.pod_uid)
         attempt_id = pod.attempt_id or None
@@ -315,7 +315,7 @@ class Ledger:
             allocation.nominal, allocation.requests = pod.nominal, pod.requests
 
     def _move(self, allocation: Allocation, node_name: str) -> None:
-        """Take a holding to another node, with what the optimistic sum has of it."""
+        """Move an allocation to another node, with its part of the optimistic sum."""
         if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
             account.optimistic_remove(allocation.nominal)
         self._detach(allocation)
@@ -358,7 +358,7 @@ class Ledger:
             )
 
     def _close(self, allocation: Allocation, *, ours: bool) -> None:
-        """The create of an attempt is answered: its room is its Pod's alone, added optimistically if we made it."""
+        """End the reservation of an answered create. The Pod is added optimistically if we created it."""
         allocation.reservation = None
         self._drop_beside(allocation)
         if allocation.answered:
@@ -371,7 +371,7 @@ class Ledger:
                 account.optimistic_remove(allocation.nominal)
 
     def _keep_reservation(self, allocation: Allocation) -> None:
-        """Hold room where the create is aimed at, too: it is open, and a Pod of the attempt showed up elsewhere."""
+        """Keep an open create's reservation on its target node while the attempt's Pod is on another."""
         if allocation.reservation is None or allocation.beside is not None:
             return
         node_name, nominal, requests = allocation.reservation
@@ -385,7 +385,7 @@ class Ledger:
             allocation.beside = None
 
     def _reopen(self, allocation: Allocation, reservation: tuple[str, Resources, Requests]) -> None:
-        """Take its Pod from an attempt whose create is open; what is left is the reservation, where it was made."""
+        """Remove the Pod from an attempt whose create is open, and restore the original reservation."""
         self._drop(allocation)
         node_name, nominal, requests = reservation
         self._reserve(allocation.key, node_name, nominal, requests, allocation.pod_uid)
@@ -424,7 +424,7 @@ class Ledger:
             self._pods.pop(allocation.pod_uid, None)
 
     def verify(self) -> None:
-        """Check every running sum against its holdings. Raises LedgerError at the first that differs."""
+        """Check every running sum against its allocations. Raises LedgerError at the first that differs."""
         for account in self._accounts.values():
             fresh = Account(account.node_uid, account.node_name)
             for allocation in account.allocations.values():
@@ -454,10 +454,10 @@ class Ledger:
 
 
 def _accounted_at(report: Report, account: Account) -> int:
-    """Return the reconciled CPU sum, in millicores, at the instant of the report that was just taken in.
+    """Return the reconciled CPU in millicores at the time of the report that was just applied.
 
-    Sandboxes come and go between the snapshot and its arrival: those that it lists count, others do not. A report that
-    lists only some stands for its arrival.
+    Sandboxes start and end between the snapshot and its arrival, so only the listed ones count. For an incomplete
+    report, the sum at its arrival is used.
     """
     if not report.complete:
         return account.reconciled.cpu_millicores

@@ -1,4 +1,4 @@
-"""What a Node says of itself, reduced to what decides a placement."""
+"""The fields of a Node that matter for placement."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -15,7 +15,7 @@ class Taint:
 
 @dataclass(frozen=True, slots=True)
 class Allocatable:
-    """What the kubelet gives to Pods; 0 where the Node does not say."""
+    """A Node's allocatable resources; 0 if it does not list one."""
 
     cpu_millicores: int = 0
     memory_bytes: int = 0

@@ -1,4 +1,4 @@
-"""Best-of-K: draw K eligible nodes, score them by load, take the best, and reserve its room in the same step.
+"""Best-of-K: draw K eligible nodes, score them by load, and reserve capacity on the best in the same step.
 
 Source: E2B's placement (e2b-dev/infra, placement_best_of_K), with a fit check that no flag can switch off.
 """
@@ -23,7 +23,7 @@ MAX_CANDIDATES = 10
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """The knobs of a decision as plain values; `sample_size` None compares all eligible nodes."""
+    """The settings of a decision as plain values; `sample_size` None compares all eligible nodes."""
 
     sample_size: int | None = 3
     overcommit_percent: int = 400
@@ -45,11 +45,11 @@ class Candidate(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """Why this node, or why none: how many were `compared`, and how many passed over for what.
+    """The chosen node, if any, and the reasons.
 
-    `candidates` are the best of those compared, best first, at most MAX_CANDIDATES.
-    `rejected` counts, by reason, those passed over among the nodes looked at: all nodes where none was chosen.
-    `preferred` is None without a preferred node, else whether it was taken.
+    `candidates` are the best of the `compared` nodes, best first, at most MAX_CANDIDATES. `rejected` counts the checked
+    nodes that were not eligible, by reason. If none was chosen, all were checked. `preferred` is None without a
+    preferred node, else whether it was chosen.
     """
 
     chosen: Candidate | None
@@ -71,7 +71,7 @@ def place(
     rng: Random,
     now_s: float,
 ) -> Decision:
-    """Choose a node and reserve its room as one step: no await, so nobody can choose in between."""
+    """Choose a node and reserve its capacity. There is no await, so no other decision can run in between."""
     decision = choose(fleet, requirements, excluded=excluded, parameters=parameters, rng=rng, now_s=now_s)
     if decision.chosen is not None:
         node = decision.chosen.node
@@ -99,7 +99,7 @@ def choose(
             return Decision(candidates[0], candidates, 1, fallback=wanted[1].expired(now_s), preferred=True)
         preferred = False
     rejected = {why: count for why, count in fleet.unschedulable.items() if count}
-    # Where all nodes are compared, how they are picked makes no difference.
+    # If all nodes are compared, the sampler makes no difference.
     sampler = Sampler.UNIFORM if parameters.sample_size is None else parameters.sampler
     avoided: list[tuple[Node, Figures]] = []
     for pool in (fleet.fresh, fleet.fallback):
@@ -143,7 +143,7 @@ def _draw(
                 continue
             why = _full(node, figures, requirements, parameters)
         if why is not None:
-            rejected[why] = rejected.get(why, 0) + 1  # and the node does not use up one of the K
+            rejected[why] = rejected.get(why, 0) + 1  # it does not count towards K
         elif node.restricted and requirements.constraints.avoided_taints(node.facts):
             avoided.append((node, figures))
         else:
@@ -158,7 +158,7 @@ def _draw(
 def _preferred(
     fleet: Fleet, requirements: Requirements, excluded: frozenset[str], parameters: Parameters
 ) -> tuple[tuple[Node, Figures] | None, Rejection | None]:
-    """Return the preferred node where it is eligible, else why it is not; neither where no such node exists."""
+    """Return the preferred node if it is eligible, else why it is not; neither if no such node exists."""
     node = None if requirements.preferred_node is None else fleet.by_name(requirements.preferred_node)
     if node is None:
         return None, None
@@ -173,9 +173,9 @@ def evaluate_all(
     parameters: Parameters,
     now_s: float,
 ) -> tuple[tuple[Candidate, ...], dict[Rejection, list[Node]]]:
-    """Return every eligible node and the others by what keeps them out: all that K draws could find.
+    """Return all eligible nodes, and the others by rejection reason.
 
-    The best come first: of those with a fresh report, then of the second choice, then of those to be avoided.
+    The order is: nodes with a fresh report, fallback nodes, avoided nodes. Each group is sorted by score.
     """
     fresh: list[tuple[Node, Figures]] = []
     fallback: list[tuple[Node, Figures]] = []
@@ -196,7 +196,7 @@ def evaluate_all(
 def rejection(
     node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters
 ) -> Rejection | None:
-    """Return why `node` cannot take `requirements` now, or None where it is eligible."""
+    """Return why `node` cannot take `requirements` now, or None if it is eligible."""
     return (
         node.unschedulable_reason
         or _ruled_out(node, requirements, excluded)

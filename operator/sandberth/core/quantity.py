@@ -1,7 +1,6 @@
 """Kubernetes quantities: "250m", "1.5Gi", "12e3" to whole numbers and back.
 
-The grammar and the rounding are those of Kubernetes: what is smaller than the unit counts as one whole unit (away
-from zero). Not taken over is its silent cap at 2**63 - 1: here a number is as large as it says.
+Grammar and rounding (away from zero) follow Kubernetes. Unlike Kubernetes, this does not cap values at 2**63 - 1.
 
 Source: k8s.io/apimachinery/pkg/api/resource (ParseQuantity, MilliValue, Value, CanonicalizeBytes).
 """
@@ -22,7 +21,7 @@ _BINARY_SUFFIXES: Final = ("", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
 
 class QuantityError(ValueError):
-    """The text is no quantity; `text` is what was given."""
+    """`text` is not a valid quantity."""
 
     def __init__(self, text: str, message: str) -> None:
         super().__init__(f"{text[:_LENGTH_LIMIT]!r} {message}")
@@ -52,7 +51,7 @@ def format_cpu(millicores: int) -> str:
 
 
 def format_bytes(amount: int) -> str:
-    """Return the canonical text: 1073741824 -> "1Gi", 1500 -> "1500"; below 1024 Kubernetes counts in tens."""
+    """Return the canonical text: 1073741824 -> "1Gi", 1500 -> "1500". Below 1024 suffixes are decimal."""
     if -1024 < amount < 1024:
         return _canonical(amount, 1000, _DECIMAL_SUFFIXES)
     return _canonical(amount, 1024, _BINARY_SUFFIXES)

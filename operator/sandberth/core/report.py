@@ -1,4 +1,4 @@
-"""One node's own account of itself, and the order in which such accounts are trusted."""
+"""A node's load report, with its ordering and expiry."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

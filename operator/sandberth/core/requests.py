@@ -1,8 +1,8 @@
-"""The effective request of a pod: what the kubelet and the scheduler count for it.
+"""The effective request of a pod, as the kubelet and the scheduler count it.
 
-Containers run together, init containers one after the other before them, and a sidecar (an init container that
-restarts) runs from its turn on: the pod needs the largest sum that is ever reached. Each quantity is rounded up to
-millicores or bytes before the sum, as the API server does for CPU when it stores a pod.
+Init containers run one after the other, then the containers together. A sidecar (an init container that restarts) keeps
+running once started. The pod needs the peak sum. Each quantity is first rounded up to millicores or bytes, as the API
+server does for CPU when it stores a pod.
 
 Source: k8s.io/component-helpers/resource (PodRequests), and the API server's defaulting for templates.
 """
@@ -29,7 +29,7 @@ class Port:
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """What one container asks for, and during an in-place resize what it has (`status`, absent = nothing)."""
+    """One container's resources. `allocated` and `actual` matter during an in-place resize, and may be empty."""
 
     requests: Amounts = field(default_factory=dict)
     limits: Amounts = field(default_factory=dict)
@@ -85,7 +85,7 @@ def _container_sums(container: Container, resize_is_infeasible: bool) -> _Sums:
 
 
 def _with_resize(wanted: _Sums, holder: Container | PodShape, resize_is_infeasible: bool) -> _Sums:
-    """Return the largest of what is wanted, allocated and in force: a resize may be under way in either direction."""
+    """Return the maximum of desired, allocated and actual amounts, because a resize may go either way."""
     if not (holder.allocated or holder.actual):
         return wanted
     held = _parsed(holder.allocated)
@@ -114,8 +114,8 @@ def _raise_to_init(sums: _Sums, pod: PodShape) -> None:
 def _apply_pod_level(sums: _Sums, pod: PodShape) -> None:
     """Let pod-level requests override the sum of the containers.
 
-    Without a request, the containers' sum stands before the pod's limit, except for huge pages: those cannot be
-    overcommitted, so there the limit is the request.
+    Without a request, the containers' sum takes precedence over the pod's limit. Huge pages cannot be overcommitted, so
+    their limit is the request.
     """
     requests = _with_resize(_parsed(pod.requests), pod, pod.resize_is_infeasible)
     limits = _parsed(pod.limits)

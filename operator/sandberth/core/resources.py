@@ -29,8 +29,8 @@ ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - how Requests writes a host port on every
 class Requests:
     """The kubelet's whole sum for one pod, the host ports it binds included.
 
-    `extended` holds every other countable resource (devices, huge pages) sorted by name; `host_ports` holds
-    (host IP, protocol, port), where the wildcard address is always written "0.0.0.0".
+    `extended` holds every other countable resource (devices, huge pages) sorted by name; `host_ports` holds (host IP,
+    protocol, port). The wildcard address is always written "0.0.0.0".
     """
 
     cpu_millicores: int = 0

@@ -1,10 +1,10 @@
-"""How the nodes of a pool come up for comparison: drawn by chance alone, or dealt from a deck.
+"""Samples the nodes of a pool: uniformly at random, or from a shuffled deck.
 
-Both yield a node at O(1) and never copy the pool for a decision. Whether a node may take the Sandbox is not asked here.
+Both yield a node in O(1) and never copy the pool for a decision. Neither checks eligibility.
 
-Source of the remembered node: M. Mitzenmacher, B. Prabhakar, D. Shah, "Load Balancing with Memory" (2002). There it is
-the least loaded one after the choice, here the best of those not chosen: a node that was chosen waits for its next
-card, so that none is flooded while its report is old.
+Source of the remembered node: M. Mitzenmacher, B. Prabhakar, D. Shah, "Load Balancing with Memory" (2002). The paper
+keeps the least loaded node after the choice; this keeps the runner-up. The chosen node waits for its next card, so it
+is not overloaded while its report is old.
 """
 
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from sandberth.core.fleet import Node
 
 MAX_CARDS_PER_NODE = 16
-FEWEST_TO_REMEMBER = 3  # with fewer, a decision would have a single new card, and choose whatever that is
+FEWEST_TO_REMEMBER = 3  # with fewer, a decision would draw only one new card, and choose it
 
 
 class Sampler(StrEnum):
@@ -38,12 +38,12 @@ class Pool:
         return len(self._nodes)
 
     def add(self, node: "Node") -> None:
-        """Put a node in; it must be in no pool."""
+        """Add a node that is in no pool."""
         node.pool, node.position = self, len(self._nodes)
         self._nodes.append(node)
 
     def remove(self, node: "Node") -> None:
-        """Take a node out, the last one filling its place."""
+        """Remove a node. The last one takes its position."""
         last = self._nodes.pop()
         if last is not node:
             self._nodes[node.position] = last
@@ -51,7 +51,7 @@ class Pool:
         node.pool = None
 
     def remember(self, runner_up: "Node", sample_size: int) -> None:
-        """Have the next deal begin with this node, compared and not chosen. A sample of under three changes nothing."""
+        """Start the next deal with the runner-up, if at least three nodes were compared."""
         if sample_size >= FEWEST_TO_REMEMBER:
             self._remembered = runner_up
 
@@ -60,10 +60,10 @@ class Pool:
         return self.deal(rng) if sampler is Sampler.DECK else self.draw(rng)
 
     def draw(self, rng: Random) -> Iterator["Node"]:
-        """Yield every node once in uniformly random order, at O(1) a node that is looked at.
+        """Yield every node once in uniformly random order, in O(1) per node.
 
-        A partial Fisher-Yates shuffle on the list itself: any order is as good as another to the next draw.
-        The pool must not change while a draw is under way.
+        This is a partial Fisher-Yates shuffle in place; the next draw works from any order. The pool must not change
+        during a draw.
         """
         nodes = self._nodes
         for here in range(len(nodes)):
@@ -74,14 +74,13 @@ class Pool:
             yield chosen
 
     def deal(self, rng: Random) -> Iterator["Node"]:
-        """Yield the remembered node, and every other once from a deck that lasts over many deals.
+        """Yield the remembered node, then every other once, from a deck that lasts for many deals.
 
-        So all nodes come up equally often, and of two good ones in a deal the other is not lost.
+        So nodes are compared evenly, and a good runner-up is not lost.
 
-        A node has cards in proportion to its CPU. A card that was yielded is spent, also where its node turned out
-        not to be eligible; a second card of a node already yielded stays in the deck for the next deal. A spent deck is
-        replaced, at most once in a deal. A node that joins the pool has cards from the next deck on; the cards of one
-        that left are skipped. O(1) a card, and O(nodes) for a new deck.
+        A node has cards in proportion to its CPU. A yielded card is spent, even if its node is not eligible. A second
+        card of a yielded node stays for the next deal. A spent deck is replaced, at most once per deal. A new node gets
+        cards in the next deck; cards of a removed node are skipped. O(1) per card, and O(nodes) for a new deck.
         """
         yielded: set[Node] = set()
         remembered, self._remembered = self._remembered, None
@@ -110,8 +109,8 @@ class Pool:
     def _new_deck(self, rng: Random) -> list["Node"]:
         """Return the cards of a whole deck: 1 for the smallest node, up to 16 for the largest, in proportion to CPU.
 
-        A share of a card becomes a card with that probability. Where the largest node is more than 16 times the
-        smallest, the smallest get more than their share rather than the others less.
+        A share of a card becomes a card with that probability. If the largest node is more than 16 times the smallest,
+        the smallest get more than their share rather than the others less.
         """
         sizes = [node.facts.allocatable.cpu_millicores for node in self._nodes]
         unit = max(min(sizes), max(sizes) / MAX_CARDS_PER_NODE)

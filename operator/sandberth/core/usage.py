@@ -1,4 +1,4 @@
-"""How much of what is allocated is really used: what a projection of the usage between two reports goes by."""
+"""Estimates the used share of allocated CPU, to project usage between two reports."""
 
 from sandberth.core.report import Report
 
@@ -8,9 +8,9 @@ WEIGHT_OF_THE_NEWEST = 0.05
 class UsageFraction:
     """The share of its size that a sandbox uses, in [0, 1], learnt from the reports of all nodes.
 
-    One number for the fleet: what a node is given next comes from the same stream whatever the node, and a node's own
-    share would be that of the few sandboxes it happens to have. CPU used and CPU allocated are averaged apart (each an
-    exponentially weighted moving average), so that a nearly empty node says little. 1 until a report lists a sandbox.
+    It is one number for the fleet, because all nodes get the same mix of new sandboxes and one node is a small sample.
+    Used and allocated CPU have separate exponentially weighted moving averages, so a nearly empty node has little
+    weight. The value is 1 until a report lists a sandbox.
     """
 
     def __init__(self) -> None:
@@ -23,9 +23,9 @@ class UsageFraction:
         return min(1.0, max(0.0, self._used / self._allocated)) if self._allocated > 0 else 1.0
 
     def learn(self, report: Report) -> None:
-        """Take a report in; one without usage or without sandboxes says nothing.
+        """Update the averages, unless the report has no usage or no sandboxes.
 
-        More than all of it is never learnt: a node whose usage is absurd must not outweigh the others for hours.
+        Usage is capped at the allocated CPU, so one wrong report cannot outweigh the others for hours.
         """
         if report.used is None or not report.sandboxes:
             return

@@ -1,4 +1,4 @@
-"""The four sums of what a node holds, of which a score uses one."""
+"""The four accounting modes. Status fields and metrics call the mode `view`."""
 
 from enum import StrEnum
 from typing import TypeVar
@@ -18,9 +18,9 @@ class View(StrEnum):
 def view_sum(
     view: View, *, trusted: bool, reconciled: Number, reported: Number, in_progress: Number, delta: Number
 ) -> Number:
-    """Return the sum that `view` names, never below 0, from its parts in one unit; whole numbers stay whole.
+    """Return the sum for `view`, never below 0. All parts have the same unit; integers stay integers.
 
-    Without a report that is `trusted` every view is the reconciled one: there is nothing else to go by.
+    Without a `trusted` report, every mode uses the reconciled sum.
     """
     if view is View.RECONCILED or not trusted:
         return reconciled

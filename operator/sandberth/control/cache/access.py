@@ -1,4 +1,4 @@
-"""Which reads the API server refuses or answers with errors, and since when: such an operator is not ready."""
+"""Tracks reads that the API server rejects or fails. If that lasts, the operator is not ready."""
 
 from collections.abc import Callable
 
@@ -6,21 +6,21 @@ import msgspec
 
 from sandberth.kube.errors import ApiError, Unreachable
 
-_PATIENCE_SECONDS = 15.0  # roles are replaced and tokens renewed without anybody being locked out
-BLIND_SECONDS = 30.0  # while an API server starts, it answers with all kinds of errors
+_PATIENCE_SECONDS = 15.0  # replacing a role or renewing a token causes brief rejections
+BLIND_SECONDS = 30.0  # a starting API server returns all kinds of errors
 
 
 class Access:
-    """The refusals in force, by what was read; one answer that is no refusal ends them."""
+    """The current rejections, by resource. Any response other than 401 or 403 clears one."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._refused: dict[str, tuple[float, str]] = {}  # what was read -> first refusal, newest message
+        self._refused: dict[str, tuple[float, str]] = {}  # resource -> first rejection, latest message
         self._failing: dict[str, tuple[float, float, str]] = {}  # -> first and last failure in a row, newest message
 
     @property
     def is_refused(self) -> bool:
-        """Whether any read was refused when it was last tried."""
+        """Whether the last read of any resource was rejected."""
         return bool(self._refused)
 
     def answered(self, what: str) -> None:
@@ -29,7 +29,7 @@ class Access:
         self._refused.pop(what, None)
 
     def failed(self, what: str, error: Exception) -> None:
-        """A read failed; an API server that does not answer says nothing about our rights, so nothing changes."""
+        """Record a failed read. No response says nothing about permissions, so an earlier rejection remains."""
         first_s, _, _ = self._failing.pop(what, (self._now_s(), 0.0, ""))
         if not isinstance(error, Unreachable) or isinstance(error.__cause__, msgspec.MsgspecError):
             self._failing[what] = first_s, self._now_s(), str(error)
@@ -42,7 +42,7 @@ class Access:
         self._refused[what] = since, str(error)
 
     def trouble(self) -> str | None:
-        """Return what has been refused or failing for long, None where nothing has."""
+        """Describe a read that has long been rejected or failing, or return None."""
         for what, (since, message) in self._refused.items():
             if self._now_s() - since >= _PATIENCE_SECONDS:
                 return f"reading {what} is refused: {message}"

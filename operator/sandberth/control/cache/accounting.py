@@ -13,23 +13,23 @@ from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
 
 
 def allocation_of(pod: PodFacts) -> PodAllocation:
-    """Return what a Pod holds on its node, as the ledger counts it; a Pod that is not ours holds its requests.
+    """Return a Pod's allocation for the ledger. Other Pods than ours count with their requests.
 
-    A Sandbox's Pod that is not bound yet holds its room where it is to be bound.
+    An unbound Pod of a Sandbox counts on the node that it is pinned to.
     """
     own = pod.attempt_id is not None
     return PodAllocation(
         pod_uid=pod.uid,
         attempt_id=pod.attempt_id,
         node_name=pod.node_name,
-        nominal=pod.nominal,  # also of a Sandbox's Pod that lost its label: it is the requests where no Sandbox owns it
+        nominal=pod.nominal,  # also if the Pod lost its label; equals the requests if no Sandbox owns it
         requests=pod.requests,
         starting=own and pod.phase == "Pending",
     )
 
 
 def report_of(history: str, report: ReportModel) -> Report:
-    """Return a report in the core's terms. Raises ValueError, naming the field, where one cannot be read."""
+    """Convert a report to the core's type. Raises ValueError, which names the unreadable field."""
     sandboxes: dict[str, Resources] = {}
     for index, line in enumerate(report.sandboxes):
         try:

@@ -20,7 +20,7 @@ from sandberth.kube.pods import PodFacts
 
 @dataclass(slots=True)
 class State:
-    """What every part of the operator shares; `now_s` is our own monotonic clock, `wall_s` the wall clock."""
+    """State shared by all parts of the operator. `now_s` is the monotonic clock, `wall_s` the wall clock."""
 
     settings: Settings
     api: Api
@@ -31,14 +31,14 @@ class State:
     events: Events = field(default_factory=Events)
     pods_of: dict[str, set[str]] = field(default_factory=dict)  # Sandbox UID -> UIDs of its Pods
     decisions: DecisionLog = field(default_factory=DecisionLog)
-    quiet: str | None = None  # UID of the Sandbox whose own write is being taken in: no reason to look at it again
+    quiet: str | None = None  # UID of the Sandbox inside `without_requeue`
     rng: Random = field(default_factory=Random)
     now_s: Callable[[], float] = time.monotonic
     wall_s: Callable[[], float] = time.time
 
     @contextmanager
     def without_requeue(self, uid: str) -> Iterator[None]:
-        """Take the answer to an own write in, without having the Sandbox looked at again because of it."""
+        """Cache the response to our own write without requeueing the Sandbox."""
         self.quiet = uid
         try:
             yield
@@ -47,10 +47,10 @@ class State:
 
     @property
     def ledger(self) -> Ledger:
-        """What every node holds."""
+        """The allocations of all nodes."""
         return self.fleet.ledger
 
     def pod_of(self, uid: str) -> PodFacts | None:
-        """Return the Pod of a Sandbox, None where the cache shows none."""
+        """Return the Pod of a Sandbox, None if the cache shows none."""
         pods = (self.streams.pods.get(pod_uid) for pod_uid in self.pods_of.get(uid, ()))
         return next((pod for pod in pods if pod is not None), None)

@@ -1,6 +1,6 @@
-"""What a change in one stream means for what is known: the fleet, the ledger, and whose Pod is whose.
+"""Applies changes from the streams to the fleet, the ledger and the index of Pods by Sandbox.
 
-Nothing here queues, wakes or writes. Controllers subscribe for that.
+Nothing here queues or writes. Controllers subscribe for that.
 """
 
 import logging
@@ -23,7 +23,7 @@ LOG = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class CapacityChange:
-    """What a NodeCapacity changed on its node: the administrator's settings; whether its view is due to be written."""
+    """The effects of a NodeCapacity update on its node."""
 
     node: FleetNode
     settings_changed: bool
@@ -33,7 +33,7 @@ class CapacityChange:
 
 @dataclass(frozen=True, slots=True)
 class NodeChange:
-    """A Node that is new or fares differently than before."""
+    """A Node was added, or its schedulability changed."""
 
     node: FleetNode
     is_new: bool
@@ -53,13 +53,13 @@ class Subscriber(Protocol):
         """The NodeCapacity of a known Node changed."""
 
     def flags_changed(self) -> None:
-        """Other flags are in force."""
+        """The flags changed."""
 
 
 class EventHandlers:
-    """Keeps one state in step with its streams, of which it hears everything first.
+    """Updates the state from its streams, before any other subscriber runs.
 
-    `seen_s` tells when a report was first seen, by our own monotonic clock: now, for whoever follows the stream.
+    `seen_s` returns the monotonic time at which a report was first seen. The default is now.
     """
 
     def __init__(self, state: State, seen_s: Callable[[ReportModel], float] | None = None) -> None:
@@ -80,14 +80,14 @@ class EventHandlers:
         self._subscribers.append(subscriber)
 
     def flags(self) -> None:
-        """Pass on that the flags have changed."""
+        """Notify the subscribers that the flags changed."""
         for subscriber in self._subscribers:
             subscriber.flags_changed()
 
     # --- Nodes and NodeCapacities ---
 
     def node(self, old: Node | None, new: Node | None) -> None:
-        """Take in a Node."""
+        """Apply a Node change to the fleet."""
         fleet = self._state.fleet
         if new is None:
             if old is not None:
@@ -106,7 +106,7 @@ class EventHandlers:
             subscriber.node_changed(NodeChange(fleet.nodes[facts.uid], known is None, was_ready != facts.ready))
 
     def capacity(self, capacity: NodeCapacity | None) -> None:
-        """Give a node its administrator's settings and its newest report."""
+        """Apply a NodeCapacity's settings and latest report to its node."""
         if capacity is None:
             return
         fleet = self._state.fleet
@@ -148,16 +148,16 @@ class EventHandlers:
     # --- Pods and their Sandboxes ---
 
     def decode_pod(self, content: bytes) -> PodFacts:
-        """Return a Pod; one that names a Sandbox of another namespace as its owner is not that Sandbox's.
+        """Decode a Pod, ignoring an owner Sandbox in another namespace.
 
-        The API server takes any owner that a Pod names, and the garbage collector removes such a Pod only later.
+        The API server accepts any owner reference, and the garbage collector removes such a Pod only later.
         """
         pod = decode_pod(content)
         owner = None if pod.owner_uid is None else self._state.streams.sandboxes.get(pod.owner_uid)
         return pod if owner is None else _disowned_elsewhere(pod, owner)
 
     def sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        """Have the Pods that were seen before the Sandbox that they name read again: the streams have no order."""
+        """Check the owner of Pods that arrived before their Sandbox, because streams have no common order."""
         if old is not None or new is None:
             return
         pods = self._state.streams.pods
@@ -167,7 +167,7 @@ class EventHandlers:
                 pods.revise(_disowned_elsewhere(pod, new))
 
     def pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
-        """Have the index and the ledger hold what a Pod holds from now on."""
+        """Apply a Pod change to the index and the ledger."""
         pod, ledger = new or old, self._state.ledger
         if pod is None:
             return
@@ -179,7 +179,7 @@ class EventHandlers:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif pod.node_name:
             ledger.pod_observed(allocation_of(pod))
-        elif old is not None and old.owner_uid is None:  # kube-scheduler may have meant to bind it where it was counted
+        elif old is not None and old.owner_uid is None:  # it may still count on its nominated node
             ledger.pod_ended(old.uid, None, old.node_name)
         ledger.pods_passed(self._state.streams.pods.resource_version)
 
@@ -198,7 +198,7 @@ class EventHandlers:
 
 
 def lost_its_owner(old: PodFacts | None, pod: PodFacts) -> TypeGuard[PodFacts]:
-    """Return whether a Pod lost its Sandbox as owner (`kubectl delete --cascade=orphan`): it is somebody else's now."""
+    """Return whether a Pod is no longer owned by its Sandbox (`kubectl delete --cascade=orphan`)."""
     return old is not None and old.owner_uid is not None and pod.owner_uid != old.owner_uid
 
 

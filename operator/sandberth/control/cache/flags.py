@@ -1,4 +1,4 @@
-"""The ConfigMap `sandberth-flags`: read at each change, swapped as a whole, and complained about where it is wrong."""
+"""Reads the ConfigMap `sandberth-flags` at each change, replaces all flags at once, and reports invalid ones."""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -14,18 +14,18 @@ from sandberth.kube import names
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"
 _UNKNOWN_SHOWN = 5
-_MOST_AT_ONCE = 1_000  # Events: it is one map, and who edits it looks for all of them
+_MOST_AT_ONCE = 1_000  # the ConfigMap's editor needs an Event for every problem
 
 
 class FlagSource:
-    """Takes in versions of the ConfigMap; `changed` is called when the flags in force differ from before."""
+    """Applies versions of the ConfigMap. Calls `changed` when the effective flags change."""
 
     def __init__(self, state: State, changed: Callable[[], None]) -> None:
         self._state = state
         self._changed = changed
-        self.version = 0  # the newest resourceVersion that was taken in
+        self.version = 0  # the last resourceVersion applied
         self._told: frozenset[tuple[str, str]] = frozenset()
-        self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # keys of the ConfigMap as it is now, by what is wrong
+        self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # kind of problem -> number of keys
         self.is_read = False
         self._show(state.flags)
 
@@ -40,7 +40,7 @@ class FlagSource:
                 self.observe(event["object"])
 
     def observe(self, body: Mapping[str, Any] | None) -> None:
-        """Take in the ConfigMap as it is now, None where it does not exist; older versions have no effect."""
+        """Apply the ConfigMap, or None if it does not exist. Older versions are ignored."""
         if body is not None:
             metadata = body["metadata"]
             if metadata["name"] != names.FLAGS_CONFIGMAP or metadata["namespace"] != self._state.settings.namespace:
@@ -60,7 +60,7 @@ class FlagSource:
             self._changed()
 
     def deleted(self, body: Mapping[str, Any]) -> None:
-        """The ConfigMap is gone: every key returns to its default. News that comes after a newer map has no effect."""
+        """Reset all flags to their defaults, unless a newer ConfigMap was already applied."""
         metadata = body["metadata"]
         version = int(metadata["resourceVersion"])
         if metadata["name"] != names.FLAGS_CONFIGMAP or metadata["namespace"] != self._state.settings.namespace:
@@ -91,7 +91,7 @@ class FlagSource:
                 continue
             LOG.warning("ConfigMap %s: %s", names.FLAGS_CONFIGMAP, message)
             self._state.metrics.flag_problems.labels(key if key in KEYS else "other", reason).inc()
-            # What is told of which version is one case: another operator that tells the same finds it told.
+            # Version and message identify the Event, so another replica does not repeat it.
             case = f"{self.version} {message}"
             state = self._state
             state.events.tell(

@@ -1,7 +1,7 @@
 """The HTTP session that kopf lists and watches with. It leaves out versions that the operator already has.
 
-kopf starts a task for each object before it asks any filter. Known versions are common: every listed object after a
-start, and the echo of each status write. Here they cost one look at their metadata.
+kopf starts a task for each object before it runs any filter. Known versions are common: every listed object after a
+start, and the echo of each status write. Here only their metadata is decoded.
 """
 
 import asyncio

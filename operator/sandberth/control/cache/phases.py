@@ -1,6 +1,6 @@
-"""How many Sandboxes are in each phase, and since when those without a place have been waiting, by reason.
+"""Counts Sandboxes by phase, and pending time by reason.
 
-Kept as the stream of Sandboxes goes, so that a look costs nothing per Sandbox.
+The counts are updated at each change, so reading them does not iterate over Sandboxes.
 """
 
 from collections import Counter
@@ -9,23 +9,23 @@ from itertools import islice
 
 from sandberth.control.cache.streams import CachedSandbox
 
-_AT_ONCE = 10  # waits of one reason that are told of in one go
+_AT_ONCE = 10  # waits returned per reason and call
 
 
 class PhaseCounts:
-    """The phases and the waits of all Sandboxes; it listens to their store.
+    """The phases and waiting times of all Sandboxes. Subscribes to their store.
 
-    A wait begins when it is first seen, by our own clock: a process that has just started knows no older one.
+    A wait begins when this process first sees it, so a restart resets it.
     """
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self.phases: Counter[str] = Counter()
         self._waits: dict[str, dict[str, float]] = {}  # reason -> UID -> since when, the longest wait first
-        self._untold: dict[str, dict[str, float]] = {}  # of these, those that nobody has been told of
+        self._untold: dict[str, dict[str, float]] = {}  # the waits that have no Event yet
 
     def changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        """Take in one change of one Sandbox."""
+        """Apply a Sandbox change to the counts."""
         old_phase, old_reason = ("", "") if old is None else (old.phase, old.waits_for)
         new_phase, new_reason = ("", "") if new is None else (new.phase, new.waits_for)
         if old_phase != new_phase:
@@ -44,13 +44,13 @@ class PhaseCounts:
             self._untold.setdefault(new_reason, {})[new.uid] = since_s
 
     def waiting(self) -> Iterator[tuple[str, int, float]]:
-        """Return reason, number and the longest wait in seconds of the Sandboxes that wait, 0 where none does now."""
+        """Yield each reason with its number of waiting Sandboxes and longest wait in seconds (0 if none)."""
         for reason, waits in self._waits.items():
             oldest = next(iter(waits.values()), None)
             yield reason, len(waits), 0.0 if oldest is None else self._now_s() - oldest
 
     def overdue(self, seconds: float) -> list[tuple[str, str]]:
-        """Return UID and reason of the untold waits of at least `seconds`: the longest first, a few of each reason."""
+        """Return UID and reason of unreported waits of at least `seconds`: a few per reason, longest first."""
         now_s = self._now_s()
         found: list[tuple[str, str]] = []
         for reason, waits in self._untold.items():
@@ -61,5 +61,5 @@ class PhaseCounts:
         return found
 
     def told(self, uid: str, reason: str) -> None:
-        """Somebody has been told of this wait."""
+        """Mark this wait as reported."""
         self._untold[reason].pop(uid, None)

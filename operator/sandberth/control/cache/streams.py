@@ -1,7 +1,7 @@
-"""The four streams that the operator lives on, each behind one `observe` port.
+"""The stores of the four watched resources, each with one `observe` method.
 
-Sandboxes, NodeCapacities and Nodes come from kopf, Pods from our own informer; lists, own writes and
-the healer enter through the same ports. The stores drop what is stale, so the sources need no order among themselves.
+Sandboxes, NodeCapacities and Nodes come from kopf, Pods from our informer. Lists, responses to writes and the resync
+use the same methods. The stores drop stale versions, so the sources need no common order.
 """
 
 import logging
@@ -25,9 +25,9 @@ from sandberth.kube.sandbox import Sandbox
 from sandberth.kube.store import Key, Store, mapping_key
 
 LOG = logging.getLogger(__name__)
-NEW = "New"  # in the place of a phase: nothing has been said of the Sandbox yet
-OTHER = "Other"  # in the place of a reason that is none of ours
-_PHASES = {phase.value: phase.value for phase in Phase}  # one string each, however many Sandboxes have it
+NEW = "New"  # phase of a Sandbox without a status
+OTHER = "Other"  # replaces an unknown reason
+_PHASES = {phase.value: phase.value for phase in Phase}  # all Sandboxes share these strings
 _REASONS = {reason.value: reason.value for reason in PlacedReason}
 
 
@@ -43,15 +43,15 @@ class CachedSandbox:
     problem: str = ""  # why the spec is left out of the content
     phase: str = NEW
     waits_for: str = ""  # the reason of a Pending Sandbox's condition Placed
-    has_whole_status: bool = True  # False: it could not be kept, and the content has an empty one in its place
+    has_whole_status: bool = True  # False: the status could not be encoded and is empty in `content`
 
     def parse(self) -> Sandbox:
-        """Return the model. Raises pydantic's ValidationError for a Sandbox that an older schema let in."""
+        """Return the model. Raises pydantic's ValidationError for a Sandbox that only an older schema accepted."""
         return Sandbox.from_object(orjson.loads(self.content))
 
 
 def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
-    """Return what is kept of a Sandbox as the API gives it: all but the managed fields."""
+    """Return the cache entry for a Sandbox: everything but the managed fields."""
     metadata = {key: value for key, value in body["metadata"].items() if key != "managedFields"}
     kept = {"metadata": metadata, "spec": body.get("spec") or {}, "status": body.get("status") or {}}
     problem, wrong = "", list[str]()
@@ -60,9 +60,9 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     except (TypeError, RecursionError):
         wrong = [part for part in ("spec", "status") if not _can_be_kept(kept[part])]
         problem = f"{' and '.join(wrong)}: nested too deeply, or a number too large: nothing that a Pod can hold"
-        content = orjson.dumps({**kept, **{part: {} for part in wrong}, "spec": {}})  # without a spec, nothing is done
+        content = orjson.dumps({**kept, **{part: {} for part in wrong}, "spec": {}})  # without a spec it is not placed
     version = int(metadata["resourceVersion"])
-    content = bytes(memoryview(content))  # what orjson returns holds up to three times its length
+    content = bytes(memoryview(content))  # orjson's buffer is up to three times as large as its content
     phase, waits_for = _phase_and_reason(kept["status"])
     return CachedSandbox(
         metadata["uid"],
@@ -78,7 +78,7 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
 
 
 def _phase_and_reason(status: object) -> tuple[str, str]:
-    """Return the phase and, of a Pending Sandbox, why it has no place; both are of few values, whatever is stored."""
+    """Return the phase, and the reason if it is Pending. Both come from fixed sets, whatever is stored."""
     if not isinstance(status, dict):
         return NEW, ""
     phase = _PHASES.get(str(status.get("phase")), NEW)
@@ -91,7 +91,7 @@ def _phase_and_reason(status: object) -> tuple[str, str]:
 
 
 def lived_seconds(seen: CachedSandbox, wall_s: float) -> float | None:
-    """Return how long a Sandbox has run by now, None where it does not say since when; 0 where clocks differ."""
+    """Return how long a Sandbox has run: None without a start time, 0 if clock skew makes it negative."""
     try:
         started_at = datetime.fromisoformat(orjson.loads(seen.content)["status"]["startedAt"])
     except (KeyError, TypeError, ValueError):
@@ -108,7 +108,7 @@ def _can_be_kept(part: object) -> bool:
 
 
 def decode_sandbox(content: bytes) -> CachedSandbox:
-    """Return what is kept of a Sandbox as JSON. Raises ValueError, KeyError or RecursionError for what is none."""
+    """Decode a Sandbox into a cache entry. Raises ValueError, KeyError or RecursionError for invalid input."""
     return cached_sandbox(decoded(content))
 
 
@@ -117,7 +117,7 @@ def _capacity_key(capacity: NodeCapacity) -> Key:
 
 
 class Streams:
-    """The newest known state of everything, and the ports through which it comes in."""
+    """The latest known version of every watched object."""
 
     def __init__(self) -> None:
         self.sandboxes: Store[CachedSandbox] = Store()
@@ -130,14 +130,14 @@ class Streams:
             "nodes": self.nodes,
             "nodecapacities": self.capacities,
         }
-        self.event_counts: Counter[str] = Counter()  # events that kopf brought, by stream: a sign of life
-        self.unreadable: Counter[str] = Counter()  # versions of objects that could not be read, or not whole, by stream
-        self._told: dict[str, str] = {}  # UID of a Node or NodeCapacity -> what was said to be wrong with it
+        self.event_counts: Counter[str] = Counter()  # events from kopf by stream, to detect a dead watch
+        self.unreadable: Counter[str] = Counter()  # partly or wholly unreadable object versions, by kind
+        self._told: dict[str, str] = {}  # UID of a Node or NodeCapacity -> last logged problem
         self.unverified: set[str] = set()  # Sandboxes that are read again before acting on them
         self.sandboxes.subscribe(self._sandbox_changed)
 
     def observe_sandbox(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Take in one state of a Sandbox."""
+        """Apply one version of a Sandbox to the cache."""
         key = mapping_key(body)
         if deleted:
             self.sandboxes.end(key)
@@ -148,7 +148,7 @@ class Streams:
             self.sandboxes.observe(seen, in_stream=False)
 
     def mark_sandboxes_unverified(self) -> None:
-        """Have every Sandbox known now read again before anything is created or deleted for it."""
+        """Require a new read of every known Sandbox before anything is created or deleted for it."""
         self.unverified.update(seen.uid for seen in self.sandboxes)
 
     def _sandbox_changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
@@ -156,7 +156,7 @@ class Streams:
             self.unverified.discard(old.uid)
 
     def observe_node(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Take in one state of a Node."""
+        """Apply one version of a Node to the cache."""
         try:
             node = convert_node(body)
         except msgspec.ValidationError as error:
@@ -166,7 +166,7 @@ class Streams:
         self.nodes.observe(node, deleted=deleted, in_stream=False)
 
     def observe_capacity(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Take in one state of a NodeCapacity."""
+        """Apply one version of a NodeCapacity to the cache."""
         if not deleted and self.capacities.has_seen(mapping_key(body)):
             return
         try:
@@ -178,7 +178,7 @@ class Streams:
         self.capacities.observe(capacity, deleted=deleted, in_stream=False)
 
     def _tell(self, kind: str, body: Mapping[str, Any], problem: str, *, deleted: bool) -> None:
-        """Log what cannot be read of an object, once for as long as it stays the same."""
+        """Log why an object is unreadable, once until the problem changes."""
         uid = body["metadata"]["uid"]
         if deleted or not problem:
             self._told.pop(uid, None)

@@ -1,1 +1,1 @@
-"""The page: what the operator knows, for people to look at. Read-only; off unless `--dashboard-port` is given."""
+"""The read-only web dashboard. It is off unless `--dashboard-port` is given."""

@@ -12,7 +12,7 @@ LENGTH = 361  # half an hour, both ends included
 
 
 class Spread(NamedTuple):
-    """How the held share of CPU differs from node to node; both are None where nothing is placed.
+    """How the allocated share of CPU varies between nodes. Both values are None if nothing is placed.
 
     `cv` is the population standard deviation over the mean, `max_over_mean` the fullest node over the mean.
     """
@@ -22,7 +22,7 @@ class Spread(NamedTuple):
 
 
 def spread_of(shares: Sequence[float]) -> Spread:
-    """Return the spread of these shares, one a node: what the metrics call imbalance."""
+    """Return the spread of the nodes' shares. The metrics call it imbalance."""
     if not any(shares):
         return Spread(None, None)
     even = evenness((), shares)
@@ -30,7 +30,7 @@ def spread_of(shares: Sequence[float]) -> Spread:
 
 
 def shares_of(fleet: Fleet) -> list[float]:
-    """Return what each node that may take Sandboxes holds by the reconciled sum, as a share of its allocatable CPU."""
+    """Return each schedulable node's reconciled CPU as a share of its allocatable CPU."""
     return [
         (node.account.held_cpu + node.account.reported_only_cpu) / node.facts.allocatable.cpu_millicores
         for node in fleet.nodes.values()
@@ -39,15 +39,15 @@ def shares_of(fleet: Fleet) -> list[float]:
 
 
 class History:
-    """The CV at fixed distances of time, oldest first; None where nothing was placed."""
+    """The CV at fixed intervals, oldest first; None if nothing was placed."""
 
     def __init__(self, length: int = LENGTH) -> None:
         self._values: deque[float | None] = deque(maxlen=length)
 
     def add(self, cv: float | None) -> None:
-        """Remember the CV of this moment."""
+        """Record the current CV."""
         self._values.append(None if cv is None else round(cv, 4))
 
     def values(self) -> Iterable[float | None]:
-        """Return what is remembered, oldest first."""
+        """Return the recorded values, oldest first."""
         return self._values

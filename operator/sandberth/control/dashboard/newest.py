@@ -1,11 +1,11 @@
-"""The newest snapshot, made at most once in an interval and only when somebody asks for it."""
+"""Builds the snapshot on demand, at most once per interval."""
 
 from collections.abc import Callable
 from math import inf
 
 
 class Newest:
-    """One encoded snapshot for all who look: `compose` is called where the last one is an interval old or more."""
+    """One encoded snapshot for all browsers. Calls `compose` if it is at least one interval old."""
 
     def __init__(self, compose: Callable[[], bytes], now_s: Callable[[], float], interval_seconds: float = 1.0) -> None:
         self._compose = compose
@@ -15,7 +15,7 @@ class Newest:
         self._message = b""
 
     def message(self) -> bytes:
-        """Return the newest snapshot, made now where it is time for another."""
+        """Return the snapshot, rebuilt if it has expired."""
         now_s = self._now_s()
         if now_s - self._made_at_s >= self._interval_seconds:
             self._made_at_s = now_s
@@ -23,5 +23,5 @@ class Newest:
         return self._message
 
     def seconds_to_next(self) -> float:
-        """Return how long the one that was returned last stays the newest."""
+        """Return the time until the snapshot expires."""
         return max(0.0, self._made_at_s + self._interval_seconds - self._now_s())

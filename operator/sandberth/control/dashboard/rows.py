@@ -1,4 +1,4 @@
-"""One row a node, as the page draws it. Pure: plain numbers from the fleet, and a clock that comes in as a number."""
+"""Computes one dashboard row per node, without I/O or a clock."""
 
 from typing import NamedTuple
 
@@ -9,11 +9,11 @@ from sandberth.core.report import Report
 
 
 class Row(NamedTuple):
-    """One node. CPU in millicores, memory in bytes; None where no report says.
+    """One node. CPU in millicores, memory in bytes; None if not reported.
 
-    `confirmed`, `unconfirmed` and `in_progress` add up to the reconciled sum: what the last report covers, what was
-    created since, and what is being created. `reported` is what the last report itself says is allocated: it differs
-    from `confirmed` by what has ended since, and is all that the metrics view sees.
+    `confirmed` (in the last report), `unconfirmed` (created since) and `in_progress` (being created) add up to the
+    reconciled sum. `reported` is the last report's allocated CPU, which the metrics mode uses. Unlike `confirmed`, it
+    includes sandboxes that have ended since.
     """
 
     name: str
@@ -35,12 +35,12 @@ class Row(NamedTuple):
 
 
 FIELDS = Row._fields
-_LARGEST = 2**63 - 1  # JSON is written with no larger number; a node that lies may claim any
+_LARGEST = 2**63 - 1  # the JSON encoder's limit, which a wrong report may exceed
 _Sums = tuple[int, int, int, int | None]  # confirmed, unconfirmed, in progress, reported
 
 
 class Rows:
-    """Makes the rows of a fleet; what a node holds is added up anew only where it has changed since the last time."""
+    """Builds the rows of a fleet. Recomputes a node's sums only if the node changed."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[bytes, Report | None, _Sums]] = {}  # Node UID -> (block, report) and the sums
@@ -53,7 +53,7 @@ class Rows:
         return rows
 
     def _sums(self, node: Node, known: dict[str, tuple[bytes, Report | None, _Sums]]) -> _Sums:
-        # The block is made anew by every change of the account, and the report decides what is confirmed.
+        # Every change of the account replaces the block, and the report decides what is confirmed.
         account = node.account
         last = known.get(node.facts.uid)
         if last is None or last[0] is not account.block or last[1] is not account.report:

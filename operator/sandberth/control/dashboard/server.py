@@ -1,7 +1,7 @@
-"""Serves the page and its events, and nothing else: GET only, to browsers that were led here by its address.
+"""Serves the dashboard and its event stream, for GET requests only.
 
-A browser reaches 127.0.0.1 from any web site that it shows. So a request must name this host by an address or as
-localhost (a site that rebinds its own name to 127.0.0.1 does not), and must not come from another site's page.
+Any web site can make a browser connect to 127.0.0.1. So the Host header must be an IP address or localhost, which
+prevents DNS rebinding, and the request must not come from another site.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from sandberth.control.dashboard.newest import Newest
 from sandberth.core.errors import SandberthError
 
 MOST_WATCHERS = 16
-_SLOW_SECONDS = 10.0  # a browser that takes no byte for so long is dropped, and comes back when it can
+_SLOW_SECONDS = 10.0  # a browser that reads nothing for this long is dropped, and reconnects
 _STOP_SECONDS = 0.1
 _OWN_FETCHES = frozenset({"same-origin", "none"})
 _INLINE = re.compile(r"<(script|style)>(.*?)</\1>", re.DOTALL)
@@ -36,9 +36,9 @@ _HEADERS = {
 
 
 class DashboardServer:
-    """Serves `page` at / and a stream of snapshots at /events, to sixteen browsers at once; `port` is the one it got.
+    """Serves `page` at / and snapshots at /events, to at most sixteen browsers. `port` is the bound port.
 
-    A slow browser misses snapshots and then gets the newest one; it keeps nobody else waiting.
+    A slow browser skips snapshots and does not delay the others.
     """
 
     def __init__(self, compose: Callable[[], bytes], *, now_s: Callable[[], float], page: str | None = None) -> None:
@@ -52,11 +52,11 @@ class DashboardServer:
         app.on_response_prepare.append(self._add_headers)
         app.router.add_get("/", self._show, allow_head=False)
         app.router.add_get("/events", self._stream, allow_head=False)
-        # A browser that goes gives its place up at once, not with the next write to it.
+        # Cancellation frees a disconnected browser's slot at once, not at the next write.
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=_STOP_SECONDS, handler_cancellation=True)
 
     async def start(self, host: str, port: int) -> None:
-        """Listen; port 0 takes any free one. Raises SandberthError where the port is taken."""
+        """Listen; port 0 takes any free one. Raises SandberthError if the port is taken."""
         self._host = host
         await self._runner.setup()
         site = web.TCPSite(self._runner, host, port)
@@ -69,7 +69,7 @@ class DashboardServer:
         self.port = self._runner.addresses[0][1]
 
     async def stop(self) -> None:
-        """Close the server, whoever looks on."""
+        """Close the server and all connections."""
         await self._runner.cleanup()
 
     @web.middleware
@@ -104,7 +104,7 @@ class DashboardServer:
             if request.transport is not None:
                 request.transport.abort()
         except ConnectionError:
-            pass  # gone
+            pass  # the browser disconnected
         finally:
             self.watchers -= 1
         return response
@@ -137,7 +137,7 @@ def policy_of(page: str) -> str:
 
 
 def is_own_host(host: str, configured: str) -> bool:
-    """Tell whether a Host header names this server by an address, as localhost, or as `--dashboard-host` does."""
+    """Return whether a Host header is an IP address, localhost, or the value of `--dashboard-host`."""
     try:
         name = urlsplit(f"//{host}").hostname
     except ValueError:

@@ -1,7 +1,7 @@
-"""What the page shows of one moment, as plain data. Pure: no I/O, no clock.
+"""The dashboard's data at one moment, without I/O or a clock.
 
-Of a Sandbox it holds the name, the node and the decision. What its program is given (command, env, annotations) stays
-out: whoever may look at the page need not be somebody who may read Sandboxes.
+It has a Sandbox's name, node and decision, but not its command, env or annotations. Viewers of the dashboard may lack
+permission to read Sandboxes.
 """
 
 from collections import Counter
@@ -22,9 +22,9 @@ _MEANINGS = {field.alias or name: field.description or "" for name, field in Fla
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """The process that tells: `started` names one life of it, so that a page notices a restart.
+    """The serving process. `started` is unique to one run, so the dashboard can detect a restart.
 
-    `role` is leading, standby (then `leader` says who leads, as far as that is known) or starting.
+    `role` is leading, standby or starting. On standby, `leader` names the leader if it is known.
     """
 
     version: str
@@ -36,7 +36,7 @@ class Process:
 
 @dataclass(frozen=True, slots=True)
 class Queues:
-    """What waits: for a worker, and for room on a node."""
+    """How many Sandboxes wait for a worker, and how many for capacity."""
 
     queued: int
     waiting: int
@@ -53,7 +53,7 @@ def snapshot(
     entries: Iterable[Entry],
     history_interval_seconds: float,
 ) -> dict[str, Any]:
-    """Return one moment; lists are complete but for `stale.names`, which ends after twenty."""
+    """Return a snapshot. Only `stale.names` is truncated, after twenty names."""
     stale = [row.name for row in rows if row.fresh != FreshReason.REPORTED]
     return {
         "process": {

@@ -1,4 +1,4 @@
-"""From the running operator to the page: what it is asked for once a second at most, and the CV that it remembers."""
+"""Connects the dashboard to the operator's state: at most one snapshot a second, and the CV history."""
 
 import asyncio
 import uuid
@@ -15,7 +15,7 @@ from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 
 
 class Page:
-    """The page of one operator process; `role` and `leader` say who leads, `queues` what waits."""
+    """The dashboard of one operator process."""
 
     def __init__(
         self, state: State, *, role: Callable[[], str], leader: Callable[[], str], queues: Callable[[], Queues]
@@ -31,13 +31,13 @@ class Page:
         self.server = DashboardServer(self.compose, now_s=state.now_s)
 
     async def remember(self) -> None:
-        """Note the CV every five seconds until cancelled, so that who looks later sees how it came about."""
+        """Record the CV every five seconds until cancelled, so a newly opened dashboard has a history."""
         while True:
             self._history.add(spread_of(shares_of(self._state.fleet)).cv)
             await asyncio.sleep(INTERVAL_SECONDS)
 
     def compose(self) -> bytes:
-        """Return this moment as JSON."""
+        """Return the current snapshot as JSON."""
         state = self._state
         now_s = state.now_s()
         process = Process(__version__, self._started, self._role(), self._leader(), int(now_s - self._started_s))

@@ -1,8 +1,8 @@
-"""Who leads: the decisions of one candidate for a Lease, from what it has seen of it and its own clock.
+"""The state machine of one candidate for a Lease, without I/O or a clock.
 
-No I/O and no clock in here. A holder renews; the others call a Lease expired when *they* have seen no change of it for
-its duration, so no clock of another machine is compared. A holder counts its own time from before its last successful
-renewal was sent, and only four fifths of the duration: it has left before anybody else may take the Lease.
+The holder renews the Lease. Others consider it expired when they have seen no change for its duration, so clocks of
+different machines are never compared. The holder leads for four fifths of the duration, counted from before it sent its
+last successful renewal. It therefore exits before another candidate may take the Lease.
 
 Source: the semantics of client-go's leaderelection.
 """
@@ -13,7 +13,7 @@ from math import inf
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """What follows from the duration of a Lease, in seconds."""
+    """Intervals derived from the Lease duration, in seconds."""
 
     duration_seconds: float
 
@@ -24,7 +24,7 @@ class Timing:
 
     @property
     def deadline_seconds(self) -> float:
-        """So long after the start of its last renewal a holder may write; it then leaves."""
+        """How long the holder may write after the start of its last renewal. Then it exits."""
         return self.duration_seconds * 4 / 5
 
     @property
@@ -37,7 +37,7 @@ class Timing:
 
     @property
     def look_seconds(self) -> float:
-        """From one look of a candidate at a Lease that somebody holds to the next."""
+        """Between two reads of a Lease that another candidate holds."""
         return min(1.0, self.duration_seconds / 10)
 
     @property
@@ -48,7 +48,7 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A Lease as the server has it; `version` changes with every write, `holder` is "" when it was given up."""
+    """A stored Lease. `version` changes with every write; `holder` is "" after a release."""
 
     version: str
     holder: str
@@ -57,19 +57,19 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Nothing to do for so long."""
+    """Do nothing for this long."""
 
     seconds: float
 
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """See what the Lease says by a consistent read."""
+    """Read the Lease consistently."""
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Make the Lease ours, or renew it: replace `over`, that very version, or create it where `over` is None."""
+    """Acquire or renew the Lease: replace exactly the version `over`, or create it if `over` is None."""
 
     over: Record | None
 
@@ -85,17 +85,17 @@ Step = Wait | Read | Write | Leave
 
 
 class Candidate:
-    """One process that wants to lead. `next` says what to do; each answer comes back through one of the others."""
+    """One candidate. `next` returns the next step; the other methods receive its result."""
 
     def __init__(self, identity: str, timing: Timing) -> None:
         self.identity = identity
         self.timing = timing
         self.leads = False
-        self.valid_until_s = -inf  # while leading: from then on nothing may be written
+        self.valid_until_s = -inf  # the leader must not write after this time
         self._record: Record | None = None
         self._was_read = False
-        self._is_current = False  # whether `_record` is what the last answer showed
-        self._expiry_s = -inf  # when the Lease counts as expired unless it is seen to change before
+        self._is_current = False  # whether `_record` comes from the last response
+        self._expiry_s = -inf  # when the Lease expires unless it changes
         self._next_try_s = -inf
 
     def next(self, now_s: float) -> Step:
@@ -106,16 +106,16 @@ class Candidate:
             return Wait(self._next_try_s - now_s)
         if not self._is_current:
             return Read()
-        self._is_current = False  # whatever comes of it, the next decision needs a new look
+        self._is_current = False  # the next decision always needs a new read
         if self._is_free(now_s):
             return Write(self._record)
         self._next_try_s = min(now_s + self.timing.look_seconds, self._expiry_s)
         return Wait(self._next_try_s - now_s)
 
     def seen(self, record: Record | None, now_s: float) -> None:
-        """A read was answered, at `now_s`; None where there is no Lease."""
+        """Record the response to a read; None if there is no Lease."""
         if not self._was_read or record != self._record:
-            # A Lease deleted under its holder is given as long as one that fell silent: that holder may still write.
+            # The holder of a deleted Lease may still write, so wait for the full duration.
             last = record or self._record
             held = last is not None and last.holder != ""
             self._expiry_s = now_s + (last.duration_seconds if last is not None and held else 0.0)
@@ -123,14 +123,14 @@ class Candidate:
         self._record = record
 
     def written(self, record: Record, sent_at_s: float) -> None:
-        """Our write was carried out, as its answer or a later read says; `sent_at_s` is a moment before it was sent."""
+        """Record a write that its response or a later read confirmed. `sent_at_s` is from before it was sent."""
         self._record = record
         self._was_read = self._is_current = self.leads = True
         self.valid_until_s = sent_at_s + self.timing.deadline_seconds
         self._next_try_s = sent_at_s + self.timing.renew_seconds
 
     def failed(self, now_s: float) -> None:
-        """A request failed, or its outcome is unknown, or somebody else was faster: look again soon."""
+        """Schedule a new read after a failure, an unknown outcome or a conflict."""
         self._is_current = False
         self._next_try_s = now_s + self.timing.retry_seconds
 
@@ -146,5 +146,5 @@ class Candidate:
         return Write(self._record)
 
     def _is_free(self, now_s: float) -> bool:
-        """Return whether the Lease may be taken: given up, expired by our own clock, or ours by an unanswered write."""
+        """Return whether the Lease is released, expired by our clock, or ours after an unanswered write."""
         return (self._record is not None and self._record.holder in {"", self.identity}) or now_s >= self._expiry_s

@@ -1,6 +1,6 @@
-"""Takes part in the election: reads and writes the Lease as the candidate decides, and gives it up at the end.
+"""Reads and writes the Lease as the candidate decides, and releases it at shutdown.
 
-Its requests have a client of their own, with short limits, so that they neither queue behind the work nor hang.
+It uses a separate client with short timeouts, so its requests neither queue behind others nor hang.
 """
 
 import asyncio
@@ -24,17 +24,17 @@ from sandberth.kube.paths import lease_path
 
 LOG = logging.getLogger(__name__)
 _API_VERSION = "coordination.k8s.io/v1"
-_RELEASED_SECONDS = 1  # the API takes no 0; nobody waits for it, the holder being empty
+_RELEASED_SECONDS = 1  # the API rejects 0; with an empty holder no candidate waits for it
 _RELEASES = 3
 
 
 def new_identity() -> str:
-    """Return a name for this process that no other one has, nor this machine's next: it begins with the host's."""
+    """Return a unique name for this process that begins with the host name."""
     return f"{socket.gethostname()}_{uuid4()}"
 
 
 class Election:
-    """One process's part in it. `trouble` says why the server refuses it the Lease, None while it does not."""
+    """One process's part in the election. `trouble` says why it cannot access the Lease, or is None."""
 
     def __init__(
         self,
@@ -59,8 +59,8 @@ class Election:
         self._leave = leave
         self._now_s = now_s
         self._sleep = sleep
-        self._body: dict[str, Any] = {}  # the Lease as last answered: what others wrote into it stays
-        self._told_holder: str | None = None  # whom the log named last
+        self._body: dict[str, Any] = {}  # the last response, kept to preserve other writers' fields
+        self._told_holder: str | None = None
         self._is_failing = False
         self._sent_at_s = 0.0
         self._sent_time = ""  # the renewTime of our newest write, by which a read recognises it; "" before the first
@@ -68,11 +68,11 @@ class Election:
 
     @property
     def holder(self) -> str:
-        """Return who held the Lease when it was last read or written, "" for nobody."""
+        """Return the holder at the last read or write, or ""."""
         return (self._body.get("spec") or {}).get("holderIdentity") or ""
 
     async def run(self) -> None:
-        """Take part until cancelled. The process ends where leadership is lost."""
+        """Run until cancelled. The process exits if it loses leadership."""
         self._task = asyncio.current_task()
         while True:
             step = self.candidate.next(self._now_s())
@@ -91,9 +91,9 @@ class Election:
                 self._failed(error)
 
     async def release(self) -> None:
-        """Give the Lease up, so that the next one need not wait; call it when nothing is written any more."""
+        """Release the Lease, so the next leader need not wait. Call it after the last write."""
         if self._task is not None:
-            self._task.cancel()  # a renewal under way would cross this
+            self._task.cancel()  # a renewal in flight would race with the release
         if not self._sent_time:
             return
         try:
@@ -124,7 +124,7 @@ class Election:
         self.trouble = None
         self.candidate.seen(_record(body, self.candidate.timing) if body else None, self._now_s())
         if self.holder == self.candidate.identity and body["spec"].get("renewTime") == self._sent_time:
-            self._note_written()  # its answer was lost
+            self._note_written()  # the write's response was lost
         if self.holder != self._told_holder and not self.candidate.leads:
             self._told_holder = self.holder
             LOG.info("Standing by: the Lease is held by %s.", self.holder or "nobody")
@@ -156,7 +156,7 @@ class Election:
             self._body = whole_object(answer, "PUT", self._path)
 
     def _spec(self, holder: str, seconds: int) -> dict[str, Any]:
-        """Return the Lease's spec with this holder; the times in it are for people, nobody compares them."""
+        """Return the Lease's spec with this holder. Its timestamps are informational only."""
         old = self._body.get("spec") or {}
         now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
         spec = {**old, "holderIdentity": holder, "leaseDurationSeconds": seconds, "renewTime": now}
@@ -168,7 +168,7 @@ class Election:
     def _failed(self, error: SandberthError) -> None:
         self.candidate.failed(self._now_s())
         if isinstance(error, ApiError) and (error.conflict or error.already_exists):
-            return  # another was faster: the next look shows who
+            return  # another candidate was faster
         self._metrics.lease_errors.inc()
         if isinstance(error, ApiError) and error.status in {401, 403}:
             self.trouble = f"the Lease {names.OPERATOR_LEASE} is refused: {error}"

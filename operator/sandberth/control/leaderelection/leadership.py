@@ -1,4 +1,4 @@
-"""The permission to write: asked for before every write, and gone by the clock, whatever else the process does."""
+"""The permission to write. It is checked before every write and expires by the clock alone."""
 
 import asyncio
 import time
@@ -18,7 +18,7 @@ def clock() -> float:
 
 
 class Leadership:
-    """Whether this process may write now. Without an election it always may; with one, not before `extend`."""
+    """Whether this process may write now: always without an election, else only after `extend`."""
 
     def __init__(self, *, elected: bool, now_s: Callable[[], float] = clock) -> None:
         self.is_elected = elected
@@ -36,12 +36,12 @@ class Leadership:
 
     @property
     def seconds_left(self) -> float:
-        """How long this process may write on if nothing is renewed; 0 or less when it may not."""
+        """How long this process may write without a renewal; 0 or less if it may not."""
         return -inf if self._is_over else self._valid_until_s - self._now_s()
 
     @property
     def is_over(self) -> bool:
-        """Whether it was given up in good order."""
+        """Whether leadership was ended on purpose."""
         return self._is_over
 
     async def begun(self) -> None:
@@ -54,7 +54,7 @@ class Leadership:
         self._begun.set()
 
     def end(self) -> None:
-        """Let nothing be written from here on, for ever."""
+        """Forbid all further writes."""
         self._is_over = True
 
     def check(self) -> None:

@@ -1,7 +1,7 @@
-"""Ends the process when its leadership runs out, from a thread of its own: also when the event loop is stuck.
+"""Ends the process when its leadership expires. It runs in a thread, so it works if the event loop is stuck.
 
-After SIGSTOP and SIGCONT this thread and the event loop wake together. What the loop does in that moment meets the
-check before every write; a moment later the process is gone.
+After SIGSTOP and SIGCONT the thread and the loop resume together. Until the process exits, the check before every write
+stops the loop's writes.
 """
 
 import logging
@@ -17,12 +17,12 @@ _LAST_WORDS_SECONDS = 0.2
 
 
 def watch(leadership: Leadership) -> None:
-    """Start to watch; from the first moment at which the leadership does not hold, the process has milliseconds."""
+    """Start the watchdog. It ends the process within milliseconds after leadership expires."""
     threading.Thread(target=_watch, args=(leadership,), name="watchdog", daemon=True).start()
 
 
 def leave_at_once(reason: str) -> None:
-    """End the process with exit code 1; the log line may get lost where stderr blocks, the end may not."""
+    """Exit with code 1, even if stderr blocks and the log line is lost."""
     words = threading.Thread(target=LOG.critical, args=("The operator leaves at once: %s.", reason), daemon=True)
     words.start()
     words.join(_LAST_WORDS_SECONDS)
@@ -34,5 +34,5 @@ def _watch(leadership: Leadership) -> None:
         left = leadership.seconds_left
         if left > 0:
             time.sleep(min(left, _LOOK_SECONDS))
-        elif not leadership.is_over:  # it may have ended in good order since the line above
+        elif not leadership.is_over:  # a shutdown may have ended it since the last check
             leave_at_once("its Lease was not renewed in time")

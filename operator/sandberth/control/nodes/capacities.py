@@ -1,4 +1,4 @@
-"""NodeCapacities: one for each Node, owned by it; and the operator's view of the node, written when it changed."""
+"""Creates one NodeCapacity for each Node, owned by it, and writes its `status.view` and conditions."""
 
 import logging
 from datetime import datetime
@@ -31,7 +31,7 @@ _SCHEDULABLE = {
 
 
 class Capacities:
-    """Keeps the NodeCapacity objects in step with the Nodes; `queue` takes names of Nodes."""
+    """Keeps NodeCapacities in sync with Nodes. `queue` holds Node names."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -39,17 +39,17 @@ class Capacities:
         self.queue: WorkQueue[str] = WorkQueue(self.ensure)
 
     async def ensure(self, name: str) -> None:
-        """Make the NodeCapacity of a Node, and remake one that belongs to another Node's UID."""
+        """Create a Node's NodeCapacity, or recreate it if its owner UID differs."""
         node = self._state.fleet.by_name(name)
         if node is None:
             self._errors.pop(name, None)
-            return  # gone with its Node: the garbage collector takes the object by its owner
+            return  # the garbage collector deletes it with its Node
         capacity = self._state.streams.capacities.by_name("", name)
         try:
             if capacity is not None and capacity.owner_node_uid != node.facts.uid:
                 current = await self._state.api.get(node_path(name))
                 if current is None or current["metadata"]["uid"] != node.facts.uid:
-                    return  # the object may be right, and the Node that we know the old one: its stream will tell
+                    return  # our cached Node may be outdated; the watch will update it
                 await self._state.api.delete_capacity(name, capacity.uid)
                 self._state.streams.capacities.observe(capacity, deleted=True, in_stream=False)
                 capacity = None
@@ -83,13 +83,13 @@ class Capacities:
             if found is None:
                 raise
             created = found
-            self.queue.add_after(name, 0.1)  # whose it is, the next look decides
+            self.queue.add_after(name, 0.1)  # the next pass checks its owner
         self._state.streams.observe_capacity(created)
 
     async def write_view(self, node: Node, now: datetime) -> bool:
-        """Write what the operator believes of a node where it differs from what stands there; return whether it did.
+        """Write a node's view and conditions if they differ from the stored ones; return whether they did.
 
-        Raises ApiError or Unreachable. After a conflict the newest version is known for the next call.
+        Raises ApiError or Unreachable. After a conflict it caches the latest version for the next call.
         """
         capacity = self._state.streams.capacities.by_name("", node.facts.name)
         if capacity is None or capacity.owner_node_uid != node.facts.uid:

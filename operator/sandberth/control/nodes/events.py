@@ -10,7 +10,7 @@ ZOMBIES = "Zombies"
 
 
 def report_orphans(state: State, node: Node) -> None:
-    """Tell of a node that still runs sandboxes whose Pods are gone; one beyond what may be told now comes later."""
+    """Record an Event about a node's orphaned sandboxes. If rate-limited, a later call records it."""
     count = node.account.zombies
     if not count:
         return

@@ -1,7 +1,7 @@
-"""The figures of every node, as text that Prometheus reads.
+"""Per-node metrics in the Prometheus text format, for existing nodes only.
 
-A thousand nodes have some twenty thousand figures. The library takes a sixth of a second to write them, in which the
-operator does nothing else; this takes a tenth of that. Only nodes that exist are told of.
+A thousand nodes have about twenty thousand series. prometheus_client blocks the event loop for a sixth of a second to
+format them; this module takes a tenth of that.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,12 +24,12 @@ class Look:
     accounted: Resources
     unconfirmed: Resources
     now_s: float
-    overcommit_percent: int  # where the node has none of its own
+    overcommit_percent: int  # the default for nodes without their own
 
 
 @dataclass(frozen=True, slots=True)
 class NodeMetric:
-    """One gauge; `value` is None where a node has no such figure."""
+    """One gauge; `value` returns None if a node has no such value."""
 
     name: str
     text: str
@@ -149,7 +149,7 @@ NODE_METRICS: Final = (
 
 
 def exposition(fleet: Fleet, now_s: float, parameters: Parameters) -> str:
-    """Return the figures of all nodes in the text format of Prometheus."""
+    """Return the metrics of all nodes in the Prometheus text format."""
     looks = [
         (f'{{node="{_escaped(node.facts.name)}"}}', _look(node, now_s, parameters)) for node in fleet.nodes.values()
     ]

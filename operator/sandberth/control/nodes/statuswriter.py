@@ -22,8 +22,8 @@ TICK_SECONDS = 0.25
 _TICKS_PER_ROUND = 40
 _WRITES_AT_ONCE = 8
 _LOAD_WRITES_PER_TICK = 4
-_BURST_PODS, _BURST_SECONDS = 20, 3.0  # more Pods than this come or go within this time
-_BACKLOG = 16  # Sandboxes without a status, from which the round pauses
+_BURST_PODS, _BURST_SECONDS = 20, 3.0  # a burst adds or removes more Pods than this within this time
+_BACKLOG = 16  # this many Sandboxes without a status pause the round
 _LONGEST_PAUSE_SECONDS = 30.0
 
 
@@ -91,7 +91,7 @@ class NodeStatusWriter:
             return False
         report_orphans(self._state, node)
         if node.account.in_progress:
-            self.load_changed(uid)  # the answer to a create may come after its Pod's event
+            self.load_changed(uid)  # the response to a create may come after its Pod's event
         try:
             return await self._capacities.write_view(node, utc(self._state.wall_s()))
         except SandberthError as error:

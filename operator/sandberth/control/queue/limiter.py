@@ -1,7 +1,7 @@
-"""How many requests of one sort are under way at once: as many as the API server answers well.
+"""An adaptive concurrency limit for one kind of request.
 
-More by one a round while answers come quickly, half as many when the server says that it is busy (TCP's additive
-increase, multiplicative decrease): what it cannot take now waits here, where its order is fair, and not in the server.
+The limit grows by one per round of fast responses and halves when the API server is busy (TCP's additive increase,
+multiplicative decrease). Excess requests wait here, in a fair order, and not in the server.
 """
 
 import asyncio
@@ -13,13 +13,13 @@ from types import TracebackType
 _SLOW_SECONDS = 1.0
 _SLOWER = 0.8
 _BUSY = 0.5
-_ONE_STEP_SECONDS = 0.25  # answers to requests that were sent together are one piece of news
+_ONE_STEP_SECONDS = 0.25  # responses to concurrent requests lower the limit only once
 
 
 class Limiter:
-    """A gate that lets at most `limit` through at once, between `least` and `most`; an async context manager.
+    """An async context manager that admits `limit` requests at once, between `least` and `most`.
 
-    `clock` gives seconds; `answered` says how the last request went.
+    `clock` returns seconds. Call `answered` after each request.
     """
 
     def __init__(self, most: int, *, least: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
@@ -32,7 +32,7 @@ class Limiter:
 
     @property
     def asked_for(self) -> int:
-        """How many are under way or wait to be let in."""
+        """The number of requests in flight or waiting."""
         return self.under_way + len(self._waiting)
 
     async def __aenter__(self) -> None:
@@ -42,7 +42,7 @@ class Limiter:
             try:
                 await turn
             except asyncio.CancelledError:
-                self._let_in()  # a turn that was given to this one is not lost
+                self._let_in()  # pass a granted slot on to the next waiter
                 raise
         self.under_way += 1
 
@@ -53,7 +53,7 @@ class Limiter:
         self._let_in()
 
     def answered(self, seconds: float, *, busy: bool = False) -> None:
-        """Learn how long an answer took, and whether it was that the server is too busy (or none at all)."""
+        """Adjust the limit to a request's duration. `busy` means overload or no response."""
         if not busy and seconds <= _SLOW_SECONDS:
             self.limit = min(float(self.most), self.limit + 1 / self.limit)
             self._let_in()

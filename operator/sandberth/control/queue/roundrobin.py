@@ -1,4 +1,4 @@
-"""Who comes next: the oldest of each tenant, tenant after tenant, so that nobody waits behind another's thousands."""
+"""FIFO queue, round-robin over tenants (namespaces)."""
 
 from collections import deque
 from collections.abc import Hashable
@@ -8,28 +8,28 @@ K = TypeVar("K", bound=Hashable)
 
 
 class RoundRobinQueue(Generic[K]):
-    """Keys in the order in which their turns come; how long one tenant's part is makes no difference to the others."""
+    """A queue in which one tenant's backlog does not delay the others."""
 
     def __init__(self) -> None:
-        self._parts: dict[str, deque[K]] = {}  # in the order of their turns
+        self._parts: dict[str, deque[K]] = {}  # in round-robin order
         self._length = 0
 
     def __len__(self) -> int:
         return self._length
 
     def push(self, key: K, tenant: str) -> None:
-        """Have a key wait behind the others of its tenant."""
+        """Append a key to its tenant's queue."""
         self._parts.setdefault(tenant, deque()).append(key)
         self._length += 1
 
     def pop(self) -> K:
-        """Take the oldest key of the tenant whose turn it is. Raises IndexError where nobody waits."""
+        """Remove and return the next tenant's oldest key. Raises IndexError if the queue is empty."""
         if not self._length:
             raise IndexError("nobody waits")
         tenant = next(iter(self._parts))
         part = self._parts.pop(tenant)
         key = part.popleft()
         if part:
-            self._parts[tenant] = part  # its next turn comes after everyone else's
+            self._parts[tenant] = part  # reinserting moves the tenant to the back
         self._length -= 1
         return key

@@ -1,18 +1,18 @@
-"""Sandboxes without an eligible node, in the order in which they came, grouped by what they ask for.
+"""Sandboxes without an eligible node, in arrival order, grouped by requirements.
 
-When something changes that could help, only the first of each group is tried again, and each success brings on the
-next: a thousand Sandboxes that wait for the same room cost one decision per change, not a thousand.
+A change that could help retries only the first of each group, and each success the next. So a thousand equal Sandboxes
+cost one decision per change.
 """
 
 import asyncio
 from collections.abc import Callable, Hashable
 
 _WAKE_DELAY_SECONDS = 0.05
-_TRIES_A_SECOND = 100  # in a full cluster each is a look at every node, and Pods end all the time
+_TRIES_A_SECOND = 100  # in a full cluster each try checks every node, and Pods end all the time
 
 
 class Waiting:
-    """The waiting Sandboxes by UID; `enqueue` has one of them tried again."""
+    """The waiting Sandboxes by UID. `enqueue` retries one."""
 
     def __init__(self, enqueue: Callable[[str], None]) -> None:
         self._enqueue = enqueue
@@ -28,7 +28,7 @@ class Waiting:
         return uid in self._group_of
 
     def add(self, uid: str, group: Hashable) -> None:
-        """Have a Sandbox wait behind the others that ask for the same; one that waits already keeps its turn."""
+        """Append a Sandbox to its group. If it is already there, it keeps its position."""
         if self._group_of.get(uid) == group:
             return
         self.remove(uid)
@@ -36,9 +36,9 @@ class Waiting:
         self._group_of[uid] = group
 
     def remove(self, uid: str) -> Hashable | None:
-        """Forget a Sandbox that waits no more; return its group where it did wait.
+        """Remove a Sandbox; return its group if it was waiting.
 
-        The next one is tried if this was the first: it may have taken a wake-up with it.
+        If it was the first, retry the next, because it may have consumed a wake-up.
         """
         group = self._group_of.pop(uid, None)
         if group is None:
@@ -53,16 +53,13 @@ class Waiting:
         return group
 
     def placed(self, uid: str) -> None:
-        """A Sandbox found its node: the next that asks for the same may find one too."""
+        """Remove a placed Sandbox and retry the next of its group."""
         group = self.remove(uid)
         if group is not None:
             self._try_first(group)
 
     def wake_soon(self) -> None:
-        """Something changed that could help: wake, once for all the changes of a moment.
-
-        The more groups were tried, the longer that moment is.
-        """
+        """Schedule one `wake` for a batch of changes. The delay grows with the number of groups."""
         if not self._wake_is_due:
             self._wake_is_due = True
             loop = asyncio.get_running_loop()

@@ -1,8 +1,7 @@
-"""Brings one Sandbox to where it should be, from whatever state it is found in.
+"""Reconciles one Sandbox at a time, from any state.
 
-Level-triggered: every call looks at the newest Sandbox and Pod and does the one next thing. Each branch ends in a
-status that is written only if it differs, so calling it again changes nothing. A new attempt starts only once the
-end of the last one stands in the status.
+Level-triggered: every call reads the latest Sandbox and Pod and takes one step. The status is written only if it
+differs, so repeating a call changes nothing. A new attempt starts only after the status records the end of the last.
 """
 
 import logging
@@ -80,10 +79,10 @@ class SandboxController:
         self.queue.close()
 
     async def run(self) -> None:
-        """Work until cancelled. Creates, statuses and deletes have workers of their own: no flood holds up the others.
+        """Work until cancelled. Creates, statuses and deletes have separate workers, so none blocks the others.
 
-        Most are for creates: what a busy API server does first goes by how many requests of each sort it has. That a
-        Pod is there and does not run yet matters least, and is soon outdated.
+        Creates get the most, because a busy API server serves each kind in proportion to its requests. The status
+        Starting gets the fewest: it matters least and is soon outdated.
         """
         quarter, few = (max(1, self._state.settings.concurrency // part) for part in (4, 24))
         api = self._state.api
@@ -97,7 +96,7 @@ class SandboxController:
         )
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
-        """Return what there is to do for a Sandbox, by and large, and whose it is."""
+        """Return the worker pool for a Sandbox's likely next step, and its namespace."""
         seen, pod = self._state.streams.sandboxes.get(uid), self._state.pod_of(uid)
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace
@@ -138,14 +137,14 @@ class SandboxController:
             self._wake_waiting()
 
     def _only_goes(self, owner_uid: str, pod: PodFacts | None) -> bool:
-        """Return whether a Pod just follows its Sandbox out: there is nothing to do for it before it is gone."""
+        """Return whether a deleted Sandbox's Pod is terminating, and so needs no work until it is gone."""
         if pod is None or not pod.deleting or owner_uid in self._state.streams.sandboxes:
             return False
         memory = self.memories.get(owner_uid)
         return memory is None or memory.attempt is None
 
     def _frees(self, old: PodFacts | None, new: PodFacts | None) -> bool:
-        """Return whether a Pod that lives on leaves room: resized, bound elsewhere, or not starting any more."""
+        """Return whether a live Pod may have freed capacity: resized, bound elsewhere, or no longer starting."""
         if old is None or new is None:
             return False
         return (old.requests, old.node_name) != (new.requests, new.node_name) or (
@@ -165,7 +164,7 @@ class SandboxController:
                 self.queue.add(pod.owner_uid)
 
     def _wake_waiting(self) -> None:
-        """Have the waiting Sandboxes tried again, once for all the changes of a moment."""
+        """Retry the waiting Sandboxes, once per batch of changes."""
         if self._is_active:
             self.placer.waiting.wake_soon()
 
@@ -191,15 +190,15 @@ class SandboxController:
     # --- reconciling ---
 
     async def reconcile(self, uid: str) -> None:
-        """Do the next thing for the Sandbox of this UID, which may be gone."""
+        """Take the next step for this Sandbox, which may be deleted."""
         try:
             await self._reconcile(uid)
         except SandberthError as error:
-            # The API server is busy or away, or the object moved on: what was not done is still to be done.
+            # The API server is busy or unreachable, or the object changed, so retry.
             seen = self._state.streams.sandboxes.get(uid)
             LOG.info("Sandbox %s: %s; tried again.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
             self.queue.add_after(uid, self._pause_after(uid, error))
-            if self._errors[uid] > 1:  # one conflict is ordinary, and does not cost the place in the queue
+            if self._errors[uid] > 1:  # one conflict is normal and keeps the queue position
                 self.placer.forget(uid)
         except Exception:
             self.placer.forget(uid)
@@ -228,7 +227,7 @@ class SandboxController:
         now_s, now = self._state.now_s(), utc(self._state.wall_s())
         work = Work(uid, seen, sandbox, self.memories.of(uid), now_s, now)
         if work.status.started_at is not None:
-            work.memory.has_run = True  # also where another process saw it start
+            work.memory.has_run = True  # also if another process saw it start
         pod = self._state.pod_of(uid)
         if pod is not None and work.memory.attempt is not None:
             pod = await self._answered_by_cache(uid, work.memory, pod)
@@ -246,7 +245,7 @@ class SandboxController:
             await self._place(work)
 
     async def _answered_by_cache(self, uid: str, memory: SandboxMemory, pod: PodFacts) -> PodFacts | None:
-        """The cache shows a Pod while the outcome of the create is unknown: what is there now is the answer."""
+        """Resolve an unanswered create by reading the Pod that the cache shows."""
         newest = await self._reader.pod_of_attempt(uid, pod)
         return None if newest is None else self.placer.binder.seen(memory, newest)
 
@@ -256,7 +255,7 @@ class SandboxController:
             await self._pods.follow(work, pod)
 
     async def _continue(self, work: Work) -> None:
-        """Send the create whose outcome is not known again, and not before the server wants it."""
+        """Repeat a create whose outcome is unknown, respecting Retry-After."""
         left = work.memory.attempt.not_before_s - work.now_s if work.memory.attempt is not None else 0.0
         if left > 0:
             self.queue.add_after(work.uid, left)
@@ -266,7 +265,7 @@ class SandboxController:
             await self._pods.follow(work, pod)
 
     async def _being_deleted(self, work: Work, pod: PodFacts | None) -> None:
-        """Somebody's finalizer keeps the object: the Pod goes all the same, and nothing new starts."""
+        """Delete the Pod of a Sandbox that only a finalizer keeps, and start no new attempt."""
         self.placer.waits_no_more(work)
         if pod is None and work.memory.attempt is not None:
             pod = await self.placer.send(work)
@@ -288,7 +287,7 @@ class SandboxController:
             await self._writer.write(work, status)
 
     async def _gone(self, uid: str) -> None:
-        """The Sandbox is gone: its create is followed to an answer, then its Pod goes by UID."""
+        """Clean up after a deleted Sandbox: resolve an open create, then delete the Pod by UID."""
         memory = self.memories.get(uid)
         pod = self._state.pod_of(uid)
         if memory is not None and memory.attempt is not None:

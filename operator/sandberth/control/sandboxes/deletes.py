@@ -1,4 +1,4 @@
-"""Deleting Pods: by UID, once each, and never on the word of a stale cache."""
+"""Deletes Pods: by UID, once each, and never based on a stale cache."""
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
@@ -11,7 +11,7 @@ _STREAM_IS_LATE_SECONDS = 10.0
 
 
 class Remover:
-    """Removes the Pods of Sandboxes. The room of a Pod is free when it is gone, not at the delete's answer."""
+    """Deletes the Pods of Sandboxes. Capacity is freed when a Pod is gone, not at the delete's response."""
 
     def __init__(self, state: State, memories: Memories, reader: Reader, queue: WorkQueue[str]) -> None:
         self._state = state
@@ -39,14 +39,14 @@ class Remover:
             self._queue.add(work.uid)
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
-        """Delete the Pod of a Sandbox that is gone, unless it was set free (`--cascade=orphan`) since it was seen."""
+        """Delete the Pod of a deleted Sandbox, unless it was orphaned (`--cascade=orphan`) since it was seen."""
         if not pod.deleting and self._memories.of(uid).delete_sent != pod.uid:
             await self._delete_as_seen(uid, pod)
 
     async def _delete_as_seen(self, uid: str, pod: PodFacts) -> None:
-        """Delete this version of a Pod. Where there is another one, the stream brings it, and with it another look.
+        """Delete this version of a Pod. If it has changed, the watch event requeues the Sandbox.
 
-        In a mass delete that is every second Pod: the garbage collector deletes them too.
+        In a mass delete this affects every second Pod, because the garbage collector deletes them too.
         """
         if await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
             self._note_sent(self._memories.of(uid), pod)

@@ -1,4 +1,4 @@
-"""What becomes an Event: long waits, lost Pods, nodes that refused."""
+"""Events about Sandboxes: long waits, lost Pods, and rejections by nodes."""
 
 import logging
 
@@ -12,22 +12,22 @@ from sandberth.kube import names
 from sandberth.kube.names import PlacedReason, SandboxCondition
 
 LOG = logging.getLogger(__name__)
-TOLD_AFTER_SECONDS = 30.0  # a wait that is shorter concerns nobody
+TOLD_AFTER_SECONDS = 30.0  # shorter waits are normal
 
 
 def of_sandbox(seen: CachedSandbox) -> About:
-    """Return what Events about a Sandbox refer to."""
+    """Return the object reference for Events about a Sandbox."""
     return About(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
 
 
 def report_attempt_ended(state: State, seen: CachedSandbox, reason: PlacedReason, message: str) -> None:
-    """A Pod was lost, or refused by its node: the Sandbox is placed anew, elsewhere as a rule."""
+    """Record an Event that a Pod was lost or rejected by its node."""
     text = f"{message}; it is placed anew"
     state.events.tell(state.metrics, state.now_s(), of_sandbox(seen), reason.value, text)
 
 
 def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
-    """Tell of Sandboxes that have waited long for one reason; those beyond what may be told now come later."""
+    """Record Events for Sandboxes that have long waited for one reason. Rate-limited ones follow later."""
     now_s = state.now_s()
     for uid, reason in phase_counts.overdue(TOLD_AFTER_SECONDS):
         seen = state.streams.sandboxes.get(uid)
@@ -39,7 +39,7 @@ def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
 
 
 def _why(seen: CachedSandbox) -> str:
-    """Return what the status says of a wait."""
+    """Return the Event message for a wait, from the condition Placed."""
     try:
         placed = seen.parse().status.condition(SandboxCondition.PLACED)
     except ValidationError:

@@ -75,7 +75,7 @@ class Lifetime:
         await self._writer.write_finished(work, phase, reason, message, pod=pod)
 
     async def after_end(self, work: Work, pod: PodFacts | None) -> None:
-        """A final Sandbox: a Pod that still runs goes, and the object goes when its time has come."""
+        """Delete a finished Sandbox's Pod if it still runs, and the Sandbox after its TTL."""
         self._placer.waits_no_more(work)
         if pod is not None and not pod.terminal:
             await self._remover.remove(work, pod)
@@ -90,7 +90,7 @@ class Lifetime:
         elif not await self._state.api.delete_sandbox(
             work.sandbox.namespace, work.sandbox.name, work.uid, work.seen.resource_version
         ):
-            await self._reader.reread(work)  # its time may have been changed
+            await self._reader.reread(work)  # its TTL may have changed
 
     def _seconds_since_end(self, work: Work) -> float:
         """Return how long this process has known that a Sandbox has ended. Its finishedAt comes from a node's clock.

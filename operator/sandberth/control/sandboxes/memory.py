@@ -1,6 +1,6 @@
-"""What the operator remembers of a Sandbox beyond its objects: the attempt under way, pauses, nodes that refused.
+"""In-memory state of a Sandbox: the open attempt, backoff, and excluded nodes.
 
-All of it may be lost at any moment: a restart finds everything that matters in the Sandbox's status and its Pod.
+It may be lost at any moment. A restart recovers everything essential from the Sandbox's status and its Pod.
 """
 
 from collections.abc import Callable
@@ -15,15 +15,15 @@ LONGEST_EXCLUSION_SECONDS = 300.0
 
 @dataclass(slots=True)
 class Exclusion:
-    """Keeps a Sandbox from a node that refused it.
+    """Excludes a node that rejected a Sandbox.
 
-    It may try the node again after `until_s` if something on the node has changed since, and after `expires_s` in any
-    case: what a node lacks does not always show.
+    The exclusion ends after `until_s` if the node has changed. It always ends at `expires_s`, because the API does not
+    show every shortage.
     """
 
     until_s: float
-    changes: int | None  # of the node at the refusal; None: to be noted once the Sandbox's own Pod has gone
-    # Of the Sandbox that kube-scheduler could not bind (a corrected one may try at once); None: a kubelet refused.
+    changes: int | None  # the node's counter at the rejection; None: set once the Pod is gone
+    # The generation that kube-scheduler could not bind (a newer one may try at once); None if a kubelet rejected it.
     generation: int | None = None
     expires_s: float = inf  # after kube-scheduler's failure set only when no other node is left to try
 
@@ -43,9 +43,9 @@ class SandboxMemory(Attempts):
     has_run: bool = False
     ended_s: float | None = None  # when its TTL began
     waits_since_s: float | None = None  # since when no node was found for it
-    made_from: tuple[int, int] | None = None  # generation and substance of the spec that the last create was made from
+    made_from: tuple[int, int] | None = None  # generation and fingerprint of the last create's spec
     root_is_forbidden: bool = False  # by the Pod Security level of its namespace
-    refusals: int = 0  # definite refusals in a row by namespace or policy
+    refusals: int = 0  # definite rejections in a row by namespace or policy
     refused_reason: str = ""
     refused_generation: int = 0
     retry_at_s: float = 0.0
@@ -55,16 +55,16 @@ class SandboxMemory(Attempts):
         None  # UID of an unbound Pod, and since when kube-scheduler cannot bind it
     )
     unschedulables: int = 0  # Pods in a row that kube-scheduler could not bind
-    retry_unschedulable_at_s: float = 0.0  # when their nodes may be tried again, where no other is left
-    last_node_refusal: str = ""  # what the last node that refused said
-    counted_pod: str | None = None  # UID of the last Pod that was counted as refused or failed
-    failed_starts: int = 0  # Pods that failed before running for a cause of their own
+    retry_unschedulable_at_s: float = 0.0  # when their nodes may be tried again, if no other is left
+    last_node_refusal: str = ""  # the message of the last rejection by a node
+    counted_pod: str | None = None  # UID of the last Pod that was counted as rejected or failed
+    failed_starts: int = 0  # Pods that failed before running, through their own fault
     lost_attempt: int = 0  # the number of the last attempt that was counted as lost
     losses: int = 0  # lost attempts with little time between them
     lost_at_s: float = 0.0
-    taken_by: str | None = None  # who or what takes its Pod away, as far as that is told
-    next_attempt_at_s: float = 0.0  # not before this moment is a lost Pod replaced
-    requirements: tuple[int, Requirements] | None = None  # (generation, what it asks for)
+    taken_by: str | None = None  # why its Pod is being removed, if known
+    next_attempt_at_s: float = 0.0  # the earliest time to replace a lost Pod
+    requirements: tuple[int, Requirements] | None = None  # with their generation
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
     pending_written_s: float = 0.0
 
@@ -76,7 +76,7 @@ class Memories(dict[str, SandboxMemory]):
         self._now_s = now_s
 
     def of(self, uid: str) -> SandboxMemory:
-        """Return the memory of a Sandbox, a new one at first sight."""
+        """Return the memory of a Sandbox, creating it if needed."""
         if uid not in self:
             self[uid] = SandboxMemory(first_seen_s=self._now_s())
         return self[uid]

@@ -1,4 +1,4 @@
-"""From a Sandbox without a Pod to one with a Pod, or to the reason why it has none."""
+"""Places a Sandbox and creates its Pod, or reports why it cannot."""
 
 import asyncio
 from contextlib import suppress
@@ -32,14 +32,14 @@ from sandberth.kube.retries import Failure, failure_of, pause_after, pause_of
 from sandberth.kube.template import ignored_preferences, scheduler_features
 
 _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
-_LOOK_AGAIN_SECONDS = 60.0  # at volumes and RuntimeClasses, whose changes nobody tells us
+_LOOK_AGAIN_SECONDS = 60.0  # volumes and RuntimeClasses are not watched
 _TELL_AFTER_TRIES = 3
 _TELL_FAILURES_AFTER_SECONDS = 0.75
-_TELL_SILENCE_AFTER_SECONDS = 1.5  # on the happy path it would cost a write
+_TELL_SILENCE_AFTER_SECONDS = 1.5  # a shorter delay would cost normal creates a write
 
 
 class Placer:
-    """Chooses nodes and makes Pods; keeps what waits, for room or for a quota."""
+    """Chooses nodes and creates Pods. Queues Sandboxes that wait for capacity or quota."""
 
     def __init__(
         self, state: State, memories: Memories, reader: Reader, writer: StatusWriter, queue: WorkQueue[str]
@@ -55,28 +55,28 @@ class Placer:
         self.binder = Binder(state, self.waiting.wake_soon)
 
     def cause_is_gone(self, uid: str, reason: PlacedReason) -> None:
-        """What a Sandbox was refused for is no more: try it at once."""
+        """Retry now: the cause of the last rejection is gone."""
         memory = self._memories.get(uid)
         if memory is not None and memory.refused_reason == reason and memory.retry_at_s:
             memory.retry_at_s = 0.0
             self._queue.add(uid)
 
     def waits_no_more(self, work: Work) -> None:
-        """The Sandbox has its Pod, or needs none any more."""
+        """Remove a Sandbox from the wait queues, because it has a Pod or needs none."""
         work.memory.waits_since_s = None
         self.waiting.remove(work.uid)
         self.quota.left(work.sandbox.namespace, work.uid)
 
     def forget(self, uid: str) -> None:
-        """The Sandbox is gone or cannot be tried now: those that wait behind it go first."""
+        """Remove a Sandbox that is deleted or cannot be tried now, so it does not block others."""
         self.waiting.remove(uid)
         self.quota.gone(uid)
 
     async def place(self, work: Work) -> PodFacts | None:
-        """Choose a node and make the Pod; return it where it was made and the Sandbox is still as it was seen."""
+        """Choose a node and create the Pod. Return it if it was created and the Sandbox is unchanged."""
         memory = work.memory
         if self._must_pause(work):
-            self.waiting.remove(work.uid)  # it must not use up the turn of those behind it
+            self.waiting.remove(work.uid)  # it must not block the rest of its group
             return None
         verdict = await self._validator.of(work.sandbox, memory)
         if verdict.requirements is None:
@@ -105,7 +105,7 @@ class Placer:
         if excluded and memory.last_node_refusal:
             message += f"; the last was {memory.last_node_refusal}"
         record = decision_record(decision, work.stored_attempt, self._state.flags.parameters, work.now)
-        if is_new:  # one that waits is tried again and again
+        if is_new:  # retries would flood the decision log
             self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
         await self._writer.write_waiting(work, reason, message, record=record, requirements=verdict.requirements)
         return None
@@ -147,7 +147,7 @@ class Placer:
         return RunAs(work.sandbox.spec.run_as or self._state.settings.run_as)
 
     async def send(self, work: Work) -> PodFacts | None:
-        """Send the attempt's create; return the Pod where it was made and the Sandbox is still as it was seen."""
+        """Send the attempt's create. Return the Pod if it was created and the Sandbox is unchanged."""
         try:
             pod = await self._sent(work)
         except Rejected as refused:
@@ -171,14 +171,14 @@ class Placer:
         return None
 
     async def _sent(self, work: Work) -> PodFacts | None:
-        """Send the attempt's create once, and say meanwhile that it takes long, where it does."""
+        """Send the attempt's create once, and report in the status if it is slow."""
         if work.memory.attempt is not None and work.memory.attempt.began_s is None:
             work.memory.attempt.began_s = work.now_s
         sending = asyncio.ensure_future(self.binder.send(work.uid, work.memory))
         try:
             done, _ = await asyncio.wait({sending}, timeout=_TELL_SILENCE_AFTER_SECONDS)
-            if not done and not work.memory.refusals:  # the last refusal says more than that this create takes long
-                with suppress(SandberthError):  # the answer comes first; what is not told now is told after it
+            if not done and not work.memory.refusals:  # the last rejection is the more useful message
+                with suppress(SandberthError):  # a failed status write must not lose the create's response
                     await self._tell_unanswered(work, "the create is not answered yet")
             return await sending
         finally:
@@ -200,7 +200,7 @@ class Placer:
             self._see_own_write(work)
 
     def _see_own_write(self, work: Work) -> None:
-        """Go on from what was written while the create was under way, unless the Sandbox has changed beside that."""
+        """Update `work` with the status written during the create, unless the Sandbox changed otherwise."""
         newest = self._state.streams.sandboxes.get(work.uid)
         if newest is None or newest is work.seen:
             return
@@ -212,7 +212,7 @@ class Placer:
             work.seen, work.sandbox = newest, sandbox
 
     def again(self, uid: str, memory: SandboxMemory, error: Unanswered) -> None:
-        """Have the same create sent again after a pause."""
+        """Schedule a retry of the same create."""
         tries = memory.attempt.tries if memory.attempt is not None else 1
         self._state.metrics.retries.labels("create", failure_of(error.error)).inc()
         pause = pause_after(error.error, tries, self._state.rng)
@@ -221,7 +221,7 @@ class Placer:
         self._queue.add_after(uid, pause)
 
     def _must_pause(self, work: Work) -> bool:
-        """Return whether it is too early for another try, which is then due later."""
+        """Return whether the Sandbox is in backoff. If so, schedule its retry."""
         memory = work.memory
         refused = memory.retry_at_s if memory.refused_generation == work.sandbox.generation else 0.0
         left = max(refused, memory.next_attempt_at_s) - work.now_s
@@ -230,14 +230,14 @@ class Placer:
         return left > 0
 
     def _try_within_quota(self, uid: str) -> None:
-        # The server counts the quota anew a moment later, so the pauses between further tries are short again.
+        # The server updates the quota's usage shortly afterwards, so reset the backoff.
         memory = self._memories.get(uid)
         if memory is not None:
             memory.refusals = 0
         self.cause_is_gone(uid, PlacedReason.QUOTA_EXCEEDED)
 
     def _excluded(self, work: Work) -> frozenset[str]:
-        """Return the nodes that refused this Sandbox and must not be tried yet."""
+        """Return the nodes that rejected this Sandbox and must not be tried yet."""
         excluded = work.memory.excluded
         for node_uid, exclusion in list(excluded.items()):
             node = self._state.fleet.nodes.get(node_uid)
@@ -250,9 +250,9 @@ class Placer:
         return frozenset(excluded)
 
     def _goes_anywhere(self, work: Work, requirements: Requirements) -> bool:
-        """Leave a Sandbox that no node took for `scheduler_after_seconds` to kube-scheduler; return whether it is.
+        """Leave the choice to kube-scheduler after `scheduler_after_seconds`; return whether that happened.
 
-        One that asks for a resource which no node lists goes there at once.
+        A Sandbox that requests a resource which no node lists does not wait.
         """
         memory, after = work.memory, self._state.settings.scheduler_after_seconds
         if self._state.fleet.unlisted(requirements.requests):
@@ -271,7 +271,7 @@ class Placer:
                 work.sandbox, work.next_attempt, requirements, overcommit_percent=percent, run_as=self._user_of(work)
             )
         except PodSpecError:
-            return False  # no node will ever do
+            return False  # no node can ever match
         self._open_attempt(work, "", body, None)
         return True
 
@@ -286,7 +286,7 @@ class Placer:
         return bool(tried)
 
     async def _refuse(self, work: Work, reason: PlacedReason, message: str) -> None:
-        """No node is to blame: say what the server said, and try again later or when the cause changes."""
+        """Report a rejection that no node caused. Retry after a backoff, or when the cause changes."""
         memory = work.memory
         self.waiting.remove(work.uid)
         if reason is PlacedReason.QUOTA_EXCEEDED:
@@ -304,7 +304,7 @@ class Placer:
 
 
 def rejection_reason(error: ApiError) -> PlacedReason:
-    """Return the condition reason for a definite refusal by namespace or policy."""
+    """Return the condition reason for a definite rejection by namespace or policy."""
     if any(sign in error.message for sign in _POLICY_SIGNS):  # policies and webhooks choose reason and code at will
         return PlacedReason.REFUSED_BY_POLICY
     if error.reason in {"Invalid", "BadRequest"} or error.status in {400, 413, 422}:

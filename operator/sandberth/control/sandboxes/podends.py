@@ -1,15 +1,15 @@
-"""How a terminal Pod ended, which decides what becomes of its Sandbox."""
+"""Classifies how a terminal Pod ended, which decides what happens to its Sandbox."""
 
 from enum import StrEnum
 
 from sandberth.kube.pods import PodFacts
 
-_REJECTED = "Pod was rejected: "  # how every kubelet begins the message of a Pod that it does not admit
+_REJECTED = "Pod was rejected: "  # the kubelet's prefix for admission failures
 _FAULTS_OF_THE_POD = frozenset({"AppArmor", "SysctlForbidden"})  # other nodes would reject these too
-# status.reason of Pods that the node or the control plane ended for a cause that is not the program's.
+# status.reason of Pods that the node or the control plane ended, through no fault of the program.
 _LOSSES = frozenset({"Evicted", "NodeLost", "NodeShutdown", "Preempting", "Shutdown", "Terminated"})
-# The reason of a container whose end nobody saw: the runtime found it dead after a restart of its node (containerd), or
-# the kubelet found no trace of it. The exit code that stands beside it is made up.
+# Reasons of containers whose exit was not observed: containerd found them dead after a node restart, or the kubelet did
+# not find them. Their exit code is not real.
 UNSEEN_EXITS = frozenset({"ContainerStatusUnknown", "Unknown"})
 
 

@@ -24,7 +24,7 @@ MAX_FAILED_STARTS = 3
 _LOSSES_FORGOTTEN_SECONDS = 600.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0
 _START_UNTOLD_SECONDS = 0.05
-_START_UNTOLD_SECONDS_A_CREATE = 0.2  # for each other create that was under way
+_START_UNTOLD_SECONDS_A_CREATE = 0.2  # for each other create in flight
 _LONGEST_START_UNTOLD_SECONDS = 10.0  # clients give up on Sandboxes without a node
 
 
@@ -42,7 +42,7 @@ class Pods:
     _lifetime: Lifetime
 
     async def follow(self, work: Work, pod: PodFacts) -> None:
-        """There is a Pod: the status says what it does."""
+        """Update the status from an existing Pod."""
         self._placer.waits_no_more(work)
         number = work.number_of(pod)
         work.memory.last_number = max(work.memory.last_number, number)
@@ -63,7 +63,7 @@ class Pods:
         work.memory.taken_by = pod.disruption
         if node_is_gone:
             work.memory.taken_by = f"node {pod.node_name} is gone"
-            await self._remover.remove(work, pod)  # the Pod is lost, whatever it says
+            await self._remover.remove(work, pod)  # the Pod is lost, whatever its status says
         elif await self._lifetime.start_deadline_passed(work, pod):
             return
         node = self._state.fleet.by_name(pod.node_name)
@@ -82,7 +82,7 @@ class Pods:
                 record=record,
             ),
         )
-        work.memory.record = work.memory.requirements = None  # it stands in the status from here, and they are large
+        work.memory.record = work.memory.requirements = None  # both are large, and the status is written
         work.memory.warnings = ()
         if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
             work.memory.refusals = work.memory.failed_starts = work.memory.node_refusals = (
@@ -99,9 +99,9 @@ class Pods:
             metrics.start_seconds.observe(now_s - work.memory.first_seen_s)
 
     def _may_soon_run(self, work: Work, pod: PodFacts) -> bool:
-        """Return whether the first status of a new Pod waits a moment for its start: one write then says both.
+        """Return whether to delay a new Pod's first status, so that one write covers placement and start.
 
-        In a burst the start is seen later, by as much as there is to do, and a status less is worth more.
+        The delay grows in a burst, when starts are seen later and a saved write matters more.
         """
         is_new = pod.bound and pod.phase == "Pending" and not pod.deleting and not pod.waiting_message
         if not is_new or work.status.node_name is not None or work.stored_attempt >= work.number_of(pod):
@@ -115,7 +115,7 @@ class Pods:
         return left > 0
 
     async def lost(self, work: Work) -> bool:
-        """No Pod where one was: store that the attempt ended, or end the Sandbox; False if none was ever there."""
+        """Handle a missing Pod: end the attempt or the Sandbox. Return False if none was ever created."""
         placed = work.status.node_name is not None
         number = max(work.memory.last_number, work.stored_attempt)
         if not placed and number == work.stored_attempt:
@@ -134,7 +134,7 @@ class Pods:
         return True
 
     def _count_loss(self, work: Work, number: int) -> None:
-        """Have a lost Pod replaced at once, and one of many in a row after a growing pause: something removes them."""
+        """Count a lost Pod. The first is replaced at once; repeated losses back off."""
         memory = work.memory
         if number <= memory.lost_attempt:
             return
@@ -145,7 +145,7 @@ class Pods:
             memory.next_attempt_at_s = work.now_s + pause_seconds(memory.losses - 1, self._state.rng)
 
     async def _ended(self, work: Work, pod: PodFacts) -> None:
-        """The Pod is terminal: the program's own end is final, everything else is made good."""
+        """Handle a terminal Pod. The program's own exit is final; other endings may lead to a new attempt."""
         number = work.number_of(pod)
         if work.status.node_name is None and work.stored_attempt >= number:
             await self._remover.remove(work, pod)  # its end is stored
@@ -171,7 +171,7 @@ class Pods:
             await self._writer.write_attempt_ended(work, number, PlacedReason.NODES_REFUSED, message)
 
     def _count_refusal(self, work: Work, pod: PodFacts, ending: Ending) -> int:
-        """Keep the Sandbox from the node that did not run its Pod; return how many Pods failed before they ran."""
+        """Exclude the node that did not run the Pod; return how many Pods failed before they ran."""
         memory = work.memory
         if memory.counted_pod == pod.uid:
             return memory.failed_starts
@@ -183,7 +183,7 @@ class Pods:
             memory.node_refusals += 1
             count, rng, longest = memory.node_refusals, self._state.rng, LONGEST_EXCLUSION_SECONDS
             pause = pause_seconds(count, rng, longest=longest)
-            # A kubelet may lack what the API does not show, and then nothing shows that it has it again either.
+            # The API does not show every shortage of a kubelet, so retry even without a visible change.
             blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
             memory.excluded[node.facts.uid] = Exclusion(
                 work.now_s + pause, node.changes, expires_s=work.now_s + blind_pause
@@ -192,14 +192,14 @@ class Pods:
 
 
 def _is_outdated(work: Work, pod: PodFacts) -> bool:
-    """Return whether the spec was corrected after this Pod was made and before Placed was written.
+    """Return whether the spec changed after this Pod was created and before Placed was written.
 
-    A Pod of a later generation than the Sandbox's says that we have not seen the newest Sandbox yet. Another lifetime
-    changes no Pod; whether that is all that changed is known only to the process that made it.
+    A Pod with a later generation than the Sandbox means that the cached Sandbox is stale. A change of `lifetime` does
+    not affect the Pod, but only the process that created it knows whether anything else changed.
     """
     return (
         work.status.node_name is None
-        and work.stored_attempt < work.number_of(pod)  # else Placed was written, and somebody cleared the node's name
+        and work.stored_attempt < work.number_of(pod)  # else Placed was written and nodeName cleared later
         and pod.generation is not None
         and pod.generation < work.sandbox.generation
         and work.memory.made_from != (pod.generation, work.sandbox.spec.fingerprint)

@@ -1,6 +1,6 @@
-"""Consistent reads before what cannot be undone: caches may be behind, the API server is not.
+"""Consistent reads before irreversible steps, because the cache may be stale.
 
-What a read finds enters the streams like anything else, so the next look sees it.
+The results are applied to the cache, so the next reconcile sees them.
 """
 
 from sandberth.control.cache.cluster import State
@@ -10,13 +10,13 @@ from sandberth.kube.pods import PodFacts, convert_pod
 
 
 class Reader:
-    """Asks the API server where acting on a cache alone could do harm. All raise ApiError and Unreachable."""
+    """Reads from the API server when a stale cache could do harm. All methods raise ApiError and Unreachable."""
 
     def __init__(self, state: State) -> None:
         self._state = state
 
     async def is_current(self, work: Work) -> bool:
-        """Return whether a Sandbox is as it was seen. One from before our leadership is read anew the first time."""
+        """Return whether a Sandbox is unchanged. One cached before this process became leader is read again once."""
         if work.uid not in self._state.streams.unverified:
             return True
         await self.reread(work)
@@ -25,7 +25,7 @@ class Reader:
         return newest is not None and newest.resource_version == work.seen.resource_version
 
     async def reread(self, work: Work) -> None:
-        """Learn what a Sandbox is now, or that it is gone."""
+        """Read a Sandbox and update the cache."""
         current = await self._state.api.get(sandbox_path(work.seen.namespace, work.seen.name))
         if current is None or current["metadata"]["uid"] != work.uid:
             self._state.streams.sandboxes.observe(work.seen, deleted=True, in_stream=False)
@@ -33,7 +33,7 @@ class Reader:
             self._state.streams.observe_sandbox(current)
 
     async def sandbox_is_gone(self, uid: str, pod: PodFacts) -> bool:
-        """Return whether a Pod's Sandbox, which no stream has shown, really does not exist."""
+        """Return whether a Pod's Sandbox, which the cache has never shown, really does not exist."""
         current = await self._state.api.get(sandbox_path(pod.namespace, pod.name))
         if current is None or current["metadata"]["uid"] != uid:
             return True
@@ -41,7 +41,7 @@ class Reader:
         return False
 
     async def pod_is_gone(self, work: Work) -> bool:
-        """Return whether a Pod that the cache does not show really does not exist, before it is called lost."""
+        """Return whether a Pod that is missing from the cache really does not exist."""
         found = await self._state.api.get(pod_path(work.sandbox.namespace, work.sandbox.name))
         pod = None if found is None else convert_pod(found)
         if pod is None or pod.owner_uid != work.uid:
@@ -50,9 +50,9 @@ class Reader:
         return self._state.pod_of(work.uid) is None
 
     async def pod_of_attempt(self, uid: str, pod: PodFacts) -> PodFacts | None:
-        """Return the Pod that a create of unknown outcome has made; `pod` is the one that the cache shows.
+        """Return the Pod from a create with an unknown outcome. `pod` is the cached one.
 
-        The cache may be behind: that Pod may have gone, and a later try of the same create have made another.
+        The cache may be stale: that Pod may be gone, and a retry may have created another.
         """
         found = await self._state.api.get(pod_path(pod.namespace, pod.name))
         if found is None:
@@ -62,7 +62,7 @@ class Reader:
         return self._state.pod_of(uid)
 
     async def node_is_gone(self, pod: PodFacts) -> bool:
-        """Return whether the Node that a Pod was made for is no more; an unknown one is asked for first."""
+        """Return whether a Pod's Node is deleted or replaced. Reads a Node that the cache does not have."""
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None and pod.node_uid in {"", node.facts.uid}:
             return False

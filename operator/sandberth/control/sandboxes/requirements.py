@@ -1,7 +1,7 @@
-"""Whether a Sandbox may run at all, and what it then asks of a node.
+"""Validates a Sandbox and computes its requirements.
 
-The API server refused most of what is wrong at apply. This is the second look: it also knows the policy's parameters,
-the RuntimeClass and the claimed volumes, and it stands where a policy was missing when the Sandbox was stored.
+The API server rejects most invalid Sandboxes. This second check also uses the policy's parameters, the RuntimeClass and
+claimed volumes. It covers Sandboxes that were stored while a policy was missing.
 """
 
 from dataclasses import dataclass
@@ -25,25 +25,25 @@ from sandberth.kube.pods import PodSpecError, spec_requests
 from sandberth.kube.sandbox import Sandbox, SandboxSpec
 from sandberth.kube.template import claims_of, parse_host_features, sandbox_refusals
 
-_MOST_CLAIMS = 16  # looked up for one placement; of the others kube-scheduler tells
+_MOST_CLAIMS = 16  # read per placement; kube-scheduler checks the rest
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What a Sandbox asks for, or (`requirements` None) why it may not run."""
+    """A Sandbox's requirements, or None and the reason why it may not run."""
 
     requirements: Requirements | None
     message: str = ""
 
 
 class Validator:
-    """Looks at each version of a spec once; what depends on other objects is looked at again for each placement."""
+    """Checks each generation of a spec once, or at each placement if it depends on other objects."""
 
     def __init__(self, state: State) -> None:
         self._state = state
 
     async def of(self, sandbox: Sandbox, memory: SandboxMemory) -> Verdict:
-        """Return the verdict. Raises ApiError or Unreachable where something it depends on cannot be read."""
+        """Return the verdict. Raises ApiError or Unreachable if something it depends on cannot be read."""
         if memory.requirements is not None and memory.requirements[0] == sandbox.generation:
             return Verdict(memory.requirements[1])
         refused = sandbox_refusals(sandbox)
@@ -66,9 +66,9 @@ class Validator:
         return parse_host_features(annotations.get(names.HOST_FEATURES_ANNOTATION))
 
     async def _volumes(self, namespace: str, claims: list[str]) -> tuple[tuple[Term, ...], ...]:
-        """Return where the volumes can be mounted that the claims are bound to already.
+        """Return the node affinity of the volumes that the claims are already bound to.
 
-        kube-scheduler has the last word and knows more, but it would be asked in vain, node by node.
+        kube-scheduler makes the final check. This avoids trying unsuitable nodes one by one.
         """
         found: list[tuple[Term, ...]] = []
         for name in claims[:_MOST_CLAIMS]:
@@ -102,15 +102,14 @@ class Validator:
 def requirements_of(
     spec: SandboxSpec, runtime_class: RuntimeClass | None = None, volumes: tuple[tuple[Term, ...], ...] = ()
 ) -> Requirements:
-    """Return what a Sandbox asks of a node; `volumes` says of each that it claims where it can be mounted.
+    """Return a Sandbox's requirements. `volumes` has the node affinity of each claimed volume.
 
-    With a template the nominal size is, where it is not given, the effective request.
-    Raises PodSpecError, whose text names the field.
+    With a template, the nominal size defaults to the effective request. Raises PodSpecError, which names the field.
     """
     pod_spec = base_pod_spec(spec)
     counted = pod_spec
     if runtime_class is not None and runtime_class.pod_overhead and not pod_spec.get("overhead"):
-        counted = {**pod_spec, "overhead": runtime_class.pod_overhead}  # one that is given must be the same
+        counted = {**pod_spec, "overhead": runtime_class.pod_overhead}  # an explicit overhead must be equal
     try:
         requests = spec_requests(counted)
     except PodSpecError as error:
@@ -132,7 +131,7 @@ def requirements_of(
 
 
 def _refuse_negative(requests: Requests) -> None:
-    """Raise PodSpecError for a request below zero: the server refuses it, but it must not even be reserved."""
+    """Raise PodSpecError for a negative request, which must not be reserved before the server rejects it."""
     amounts = {
         "cpu": requests.cpu_millicores,
         "memory": requests.memory_bytes,

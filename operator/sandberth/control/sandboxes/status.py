@@ -1,4 +1,4 @@
-"""From what is known of a Sandbox to its status, and from two statuses to the smallest patch between them."""
+"""Builds Sandbox statuses, and the smallest patch between two of them."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -55,7 +55,7 @@ def shortened(message: str) -> str:
 
 
 def nominal_size(nominal: Resources) -> NominalSize:
-    """Return a size in the spelling of the columns."""
+    """Format a size for the printer columns."""
     return NominalSize(cpu=format_cpu(nominal.cpu_millicores), memory=format_bytes(nominal.memory_bytes))
 
 
@@ -72,7 +72,7 @@ def waiting_status(
     record: DecisionStatus | None = None,
     requirements: Requirements | None = None,
 ) -> SandboxStatus:
-    """Return the status of a Sandbox that has no node: Pending, with why; an unchanged reason keeps its text."""
+    """Return the status of a Sandbox without a node: Pending, with the reason."""
     update: dict[str, Any] = {
         "phase": Phase.PENDING,
         "node_name": None,
@@ -119,7 +119,7 @@ def pod_status(
             "phase": phase,
             "node_name": pod.node_name or None,
             "pod_name": pod.name,
-            "pod_ip": pod.pod_ip or None if phase is not Phase.STARTING else None,  # early, it would cost a write
+            "pod_ip": pod.pod_ip or None if phase is not Phase.STARTING else None,  # earlier costs a write
             "observed_generation": generation,
             "started_at": started_at,
             "finished_at": None,
@@ -150,7 +150,7 @@ def _placement_of(status: SandboxStatus, pod: PodFacts, attempt: int, record: De
     placement = record or status.placement
     if placement is not None and placement.attempt == attempt and placement.node == (pod.node_name or None):
         return placement
-    # The Pod was found, not made by this process: how its node was chosen is not known any more.
+    # This process did not create the Pod, so the decision is unknown.
     return DecisionStatus(attempt=attempt, node=pod.node_name or None)
 
 
@@ -166,9 +166,9 @@ def finished_status(
     attempt: int = 0,
     record: DecisionStatus | None = None,
 ) -> SandboxStatus:
-    """Return the final status: Succeeded or Failed, with why; what was known of the place stays.
+    """Return the final status: Succeeded or Failed, with the reason. The placement is kept.
 
-    `attempt` and `record` tell about the Pod, where there is one.
+    `attempt` and `record` describe the Pod, if there is one.
     """
     update: dict[str, Any] = {"phase": phase, "observed_generation": generation, "finished_at": now}
     if pod is not None:
@@ -190,7 +190,7 @@ def finished_status(
 
 
 def _readiness(pod: PodFacts, *, node_ready: bool, taken_by: str | None) -> tuple[bool, ReadyReason, str]:
-    if not pod.bound and not pod.deleting:  # nothing is said while kube-scheduler is at work: that would cost a write
+    if not pod.bound and not pod.deleting:  # no message until kube-scheduler fails, to save a write
         return False, ReadyReason.STARTING, SCHEDULER_SAYS + pod.unschedulable if pod.unschedulable else ""
     if not node_ready:
         return False, ReadyReason.NODE_UNREACHABLE, f"node {pod.node_name} is not ready; the Pod counts as alive"
@@ -231,7 +231,7 @@ def never_started_message(status: SandboxStatus) -> str:
 
 
 def loss_message(pod: PodFacts) -> str:
-    """Return what ended a terminal Pod whose program did not end by itself: how that exited says little then."""
+    """Return why a terminal Pod was lost. Its exit code is the last resort, because it says little."""
     if pod.reason:
         return exit_message(pod)
     if pod.disruption:
@@ -247,7 +247,7 @@ def loss_message(pod: PodFacts) -> str:
 
 
 def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the JSON merge patch (RFC 7386) from one object to another; empty where they are equal."""
+    """Return the JSON merge patch (RFC 7386) from one object to another; empty if they are equal."""
     patch: dict[str, Any] = {key: None for key in old if key not in new}
     for key, value in new.items():
         before = old.get(key)
@@ -261,7 +261,7 @@ def merge_patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any
 
 
 def patched(old: object, patch: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what a JSON merge patch makes of what is stored; whatever it does not name stays."""
+    """Apply a JSON merge patch. Fields that it does not name are kept."""
     new = dict(old) if isinstance(old, Mapping) else {}
     for key, value in patch.items():
         if value is None:

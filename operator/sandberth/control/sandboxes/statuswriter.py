@@ -1,4 +1,4 @@
-"""Writing a Sandbox's status: what differs, to the very version that was looked at, and not too often."""
+"""Writes a Sandbox's status: only if it differs, only to the version that was read, and rate-limited."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -25,7 +25,7 @@ _PENDING_REWRITE_SECONDS = 10.0
 
 
 class StatusWriter:
-    """Stores what became of a Sandbox. Every write raises ApiError where the Sandbox has changed in between."""
+    """Writes statuses. Every write raises ApiError if the Sandbox has changed since it was read."""
 
     def __init__(self, state: State, reader: Reader, queue: WorkQueue[str]) -> None:
         self._state = state
@@ -33,7 +33,7 @@ class StatusWriter:
         self._queue = queue
 
     async def write(self, work: Work, status: SandboxStatus) -> None:
-        """Write what differs, to the version that was looked at: a spec corrected since is never called placed."""
+        """Write a changed status to the version that was read, so a newer spec is never marked as placed."""
         changes = statuses.merge_patch(work.status.to_api(), status.to_api())
         if not changes:
             return
@@ -53,7 +53,7 @@ class StatusWriter:
         record: Decision | None = None,
         requirements: Requirements | None = None,
     ) -> None:
-        """Write that a Sandbox has no node: at once when the reason changes, else (new counts) only now and then."""
+        """Write that a Sandbox has no node: at once for a new reason, rate-limited for a new message."""
         old = work.status.condition(SandboxCondition.PLACED)
         if (
             old is not None
@@ -78,7 +78,7 @@ class StatusWriter:
         await self.write(work, self._waiting(work, reason, message, record=placement))
         self._state.metrics.attempts_ended.labels(reason.value).inc()
         report_attempt_ended(self._state, work.seen, reason, message)
-        self._queue.add(work.uid)  # the end being stored, what follows from it is due
+        self._queue.add(work.uid)  # the next step was waiting for this write
 
     async def write_finished(
         self, work: Work, phase: Phase, reason: FinishedReason, message: str, *, pod: PodFacts | None = None
@@ -113,12 +113,12 @@ class StatusWriter:
         if final.started_at is not None and final.finished_at is not None:
             lived = (final.finished_at - final.started_at).total_seconds()
             self._state.metrics.lifetime_seconds.labels(reason.value).observe(max(0.0, lived))
-        self._queue.add(work.uid)  # the end being stored, what follows from it is due
+        self._queue.add(work.uid)  # cleanup was waiting for this write
 
     async def write_unreadable(self, seen: CachedSandbox, why: str) -> None:
-        """Tell of a Sandbox that no model can hold; one that has a status keeps what it says but for Placed."""
+        """Report in the condition Placed that a Sandbox cannot be parsed. The rest of its status is kept."""
         if not seen.has_whole_status:
-            return  # it would be lost
+            return  # a write would lose the stored status
         document = orjson.loads(seen.content)
         generation, status = document["metadata"].get("generation", 0), document["status"]
         status = status if isinstance(status, dict) else {}
@@ -140,10 +140,10 @@ class StatusWriter:
         if not status.get("phase"):
             changes["phase"] = Phase.PENDING
         await self._store(seen, changes)
-        self._queue.add(seen.uid)  # what was in the place of the conditions is gone: it may be readable now
+        self._queue.add(seen.uid)  # invalid conditions were removed, so it may be readable now
 
     async def _store(self, seen: CachedSandbox, changes: Mapping[str, Any]) -> None:
-        """Write the status as it was seen with these changes: a PUT costs the API server less than a PATCH."""
+        """Write the whole status with these changes, because a PUT costs the API server less than a PATCH."""
         document = orjson.loads(seen.content)
         status = statuses.patched(document["status"], changes)
         answer = await self._state.api.put_sandbox_status(document["metadata"], status)
@@ -171,7 +171,7 @@ class StatusWriter:
 
 
 def _readable_conditions(found: object) -> list[Condition]:
-    """Return the conditions among what a status has in their place."""
+    """Return the valid entries of a status's `conditions`."""
     conditions = []
     for item in found if isinstance(found, list) else ():
         with suppress(ValidationError):

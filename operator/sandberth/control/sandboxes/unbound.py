@@ -1,4 +1,4 @@
-"""A Pod that kube-scheduler has yet to bind: what is told of it, and when its node is given up."""
+"""Handles Pods that kube-scheduler has yet to bind: their status, and when to try another node."""
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
@@ -12,7 +12,7 @@ from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import pause_seconds
 
-_NODES_BEFORE_A_REST = 3  # that many nodes in a row are tried where kube-scheduler cannot bind a Pod
+_NODES_BEFORE_A_REST = 3
 _TELL_AFTER_SECONDS = 1.5
 
 
@@ -29,7 +29,7 @@ class Unbound:
         self._queue = queue
 
     async def gives_up(self, work: Work, pod: PodFacts) -> bool:
-        """Take a node back from a Pod that kube-scheduler cannot bind; False while it may yet be bound there."""
+        """Give up a node that kube-scheduler cannot bind the Pod to. Return False while it may still succeed."""
         number = work.number_of(pod)
         if work.status.node_name is None and work.stored_attempt >= number:
             await self._remover.remove_unbound(work, pod)  # its end is stored
@@ -73,9 +73,9 @@ class Unbound:
         return f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}"
 
     def is_worth_telling(self, work: Work, pod: PodFacts) -> bool:
-        """Return whether kube-scheduler's refusal stands in the status already, or long enough to be worth a write.
+        """Return whether kube-scheduler's rejection is already in the status, or has lasted long enough for a write.
 
-        Its caches may be behind by a moment, and then it says no and binds the Pod at once.
+        With a briefly stale cache, kube-scheduler rejects a Pod and binds it right afterwards.
         """
         since, ready = work.memory.unschedulable, work.status.condition(SandboxCondition.READY)
         if pod.unschedulable is None or since is None:
@@ -89,7 +89,7 @@ class Unbound:
         return left <= 0
 
     def _count(self, work: Work, pod: PodFacts) -> None:
-        """Keep the Sandbox from a node where kube-scheduler could not bind it, and let it rest after a few of them."""
+        """Exclude a node that kube-scheduler could not bind the Pod to, and back off after a few such nodes."""
         memory = work.memory
         if memory.counted_pod == pod.uid:
             return

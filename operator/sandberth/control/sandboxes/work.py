@@ -1,4 +1,4 @@
-"""One look at one Sandbox: what a single call of the reconciler has in its hands."""
+"""The inputs of one reconcile of one Sandbox."""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -8,12 +8,12 @@ from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, Sandbox, SandboxStatus
 
-_MOST_ATTEMPTS = 1_000_000  # a label that says more is believed only where the status has come so far
+_MOST_ATTEMPTS = 1_000_000  # a larger number in a label is trusted only if the status confirms it
 
 
 @dataclass(slots=True)
 class Work:
-    """The Sandbox as it was seen, what is remembered of it, and the moment."""
+    """The Sandbox as it was read, its in-memory state, and the current time."""
 
     uid: str
     seen: CachedSandbox
@@ -29,25 +29,25 @@ class Work:
 
     @property
     def stored_attempt(self) -> int:
-        """The number of the last attempt that stands in the status, 0 before the first."""
+        """The number of the last attempt in the status, 0 before the first."""
         return self.status.placement.attempt if self.status.placement is not None else 0
 
     @property
     def next_attempt(self) -> int:
-        """The number of the attempt that is due."""
+        """The number of the next attempt."""
         return 1 + max(self.memory.last_number, self.stored_attempt)
 
     def number_of(self, pod: PodFacts) -> int:
-        """Return the n of a Pod's attempt ID `<uid>.<n>`; 1 where the label was tampered with.
+        """Return the n of a Pod's attempt ID `<uid>.<n>`; 1 if the label was tampered with.
 
-        Whatever it says, the number after it must be one that is believed too, and fits into the status.
+        The next number must also be trusted, and must fit into the status.
         """
         text = (pod.attempt_id or "").rpartition(".")[2]
         number = int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
         return number if 1 <= number <= max(_MOST_ATTEMPTS, self.stored_attempt + 1) else 1
 
     def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
-        """Return how a Pod's node was chosen, and the message for Placed; "" where this process has nothing to say."""
+        """Return the decision for a Pod and the message for Placed, which is "" if there is nothing new."""
         record, decision, message = self.memory.record, None, ""
         if record is not None and record.number == self.number_of(pod):
             decision, message = record.decision(), record.message

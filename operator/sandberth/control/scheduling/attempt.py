@@ -9,10 +9,10 @@ from sandberth.kube.sandbox import Decision
 
 @dataclass(slots=True)
 class Attempt:
-    """A create whose outcome is not known yet; the same body is sent until it is.
+    """A create whose outcome is not known yet. The same body is sent until it is.
 
-    `node_name` is the node that it is aimed at: bound to it, or pinned for kube-scheduler to bind; "" for any.
-    `tries` counts the sends that had no definite answer: each of them may have been carried out.
+    `node_name` is the node that the Pod is bound or pinned to; "" for any. `tries` counts the requests without a
+    definite response. Each of them may have succeeded.
     """
 
     number: int
@@ -21,14 +21,14 @@ class Attempt:
     binding: Binding
     tries: int = 0
     began_s: float | None = None  # when it was sent first
-    not_before_s: float = 0.0  # when the server wants to hear of it again
+    not_before_s: float = 0.0  # from the server's Retry-After
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """How an attempt's node was chosen, until the status tells it: as JSON, an eighth of the model's size.
+    """A placement decision not yet written to the status, as JSON: an eighth of the model's size.
 
-    In a burst thousands wait for that, and what they leave between what stays is not given back.
+    A burst holds thousands of them, and fragmented memory is not returned to the system.
     """
 
     number: int
@@ -54,5 +54,5 @@ class Attempts:
     record: Record | None = None  # of the last create
     warnings: tuple[str, ...] = ()  # of the API server about the last create, until the status has them
     last_number: int = 0  # the largest attempt number seen in its Pods
-    pod_made: tuple[str, float] | None = None  # UID of the Pod, and when it was made by our own clock
-    made_beside: int = 0  # how many creates were under way, or wanted to be, when it was made
+    pod_made: tuple[str, float] | None = None  # UID of the Pod, and its creation time by our clock
+    made_beside: int = 0  # creates in flight or waiting when the Pod was created

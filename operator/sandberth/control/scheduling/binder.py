@@ -14,20 +14,20 @@ from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import Outcome, outcome_of
 
 
-class Rejected(SandberthError):  # noqa: N818 - an answer, not a fault
-    """The server definitely refused the create; the room is given back."""
+class Rejected(SandberthError):  # noqa: N818 - an outcome, not a fault
+    """The server definitely rejected the create. The reservation is released."""
 
     def __init__(self, error: ApiError) -> None:
         super().__init__(error.message)
         self.error = error
 
 
-class NameTaken(SandberthError):  # noqa: N818 - an answer, not a fault
-    """A Pod of somebody else has the Sandbox's name; the room is given back."""
+class NameTaken(SandberthError):  # noqa: N818 - an outcome, not a fault
+    """Another owner's Pod has the Sandbox's name. The reservation is released."""
 
 
-class Unanswered(SandberthError):  # noqa: N818 - an answer, not a fault
-    """The outcome is not known: the same create is due again."""
+class Unanswered(SandberthError):  # noqa: N818 - an outcome, not a fault
+    """The outcome is unknown, so the same create must be repeated."""
 
     def __init__(self, error: SandberthError) -> None:
         super().__init__(str(error))
@@ -42,9 +42,9 @@ class Binder:
         self._room_given_back = room_given_back
 
     async def send(self, uid: str, attempts: Attempts) -> PodFacts | None:
-        """Send the attempt's create once and take its answer in; return the Pod, or None where it has ended already.
+        """Send the attempt's create once and apply the response. Return the Pod, or None if it has already ended.
 
-        Raises Refused, NameTaken, or Unanswered; the last leaves the attempt and its room as they are.
+        Raises Rejected, NameTaken or Unanswered. Unanswered keeps the attempt and its reservation.
         """
         attempt = attempts.attempt
         if attempt is None:
@@ -71,7 +71,7 @@ class Binder:
         if outcome is Outcome.REFUSED and attempt.tries == 0 and isinstance(error, ApiError):
             self._give_back(attempts, attempt)
             raise Rejected(error) from error
-        # Either the name is taken, or an earlier try of this attempt may have been carried out before this refusal.
+        # Either the name is taken, or an earlier try may have succeeded before this rejection.
         try:
             pod = await attempt.binding.find()
         except SandberthError as unread:
@@ -80,7 +80,7 @@ class Binder:
         if pod is None and outcome is Outcome.REFUSED and isinstance(error, ApiError):
             self._give_back(attempts, attempt)
             raise Rejected(error) from error
-        if pod is None:  # it went in between: the name is free again
+        if pod is None:  # it was deleted meanwhile, so the name is free
             attempt.tries += 1
             raise Unanswered(error) from error
         if pod.owner_uid != uid:
@@ -89,7 +89,7 @@ class Binder:
         return self._adopted(attempts, attempt, pod)
 
     def seen(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
-        """The Pod cache shows the Sandbox's Pod before the create was answered: that is an answer."""
+        """Resolve an unanswered create with the Pod that the cache shows."""
         if attempts.attempt is None:
             return pod
         return self._adopted(attempts, attempts.attempt, pod)
@@ -108,9 +108,9 @@ class Binder:
             ledger.pods_passed(pods.resource_version)
             ledger.create_answered(allocation_of(pod), pod.resource_version)
         if ledger.attempt(attempt.attempt_id) is None:
-            self._room_given_back()  # no event tells it: the Pod may have ended while the answer was under way
+            self._room_given_back()  # the Pod may have ended before the response, so no event follows
         if pod.uid not in pods and pod.resource_version <= pods.resource_version:
-            return None  # the stream is past it and does not know it: it has come and gone
+            return None  # the watch has passed this version, so the Pod is already deleted
         with self._state.without_requeue(pod.owner_uid or ""):
             pods.observe(pod, in_stream=False)
         return pods.get(pod.uid)

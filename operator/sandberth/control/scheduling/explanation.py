@@ -12,7 +12,7 @@ from sandberth.kube.sandbox import Decision as DecisionStatus
 
 
 def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> DecisionStatus:
-    """Return a decision as it stands in the status."""
+    """Convert a decision to `status.placement`."""
     chosen = decision.chosen
     k = "all" if parameters.sample_size is None else str(parameters.sample_size)
     overcommit = parameters.overcommit_percent
@@ -51,7 +51,7 @@ def placed_message(
     ignored: Sequence[str],
     left_to_scheduler: Sequence[str] = (),
 ) -> str:
-    """Return why this node, in a sentence or two, and what leaves the binding to kube-scheduler."""
+    """Return why this node was chosen, and which fields need kube-scheduler."""
     chosen = decision.chosen
     if chosen is None:
         return ""

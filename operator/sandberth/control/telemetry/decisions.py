@@ -1,4 +1,4 @@
-"""The last placement decisions, for whoever looks at the page: a bounded memory that nothing else depends on."""
+"""A bounded log of the latest placement decisions, used only by the dashboard."""
 
 from collections import deque
 from typing import NamedTuple
@@ -9,7 +9,7 @@ LENGTH = 40
 
 
 class Entry(NamedTuple):
-    """One decision as it stands in a Sandbox's status, with its sentence; `number` counts the process's decisions."""
+    """One decision with its status message. `number` counts this process's decisions."""
 
     number: int
     namespace: str
@@ -19,17 +19,17 @@ class Entry(NamedTuple):
 
 
 class DecisionLog:
-    """The newest decisions. An entry costs the hot path one append: all that it holds was made for the status."""
+    """The latest decisions. An entry costs one append, because its contents were already built for the status."""
 
     def __init__(self, length: int = LENGTH) -> None:
         self._entries: deque[Entry] = deque(maxlen=length)
         self._number = 0
 
     def add(self, namespace: str, name: str, decision: Decision, message: str) -> None:
-        """Remember a decision; the oldest one goes."""
+        """Add a decision, dropping the oldest if the log is full."""
         self._number += 1
         self._entries.append(Entry(self._number, namespace, name, decision, message))
 
     def newest_first(self) -> list[Entry]:
-        """Return what is remembered."""
+        """Return the entries, newest first."""
         return list(reversed(self._entries))

@@ -1,7 +1,7 @@
-"""Kubernetes Events, for what a person must know: one for each object and reason, counted after that, and never many.
+"""Rate-limited Kubernetes Events: one per object and reason, with a count of repeats.
 
-An Event costs the API server as much as a Pod and nobody may be there to read it, so the happy path has none, and no
-flood of one sort of trouble becomes a flood of Events: beyond a few at once, the next one says how many it stands for.
+An Event costs the API server as much as a Pod, so normal operation creates none. Events over the limit are dropped, and
+the next one says how many.
 """
 
 import logging
@@ -19,12 +19,12 @@ from sandberth.kube.errors import ApiError
 
 LOG = logging.getLogger(__name__)
 BURST = 10  # of one reason at once
-SECONDS_EACH = 6.0  # and so often one more
-AGAIN_SECONDS = 300.0  # an Event that stands is counted up at most so often
-_PENDING_SECONDS = 60.0  # so long one may wait to be sent: for a leader that has just begun
+SECONDS_EACH = 6.0  # time to earn one more Event
+AGAIN_SECONDS = 300.0  # minimum time between updates of an Event's count
+_PENDING_SECONDS = 60.0  # unsent Events are kept this long, for a replica that becomes leader
 _PENDING_LIMIT = 200
 _TOLD_LIMIT = 1_000
-_MESSAGE_BYTES = 1_024  # more is refused by the API server
+_MESSAGE_BYTES = 1_024  # the API server's limit
 _NAME_LIMIT = 200
 
 Key = tuple[str, str, str]
@@ -32,7 +32,7 @@ Key = tuple[str, str, str]
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """What an Event is about; `namespace` is where it is kept, of a Node or another cluster-wide object "default"."""
+    """The object of an Event. `namespace` is the Event's: "default" for a cluster-scoped object."""
 
     api_version: str
     kind: str
@@ -41,7 +41,7 @@ class About:
     uid: str
 
     def to_api(self) -> dict[str, str]:
-        """Return the reference; what has no UID (it is gone) is known by its name."""
+        """Return the object reference. A deleted object has no UID in it."""
         reference = {"apiVersion": self.api_version, "kind": self.kind, "name": self.name, "uid": self.uid}
         if self.kind not in {"Node", "NodeCapacity"}:
             reference["namespace"] = self.namespace
@@ -55,7 +55,7 @@ class _Event:
     message: str
     name: str
     since_s: float
-    is_case: bool = False  # whoever tells the same finds it told
+    is_case: bool = False  # not repeated by another leader
     count: int = 1
     sent_s: float | None = None  # None: it was never sent
 
@@ -80,7 +80,7 @@ class _Event:
 
 @dataclass(slots=True)
 class _Allowance:
-    """How many Events of one reason may still be made, and how many were not."""
+    """The token bucket of one reason, and the number of dropped Events."""
 
     burst: int
     at_s: float
@@ -94,14 +94,14 @@ class _Allowance:
 
 @dataclass(slots=True)
 class Events:
-    """What is to be told, and what was; only a leader sends, so what others note is forgotten after a minute."""
+    """Pending and sent Events. Only the leader sends; a standby's Events expire after a minute."""
 
     _told: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     _pending: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     _allowances: dict[str, _Allowance] = field(default_factory=dict)  # by reason, of which there are few
 
     def has_room(self, about: About, reason: str, now_s: float) -> bool:
-        """Return whether this would be told or counted, rather than left out: for what can be told later as well."""
+        """Return whether the rate limit allows this Event, for callers that can try again later."""
         key = _key(about, reason)
         return key in self._told or key in self._pending or self._allowance(reason, now_s, BURST).left >= 1
 
@@ -116,9 +116,9 @@ class Events:
         case: str = "",
         burst: int = BURST,
     ) -> None:
-        """Have an Event made, or the one of this object, reason and `case` counted up; `burst` may be told at once.
+        """Queue an Event, or count a repeat of this object, reason and `case`. `burst` is the bucket size.
 
-        A `case` is told once, by whichever leader; without one, what an earlier leader told has happened again.
+        A `case` is reported once across leaders. Without one, an earlier leader's Event is counted as repeated.
         """
         key = _key(about, reason, case)
         event = self._told.get(key) or self._pending.get(key)
@@ -150,9 +150,9 @@ class Events:
         self._pending.clear()
         for key, event in pending:
             if now_s - event.since_s > _PENDING_SECONDS:
-                continue  # what a standby saw long ago was told by the leader of that time
+                continue  # the previous leader has reported it
             is_new, event.sent_s = event.sent_s is None, now_s
-            self._told[key] = event  # from here: what happens again while it is under way is counted in it
+            self._told[key] = event  # before the await, so repeats during the request are counted
             self._told.move_to_end(key)
             if len(self._told) > _TOLD_LIMIT:
                 self._told.popitem(last=False)
@@ -179,7 +179,7 @@ class Events:
         except ApiError as error:
             if not error.already_exists:
                 raise
-            if not event.is_case:  # a leader before us told of it, and its answer alone says how often
+            if not event.is_case:  # an earlier leader created it, and only the response has its count
                 again = {"message": event.message, "lastTimestamp": now}
                 event.count += (await api.patch_event(event.about.namespace, event.name, again)).get("count", 0)
 
@@ -194,7 +194,7 @@ def _key(about: About, reason: str, case: str = "") -> Key:
 
 
 def _fitting(message: str) -> str:
-    """Return a message that the API server takes."""
+    """Truncate a message to the API server's limit."""
     content = message.encode(errors="replace")
     if len(content) <= _MESSAGE_BYTES:
         return message

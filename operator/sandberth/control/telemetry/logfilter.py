@@ -1,7 +1,6 @@
-"""Keeps a log readable in trouble: of lines of one kind, a few in ten seconds, and how many more there were.
+"""Limits repeated log lines to a few per kind in ten seconds, and counts the rest.
 
-A kind is a message before its arguments are filled in. Lines that must all be there, one for each decision, carry
-`extra=EVERY_ONE`.
+A kind is a message before its arguments are filled in. Lines with `extra=EVERY_ONE`, such as decisions, always pass.
 """
 
 import logging
@@ -11,11 +10,11 @@ from collections.abc import Callable
 EVERY_ONE = {"every_one": True}
 _WINDOW_SECONDS = 10.0
 _LINES = 20
-_KINDS = 1000  # so many are remembered; more there are not, unless somebody formats before logging
+_KINDS = 1000  # bounds memory if a caller formats messages before logging
 
 
 class RepeatFilter(logging.Filter):
-    """Lets the first lines of a kind through, then counts; the next window's first line tells the count."""
+    """Passes the first lines of a kind and counts the rest. The next window's first line has the count."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__()

@@ -1,6 +1,6 @@
-"""What the operator counts as it goes, in the form that Prometheus reads; docs/metrics.md tells of each.
+"""Prometheus metrics that the operator updates as it works. docs/metrics.md describes each.
 
-What can be read off the state (`gauges`, `nodemetrics`) is not kept here a second time.
+Metrics computed from the state are in `control/gauges.py` and `control/nodes/metrics.py`.
 """
 
 import platform
@@ -23,22 +23,22 @@ from sandberth.kube.names import FinishedReason, PlacedReason
 from sandberth.kube.paths import resource_of
 from sandberth.kube.retries import Failure, Outcome
 
-disable_created_metrics()  # type: ignore[no-untyped-call]  # when a counter began: as many series again, which nobody asks for
+disable_created_metrics()  # type: ignore[no-untyped-call]  # they would double the number of series
 _DECISION_BUCKETS = (25e-6, 50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 100e-3)
 _REQUEST_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _START_BUCKETS = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _LIFETIME_BUCKETS = (1, 10, 60, 300, 900, 3600, 4 * 3600, 12 * 3600, 24 * 3600, 7 * 24 * 3600)
-UNANSWERED = "none"  # in the place of a status code
+UNANSWERED = "none"  # replaces the status code
 PLACED, FALLBACK, NO_NODE = "placed", "second-choice", "none"
-DELETED = "Deleted"  # in the place of the reason of a Sandbox's end
+DELETED = "Deleted"  # the end reason of a Sandbox deleted while running
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
 RETRIED = ("create", "sandbox", "nodecapacity")
 
 
 class Metrics:
-    """The metrics of one operator; every one has a registry of its own, so two can live in one process.
+    """The metrics of one operator, in a separate registry so that two can share a process.
 
-    Where the values of a label are known, each has its series from the start: what has not happened is 0, not missing.
+    Known label values are initialised, so their series start at 0 instead of being absent.
     """
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Metrics:
             "sandberth_placements", "Decisions, by the view in force and their outcome.", ["view", "outcome"],
             registry=registry,
         )  # fmt: skip
-        for view in (View.METRICS, View.OPTIMISTIC, View.RECONCILED):  # those that flags can put in force
+        for view in (View.METRICS, View.OPTIMISTIC, View.RECONCILED):  # the modes that flags can select
             for outcome in (PLACED, FALLBACK, NO_NODE):
                 self._placements.labels(view, outcome)
         self.placement_seconds = Histogram(
@@ -195,10 +195,10 @@ class Metrics:
             self._rejected.labels(reason.value).inc(count)
 
     def answered(self, verb: str, path: str, status: int, seconds: float) -> None:
-        """Count one answer of the API server, as a `Client` tells of it."""
+        """Count one response of the API server. This is the `Client`'s callback."""
         resource, _ = resource_of(path)
         series = self._answers.get((verb, resource, status))
-        if series is None:  # to find one takes longer than to count
+        if series is None:  # looking up labels is slower than counting
             count = self._requests.labels(verb, resource, str(status) if status else UNANSWERED)
             times = None if verb == "watch" else self._request_seconds.labels(verb, resource)
             series = self._answers[verb, resource, status] = count, times

@@ -17,9 +17,9 @@ R = TypeVar("R")
 
 
 class Api:
-    """Requests as the operator makes them. All raise ApiError and Unreachable, writes NotLeading too.
+    """The operator's requests. All raise ApiError and Unreachable; writes also raise NotLeading.
 
-    `creates` and `deletes` say how many of each may be under way; whoever sends many passes through them.
+    `creates` and `deletes` are concurrency limits. Callers that send many requests must acquire them.
     """
 
     def __init__(self, client: Client, metrics: Metrics, sandboxes_at_once: int = 96) -> None:
@@ -28,7 +28,7 @@ class Api:
         self._metrics = metrics
 
     async def get(self, path: str) -> dict[str, Any] | None:
-        """Return an object by a consistent read, None where the server says that there is none."""
+        """Return an object by a consistent read, None if the server says that there is none."""
         try:
             return whole_object(await self.client.get(path), "GET", path)
         except ApiError as error:
@@ -37,25 +37,25 @@ class Api:
             raise
 
     async def create_pod(self, body: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
-        """Create a Pod; return it with the server's warnings. An unknown field is refused, not dropped."""
+        """Create a Pod; return it with the server's warnings. An unknown field is rejected, not dropped."""
         path = pod_path(body["metadata"]["namespace"])
         warnings: list[str] = []
         request = self._created(path, body, {"fieldValidation": "Strict"}, warnings)
         return await self._write("create", "pods", request, self.creates), tuple(warnings)
 
     async def delete_pod(self, namespace: str, name: str, uid: str, resource_version: int | None = None) -> bool:
-        """Delete the Pod of this UID (and version); False where it is gone, or has changed, or another has its name."""
+        """Delete the Pod of this UID (and version); False if it is gone, or has changed, or another has its name."""
         return await self._delete("pods", pod_path(namespace, name), uid, resource_version, self.deletes)
 
     async def delete_sandbox(self, namespace: str, name: str, uid: str, resource_version: int) -> bool:
-        """Delete this version of the Sandbox of this UID; False where it is gone, or has changed."""
+        """Delete this version of the Sandbox of this UID; False if it is gone, or has changed."""
         return await self._delete("sandboxes", sandbox_path(namespace, name), uid, resource_version)
 
     async def put_sandbox_status(self, metadata: dict[str, Any], status: dict[str, Any]) -> dict[str, Any]:
-        """Replace a Sandbox's status, of the version in `metadata` only: another answers with `.conflict`.
+        """Replace a Sandbox's status. Fails with a conflict unless the version in `metadata` is current.
 
-        `metadata` is that of the Sandbox as it was read. The API server keeps labels and annotations that are missing
-        here, but before Kubernetes 1.36 their field managers lose them, and could not remove them any more.
+        Pass the whole `metadata` as it was read. The API server keeps omitted labels and annotations, but before
+        Kubernetes 1.36 their field managers lose ownership and can no longer remove them.
         """
         body = {"apiVersion": API_VERSION, "kind": SANDBOX_KIND, "metadata": metadata, "status": status}
         path = sandbox_path(metadata["namespace"], metadata["name"], "status")
@@ -66,11 +66,11 @@ class Api:
         return await self._write("create", "nodecapacities", self._created(capacity_path(), body))
 
     async def delete_capacity(self, name: str, uid: str) -> bool:
-        """Delete the NodeCapacity of this UID; False where it is gone already or another one holds the name."""
+        """Delete the NodeCapacity of this UID; False if it is gone already or another one holds the name."""
         return await self._delete("nodecapacities", capacity_path(name), uid)
 
     async def patch_capacity_status(self, name: str, patch: dict[str, Any], resource_version: int) -> dict[str, Any]:
-        """Change the status of this version of a NodeCapacity; another answers with `.conflict`."""
+        """Patch a NodeCapacity's status. Fails with a conflict unless this version is current."""
         path = capacity_path(name, "status")
         return await self._patch_version("nodecapacities/status", path, patch, resource_version)
 
@@ -80,7 +80,7 @@ class Api:
         await self._write("create", "events", self.client.post(path, body))
 
     async def patch_event(self, namespace: str, name: str, patch: dict[str, Any]) -> dict[str, Any]:
-        """Change an Event: its count, its message, its time. Returns it as it is then."""
+        """Patch an Event's count, message or time, and return the result."""
         path = path_of("", "v1", "events", namespace=namespace, name=name)
         return await self._write("patch", "events", self.client.patch(path, patch))
 
@@ -120,7 +120,7 @@ class Api:
         try:
             return await request
         except SandberthError as error:
-            exists = isinstance(error, ApiError) and error.already_exists  # an answer like any other
+            exists = isinstance(error, ApiError) and error.already_exists  # not a sign of overload
             is_busy = not exists and failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
             reason = error.kind if isinstance(error, ApiError) else "Unreachable"
             self._metrics.api_errors.labels(verb, resource, reason).inc()

@@ -1,4 +1,4 @@
-"""Memory that a burst needed goes back to the system when it is over."""
+"""Runs `malloc_trim` every minute to return freed memory."""
 
 import asyncio
 import ctypes
@@ -8,14 +8,14 @@ _PAUSE_SECONDS = 60.0
 
 
 def trimmer() -> Callable[[int], int] | None:
-    """Return glibc's `malloc_trim`, None where the C library has no such thing."""
+    """Return glibc's `malloc_trim`, or None with another C library."""
     trim: Callable[[int], int] | None = getattr(ctypes.CDLL(None), "malloc_trim", None)
     return trim
 
 
 async def give_back() -> None:
-    """Once a minute return to the system what was freed between what is still used; glibc does not by itself."""
+    """Return freed memory in the middle of the heap to the system once a minute, which glibc does not do itself."""
     trim = trimmer()
     while trim is not None:
         await asyncio.sleep(_PAUSE_SECONDS)
-        await asyncio.to_thread(trim, 0)  # the call lets the event loop run meanwhile
+        await asyncio.to_thread(trim, 0)  # it releases the GIL, so the event loop keeps running
