@@ -23,12 +23,12 @@ def where(fleet: Fleet, uid: str = NODE) -> str:
     return "fresh" if node.pool is fleet.fresh else "second choice"
 
 
-def a_pool(count: int) -> Pool:
+def a_pool(count: int) -> Pool[Node]:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(count)))
     return fleet.fresh
 
 
-def names(pool: Pool, seed: int = 0) -> list[str]:
+def names(pool: Pool[Node], seed: int = 0) -> list[str]:
     return [node.facts.name for node in pool.draw(Random(seed))]
 
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from sandberth.core.fleet import Fleet
+from sandberth.core.fleet import Fleet, Node
 from sandberth.core.sampling import MAX_CARDS_PER_NODE, Pool, Sampler
 from tests.builders import a_fleet, a_node, an_allocatable
 
@@ -15,11 +15,11 @@ def a_fleet_of(*cpu_millicores: int) -> Fleet:
     return a_fleet(*(a_node(f"n{i}", allocatable=an_allocatable(cpu)) for i, cpu in enumerate(cpu_millicores)))
 
 
-def hand(pool: Pool, size: int, rng: Random) -> list[str]:
+def hand(pool: Pool[Node], size: int, rng: Random) -> list[str]:
     return [node.facts.name for node in islice(pool.deal(rng), size)]
 
 
-def hands(pool: Pool, count: int, size: int, rng: Random) -> Counter[str]:
+def hands(pool: Pool[Node], count: int, size: int, rng: Random) -> Counter[str]:
     return Counter(name for _ in range(count) for name in hand(pool, size, rng))
 
 

@@ -27,7 +27,7 @@ class Node:
     account: Account
     settings: NodeSettings = _NO_SETTINGS
     fact_changes: int = 0
-    pool: Pool | None = None
+    pool: "Pool[Node] | None" = None
     position: int = 0
     unschedulable_reason: Rejection | None = None
     restricted: bool = False  # tainted, or not Linux: checked also for a Sandbox without constraints
@@ -48,8 +48,8 @@ class Fleet:
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
         self.nodes: dict[str, Node] = {}  # Node UID -> node
-        self.fresh = Pool()
-        self.fallback = Pool()
+        self.fresh: Pool[Node] = Pool()
+        self.fallback: Pool[Node] = Pool()
         self.unschedulable: Counter[Rejection] = Counter()
         self._by_name: dict[str, Node] = {}
 

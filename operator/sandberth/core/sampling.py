@@ -10,10 +10,9 @@ is not overloaded while its report is old.
 from collections.abc import Iterator
 from enum import StrEnum
 from random import Random
-from typing import TYPE_CHECKING
+from typing import Any, Generic, Protocol, TypeVar
 
-if TYPE_CHECKING:
-    from sandberth.core.fleet import Node
+from sandberth.core.node import NodeFacts
 
 MAX_CARDS_PER_NODE = 16
 FEWEST_TO_REMEMBER = 3  # with fewer, a decision would draw only one new card, and choose it
@@ -26,23 +25,34 @@ class Sampler(StrEnum):
     DECK = "deck"
 
 
-class Pool:
+class Member(Protocol):
+    """The attributes that a pool needs of a node. The pool sets `pool` and `position`."""
+
+    facts: NodeFacts
+    pool: "Pool[Any] | None"
+    position: int
+
+
+N = TypeVar("N", bound=Member)
+
+
+class Pool(Generic[N]):
     """Nodes in no particular order, to be sampled without replacement; removal and insertion are O(1)."""
 
     def __init__(self) -> None:
-        self._nodes: list[Node] = []
-        self._cards: list[Node] = []  # what is left of the deck, in no order; nodes that left the pool included
-        self._remembered: Node | None = None
+        self._nodes: list[N] = []
+        self._cards: list[N] = []  # what is left of the deck, in no order; nodes that left the pool included
+        self._remembered: N | None = None
 
     def __len__(self) -> int:
         return len(self._nodes)
 
-    def add(self, node: "Node") -> None:
+    def add(self, node: N) -> None:
         """Add a node that is in no pool."""
         node.pool, node.position = self, len(self._nodes)
         self._nodes.append(node)
 
-    def remove(self, node: "Node") -> None:
+    def remove(self, node: N) -> None:
         """Remove a node. The last one takes its position."""
         last = self._nodes.pop()
         if last is not node:
@@ -50,16 +60,16 @@ class Pool:
             last.position = node.position
         node.pool = None
 
-    def remember(self, runner_up: "Node", sample_size: int) -> None:
+    def remember(self, runner_up: N, sample_size: int) -> None:
         """Start the next deal with the runner-up, if at least three nodes were compared."""
         if sample_size >= FEWEST_TO_REMEMBER:
             self._remembered = runner_up
 
-    def sample(self, sampler: Sampler, rng: Random) -> Iterator["Node"]:
+    def sample(self, sampler: Sampler, rng: Random) -> Iterator[N]:
         """Yield every node once, in the order in which they are to be compared. The pool must not change meanwhile."""
         return self.deal(rng) if sampler is Sampler.DECK else self.draw(rng)
 
-    def draw(self, rng: Random) -> Iterator["Node"]:
+    def draw(self, rng: Random) -> Iterator[N]:
         """Yield every node once in uniformly random order, in O(1) per node.
 
         This is a partial Fisher-Yates shuffle in place; the next draw works from any order. The pool must not change
@@ -73,7 +83,7 @@ class Pool:
             nodes[there].position, chosen.position = there, here
             yield chosen
 
-    def deal(self, rng: Random) -> Iterator["Node"]:
+    def deal(self, rng: Random) -> Iterator[N]:
         """Yield the remembered node, then every other once, from a deck that lasts for many deals.
 
         So nodes are compared evenly, and a good runner-up is not lost.
@@ -82,7 +92,7 @@ class Pool:
         card of a yielded node stays for the next deal. A spent deck is replaced, at most once per deal. A new node gets
         cards in the next deck; cards of a removed node are skipped. O(1) per card, and O(nodes) for a new deck.
         """
-        yielded: set[Node] = set()
+        yielded: set[N] = set()
         remembered, self._remembered = self._remembered, None
         if remembered is not None and remembered.pool is self:
             yielded.add(remembered)
@@ -106,7 +116,7 @@ class Pool:
                 yielded.add(node)
                 yield node
 
-    def _new_deck(self, rng: Random) -> list["Node"]:
+    def _new_deck(self, rng: Random) -> list[N]:
         """Return the cards of a whole deck: 1 for the smallest node, up to 16 for the largest, in proportion to CPU.
 
         A share of a card becomes a card with that probability. If the largest node is more than 16 times the smallest,
@@ -114,7 +124,7 @@ class Pool:
         """
         sizes = [node.facts.allocatable.cpu_millicores for node in self._nodes]
         unit = max(min(sizes), max(sizes) / MAX_CARDS_PER_NODE)
-        cards: list[Node] = []
+        cards: list[N] = []
         for node, size in zip(self._nodes, sizes, strict=True):
             whole, part = divmod(size, unit)
             count = int(whole) + (part > 0 and rng.random() * unit < part)
