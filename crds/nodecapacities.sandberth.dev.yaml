@@ -34,7 +34,7 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          A NodeCapacity is what Sandberth knows of the Node of the same name: the node's own report, the operator's
+          A NodeCapacity describes the Node of the same name: the node's own report, the operator's
           view of it, and limits that an administrator may set. The operator makes one for each Node.
         type: object
         properties:
@@ -42,30 +42,30 @@ spec:
           kind: {type: string}
           metadata: {type: object}
           spec:
-            description: Limits for this node; what is absent is left to the feature flags.
+            description: Limits for this node; absent fields default to the feature flags.
             type: object
             properties:
               overcommitPercent:
-                description: CPU that may be promised on this node, in percent of what it has; 100 is no overcommit.
+                description: Limit of nominal CPU on this node, in percent of its allocatable CPU; 100 is no overcommit.
                 type: integer
                 format: int32
                 minimum: 1
                 maximum: 10000
-              maxSandboxes: {description: Sandboxes that the node takes at most., type: integer, format: int32, minimum: 0, maximum: 1000000}
+              maxSandboxes: {description: Maximum number of Sandboxes on the node., type: integer, format: int32, minimum: 0, maximum: 1000000}
               maxStarting:
-                description: Sandboxes that may be starting on it at once, where the flag best-of-k-too-many-starting is on.
+                description: Sandboxes that may be starting on it at once, if the flag best-of-k-too-many-starting is on.
                 type: integer
                 format: int32
                 minimum: 1
                 maximum: 1000000
-              unschedulable: {description: Take no new Sandboxes; what runs is left alone., type: boolean, default: false}
+              unschedulable: {description: Accept no new Sandboxes; running ones are not affected., type: boolean, default: false}
           status:
             description: The node's report and the operator's view of the node.
             type: object
             properties:
               report:
                 description: >-
-                  One node's own account of itself at one instant; totals and list are one snapshot. Written by the
+                  The node's load at one instant; totals and list are one snapshot. Written by the
                   reporter alone. Ordered by epoch, then sequence.
                 type: object
                 x-kubernetes-map-type: atomic
@@ -82,7 +82,7 @@ spec:
                     - rule: self >= 0.1  # the API server compares a whole number with minimum as a whole number
                       message: intervalSeconds must be at least 0.1
                   complete: {description: Whether the list names every sandbox on the node., type: boolean, default: true}
-                  reportedAt: {description: When it was made. For people; no decision reads it., type: string, format: date-time}
+                  reportedAt: {description: Time of the report. Informational only., type: string, format: date-time}
                   nodeUID: {description: UID of the Node that it describes., type: string, minLength: 1, maxLength: 64}
                   capacity:
                     description: Allocatable size of the node.
@@ -119,7 +119,7 @@ spec:
                     maxItems: 2000
                     items: {type: string, maxLength: 128}
               view:
-                description: What the operator believes the node holds. Written by the operator alone.
+                description: The operator's accounting for the node. Written by the operator alone.
                 type: object
                 x-kubernetes-map-type: atomic
                 required: [accounted]
@@ -131,7 +131,7 @@ spec:
                     properties:
                       cpu: {description: CPUs as a quantity., type: string, maxLength: 64}
                       memory: {description: Bytes of memory as a quantity., type: string, maxLength: 64}
-                  inProgress: {description: Sandboxes whose creation is not answered yet., type: integer, format: int32, minimum: 0, default: 0}
+                  inProgress: {description: Sandboxes whose Pod create has no response yet., type: integer, format: int32, minimum: 0, default: 0}
                   unconfirmed: {description: Sandboxes created but not in the last report., type: integer, format: int32, minimum: 0, default: 0}
                   sandboxes: {description: Sandboxes on the node., type: integer, format: int32, minimum: 0, default: 0}
               conditions:
@@ -141,13 +141,13 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
-                  description: One claim about the node.
+                  description: One condition of the node.
                   type: object
                   required: [type, status, reason, lastTransitionTime]
                   properties:
                     type: {description: Fresh or Schedulable., type: string, maxLength: 316}
-                    status: {description: Whether the claim holds., type: string, enum: ["True", "False", Unknown]}
-                    reason: {description: Why., type: string, minLength: 1, maxLength: 1024, pattern: '^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$'}
-                    message: {description: The same for people., type: string, maxLength: 32768, default: ""}
+                    status: {description: Whether the condition is true., type: string, enum: ["True", "False", Unknown]}
+                    reason: {description: Machine-readable reason., type: string, minLength: 1, maxLength: 1024, pattern: '^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$'}
+                    message: {description: Human-readable details., type: string, maxLength: 32768, default: ""}
                     lastTransitionTime: {description: When status last changed., type: string, format: date-time}
-                    observedGeneration: {description: Version of the spec that it was said of., type: integer, format: int64, minimum: 0}
+                    observedGeneration: {description: Generation that the condition refers to., type: integer, format: int64, minimum: 0}

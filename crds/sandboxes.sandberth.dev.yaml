@@ -20,11 +20,11 @@ spec:
     subresources:
       status: {}
     additionalPrinterColumns:
-    - {name: Phase, type: string, jsonPath: .status.phase, description: Where the Sandbox is in its life}
+    - {name: Phase, type: string, jsonPath: .status.phase, description: Lifecycle phase of the Sandbox}
     - {name: Node, type: string, jsonPath: .status.nodeName, description: The node it was placed on}
     - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status', description: Whether it can be used}
-    - {name: CPU, type: string, jsonPath: .status.resources.cpu, description: Nominal CPU in force}
-    - {name: Memory, type: string, jsonPath: .status.resources.memory, description: Nominal memory in force}
+    - {name: CPU, type: string, jsonPath: .status.resources.cpu, description: Effective nominal CPU}
+    - {name: Memory, type: string, jsonPath: .status.resources.memory, description: Effective nominal memory}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
     # The first condition that says more than "Placed": why it has no node, else how it ended, else whether it is ready.
     - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.reason!="Placed")].reason', description: Why it is in this state}
@@ -34,7 +34,7 @@ spec:
       openAPIV3Schema:
         description: >-
           A Sandbox is a request for one isolated workload. Sandberth chooses a node by real load, creates one Pod of
-          the same name there, and keeps the Sandbox's status true until the workload has ended.
+          the same name there, and keeps the Sandbox's status current until the workload has ended.
         type: object
         required: [spec]
         properties:
@@ -43,10 +43,10 @@ spec:
           metadata: {type: object}
           spec:
             description: >-
-              What is asked for: either image with the fields next to it, or podTemplate. All but lifetime is
+              The desired workload: either image with the fields next to it, or podTemplate. All but lifetime is
               immutable once the Sandbox is placed; while it waits for a node it may be corrected.
             type: object
-            # One rule that looks at each field once: for each look the API server copies what it knows of all fields here.
+            # A single rule reads each field once, because each access makes the API server copy this object's schema.
             x-kubernetes-validations:
             - rule: >-
                 has(self.image)
@@ -98,7 +98,7 @@ spec:
                       maxLength: 1024
                       pattern: '^[ -<>-~]+$'
                     value:
-                      description: Its value; $(NAME) stands for the value of an earlier variable.
+                      description: Its value; $(NAME) expands to the value of an earlier variable.
                       type: string
                     valueFrom:
                       description: Where the value comes from; exactly one of the three.
@@ -170,7 +170,7 @@ spec:
               podTemplate:
                 description: >-
                   A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host
-                  namespaces and privileged containers are refused unless the installation allows them.
+                  namespaces and privileged containers are rejected unless the installation allows them.
                 type: object
                 required: [spec]
                 properties:
@@ -179,7 +179,7 @@ spec:
                     type: object
                     properties:
                       labels:
-                        description: Labels of the Pod; sandberth.dev/* is refused.
+                        description: Labels of the Pod; sandberth.dev/* is rejected.
                         type: object
                         maxProperties: 64
                         additionalProperties: {type: string, maxLength: 63}
@@ -187,7 +187,7 @@ spec:
                         - rule: self.all(key, !key.startsWith('sandberth.dev/'))
                           message: labels that start with sandberth.dev/ belong to Sandberth
                       annotations:
-                        description: Annotations of the Pod; sandberth.dev/* is refused.
+                        description: Annotations of the Pod; sandberth.dev/* is rejected.
                         type: object
                         maxProperties: 64
                         additionalProperties: {type: string}
@@ -197,7 +197,7 @@ spec:
                   spec:
                     description: >-
                       A pod spec (kubectl explain pod.spec). nodeName, another schedulerName and schedulingGates are
-                      refused. A misspelt field is refused when the Pod is created; the condition Placed then names it.
+                      rejected. A misspelt field is rejected when the Pod is created; the condition Placed then names it.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     required: [containers]
@@ -259,7 +259,7 @@ spec:
                       - rule: string(self).matches('^[1-9][0-9]{0,9}$') && int(string(self)) <= 1000000000
                         message: an extended resource must be a whole number from 1 to 1000000000
               placement:
-                description: Where the Sandbox may run and would like to.
+                description: Node constraints and the preferred node.
                 type: object
                 properties:
                   nodeSelector:
@@ -282,7 +282,7 @@ spec:
                     - rule: self.matches('^[a-z0-9]+$')
                       message: architecture must be the name of one, such as amd64 or arm64
               lifetime:
-                description: When the Sandbox ends and when its object goes. May be changed at any time.
+                description: When the Sandbox ends and when its object is deleted. May be changed at any time.
                 type: object
                 properties:
                   shutdownTime:
@@ -299,7 +299,7 @@ spec:
                     minimum: 0
                     maximum: 31536000
                   startDeadlineSeconds:
-                    description: Seconds that a Pod may take from its creation to Running, 600 if not set; after that the Sandbox is Failed. Waiting for room does not count.
+                    description: Seconds that a Pod may take from its creation to Running, 600 if not set; after that the Sandbox is Failed. Waiting for capacity does not count.
                     type: integer
                     format: int32
                     minimum: 1
@@ -313,12 +313,12 @@ spec:
                 enum: [Recreate, Never]
                 default: Recreate
           status:
-            description: What Sandberth knows about the Sandbox; written by the operator alone.
+            description: The observed state of the Sandbox; written by the operator alone.
             type: object
-            x-kubernetes-map-type: atomic  # one writer: to know the owner of each field costs 15 % of a write
+            x-kubernetes-map-type: atomic  # there is one writer, and tracking field owners costs 15 % of a write
             properties:
               phase:
-                description: Where the Sandbox is in its life. Succeeded and Failed are final.
+                description: Lifecycle phase of the Sandbox. Succeeded and Failed are final.
                 type: string
                 enum: [Pending, Starting, Running, Succeeded, Failed, Terminating]
               conditions:
@@ -328,17 +328,17 @@ spec:
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
                 items:
-                  description: One claim about the Sandbox.
+                  description: One condition of the Sandbox.
                   type: object
                   required: [type, status, reason, lastTransitionTime]
                   properties:
                     type: {description: 'Placed, Finished or Ready.', type: string, maxLength: 316}
-                    status: {description: Whether the claim holds., type: string, enum: ["True", "False", Unknown]}
-                    reason: {description: Why., type: string, minLength: 1, maxLength: 1024, pattern: '^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$'}
-                    message: {description: 'The same for people, with the server''s own text.', type: string, maxLength: 32768, default: ""}
+                    status: {description: Whether the condition is true., type: string, enum: ["True", "False", Unknown]}
+                    reason: {description: Machine-readable reason., type: string, minLength: 1, maxLength: 1024, pattern: '^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$'}
+                    message: {description: 'Human-readable details, with the server''s own text.', type: string, maxLength: 32768, default: ""}
                     lastTransitionTime: {description: When status last changed., type: string, format: date-time}
-                    observedGeneration: {description: Version of the spec that it was said of., type: integer, format: int64, minimum: 0}
-              nodeName: {description: Node that it is placed on; cleared while it waits for a new place., type: string, maxLength: 253}
+                    observedGeneration: {description: Generation that the condition refers to., type: integer, format: int64, minimum: 0}
+              nodeName: {description: Node that it is placed on; cleared while it waits for a new node., type: string, maxLength: 253}
               podName: {description: Name of its Pod., type: string, maxLength: 253}
               podIP: {description: Address of its Pod., type: string, maxLength: 64}
               observedGeneration: {description: Version of the spec that this status belongs to., type: integer, format: int64, minimum: 0}
@@ -346,7 +346,7 @@ spec:
               finishedAt: {description: When it ended., type: string, format: date-time}
               restarts: {description: Restarts of its containers., type: integer, format: int32, minimum: 0, default: 0}
               resources:
-                description: The nominal size in force.
+                description: The effective nominal size.
                 type: object
                 required: [cpu, memory]
                 properties:
@@ -356,9 +356,9 @@ spec:
                 description: >-
                   The last placement decision, with the numbers that it was made from. attempt: number of the attempt to
                   run it, 0 while none was made. node: the node that was chosen, absent when none was eligible. score: that
-                  node's, the lowest wins. view: the sum of the ledger that the score used. flags (k, overcommitPercent,
-                  alpha, sampler): those in force. sampled: how many eligible nodes were compared. candidates (node, score,
+                  node's, the lowest wins. view: the accounting mode that the score used. flags (k, overcommitPercent,
+                  alpha, sampler): the effective values. sampled: how many eligible nodes were compared. candidates (node, score,
                   accounted CPU, inProgress, reportAgeSeconds): the best ten of them at most. rejected: how many nodes were
                   not eligible, by reason. decidedAt: when.
                 type: object
-                x-kubernetes-preserve-unknown-fields: true  # to check each field costs a sixth of a status write
+                x-kubernetes-preserve-unknown-fields: true  # validating each field costs a sixth of a status write

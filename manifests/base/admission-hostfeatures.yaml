@@ -1,13 +1,13 @@
-# Keeps Sandboxes off the node they run on, unless the annotation on the namespace sandberth-system allows a feature.
+# Denies host access to Sandboxes, unless the annotation on the namespace sandberth-system allows a feature.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: hostfeatures.sandberth.dev
 spec:
   failurePolicy: Fail
-  # Not a ConfigMap: once no policy with such a parameter is left, the API server reads none of them before it is
-  # started again (Kubernetes 1.36), and an installation after a removal would admit no Sandbox. It watches namespaces
-  # for itself at all times.
+  # The parameter is a namespace, which the API server always watches. After the last policy with a ConfigMap parameter
+  # is deleted, it reads no such parameter until it restarts (Kubernetes 1.36). A reinstall would then reject all
+  # Sandboxes.
   paramKind: {apiVersion: v1, kind: Namespace}
   matchConstraints:
     resourceRules:
@@ -20,7 +20,7 @@ spec:
     expression: >-
       params.metadata.?annotations[?'sandberth.dev/allowed-host-features'].orValue('').split(',')
       .map(feature, feature.trim())
-  # What is no list of objects can be no containers either: the Pod's create names it, in words that help.
+  # A value that is not a list of objects is skipped, because the Pod create rejects it with a clearer message.
   - name: privileged
     expression: >-
       ((has(variables.pod.containers) && type(variables.pod.containers) == list ? variables.pod.containers : []) +

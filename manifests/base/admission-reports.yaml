@@ -1,4 +1,4 @@
-# A reporter writes status.report and nothing else; the DaemonSet's only of the node that its token is bound to.
+# Reporters may write only status.report. A DaemonSet reporter may write only for the node that its token is bound to.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

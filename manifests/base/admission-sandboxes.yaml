@@ -1,5 +1,5 @@
-# What the CRD's own rules cannot see, metadata and fields inside the pod spec; and that a placed spec stays: as a rule of
-# the CRD it would be evaluated at every write of the status too.
+# Checks metadata and the pod spec, which CRD rules cannot see. Also keeps a placed spec immutable, because a CRD rule
+# would run on every status write too.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -9,17 +9,17 @@ spec:
   matchConstraints:
     resourceRules:
     - {apiGroups: [sandberth.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [sandboxes], scope: "*"}
-  matchConditions:  # most Sandboxes cannot break any of these rules when they are created, and are not asked
+  matchConditions:  # skip most new Sandboxes, which cannot break these rules
   - name: can-be-wrong
     expression: >-
       oldObject != null || type(object.?spec.orValue('')) != map || has(object.spec.podTemplate) ||
       (has(object.metadata.labels) && object.metadata.labels.exists(key, key.startsWith('sandberth.dev/'))) ||
       (has(object.metadata.annotations) && object.metadata.annotations.exists(key, key.startsWith('sandberth.dev/')))
-  # A Sandbox may be stored against the schema, and an error here would keep it from every change: so types are looked at.
+  # Types are checked, because a stored Sandbox may violate the schema and an error here would block all updates.
   variables:
-  # Whatever is wrong with it, a Sandbox that is being deleted may lose its finalizers; only its spec still stays.
+  # Finalizers can always be removed from a Sandbox that is being deleted. Its spec stays immutable.
   - {name: deleting, expression: "has(object.metadata.deletionTimestamp)"}
-  # What is left when the last one was taken away by server-side apply is null.
+  # Server-side apply leaves null when it removes the last entry.
   - {name: labels, expression: "dyn(object.metadata).?labels.orValue(null) == null ? {} : object.metadata.labels"}
   - {name: annotations, expression: "dyn(object.metadata).?annotations.orValue(null) == null ? {} : object.metadata.annotations"}
   - {name: spec, expression: "type(object.?spec.orValue('')) == map ? object.spec : {}"}

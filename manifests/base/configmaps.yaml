@@ -1,5 +1,5 @@
 # Feature flags, read live: kubectl -n sandberth-system edit configmap sandberth-flags
-# No key is set here, so that applying the manifests again (an upgrade) takes none of yours back.
+# No key is set here, so that applying the manifests again (an upgrade) keeps your values.
 apiVersion: v1
 kind: ConfigMap
 metadata:

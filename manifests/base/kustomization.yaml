@@ -1,6 +1,6 @@
 # Everything that a cluster needs: kubectl apply -k manifests/base
 # The image is not published yet: build it (make image). overlays/kind is the same for a cluster into which it was loaded,
-# overlays/local without the programs.
+# overlays/local without the workloads.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -7,7 +7,7 @@ metadata:
   labels: {app.kubernetes.io/name: sandberth-operator}
 spec:
   replicas: 2
-  # a new replica is warm before an old one goes, and the Lease lets only one of them write
+  # a new replica is ready before an old one stops, and the Lease lets only one write
   strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   selector:
     matchLabels: {app.kubernetes.io/name: sandberth-operator}
@@ -17,7 +17,7 @@ spec:
     spec:
       serviceAccountName: sandberth-operator
       automountServiceAccountToken: false  # the API server would extend that token to a year
-      enableServiceLinks: false  # a Service of an unlucky name would set our options
+      enableServiceLinks: false  # a Service's variables could collide with our options
       priorityClassName: system-cluster-critical
       terminationGracePeriodSeconds: 10
       affinity:

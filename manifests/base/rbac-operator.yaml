@@ -14,7 +14,7 @@ rules:
 # delete: when ttlSecondsAfterFinished has passed
 - {apiGroups: [sandberth.dev], resources: [sandboxes], verbs: [get, list, watch, delete]}
 - {apiGroups: [sandberth.dev], resources: [sandboxes/status], verbs: [update]}
-# create, delete: one per Node, made again when the Node is another one of the same name
+# create, delete: one per Node, recreated when the Node is replaced
 - {apiGroups: [sandberth.dev], resources: [nodecapacities], verbs: [get, list, watch, create, delete]}
 - {apiGroups: [sandberth.dev], resources: [nodecapacities/status], verbs: [patch]}
 # foreign pods fill nodes too, so it reads those of all namespaces
@@ -24,7 +24,7 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, list, watch]}
 # the overhead of a RuntimeClass is part of a Pod's request
 - {apiGroups: [node.k8s.io], resources: [runtimeclasses], verbs: [get]}
-# what a person must know, told where its object is: a long wait, a lost Pod, a flag that is wrong
+# Events go to their object's namespace: long waits, lost Pods, invalid flags
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
 # a claimed volume that exists already ties its Sandbox to the nodes that can mount it
 - {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumes], verbs: [get]}
@@ -45,7 +45,7 @@ metadata:
 rules:
 # its annotation says which host features a template may use
 - {apiGroups: [""], resources: [namespaces], resourceNames: [sandberth-system], verbs: [get]}
-# who leads; a create cannot be restricted to a name
+# leader election; a create cannot be restricted to a name
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [sandberth-operator], verbs: [get, update]}
 ---

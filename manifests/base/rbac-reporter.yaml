@@ -1,5 +1,4 @@
-# What the reporter on each node may do. That it writes status.report alone, and only of its own node, is a matter of
-# admission: admission-reports.yaml.
+# Permissions of the reporter on each node. admission-reports.yaml restricts it to status.report of its own node.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -14,7 +13,7 @@ metadata:
 rules:
 # the kubelet's own rights: /pods and /stats/summary, of any node; not nodes/proxy, which also runs commands in pods
 - {apiGroups: [""], resources: [nodes/pods, nodes/stats], verbs: [get]}
-# whose it is, and which epoch was the last
+# to read the owner and the last epoch
 - {apiGroups: [sandberth.dev], resources: [nodecapacities], verbs: [get]}
 - {apiGroups: [sandberth.dev], resources: [nodecapacities/status], verbs: [patch]}
 ---

@@ -20,7 +20,7 @@ rules:
   resources: [sandboxes]
   verbs: [create, update, patch, delete, deletecollection]
 ---
-# NodeCapacities have no namespace: whoever holds view through a ClusterRoleBinding may read them.
+# NodeCapacities are cluster-scoped, so reading them needs a ClusterRoleBinding to view.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -30,8 +30,8 @@ metadata:
 rules:
 - {apiGroups: [sandberth.dev], resources: [nodecapacities, nodecapacities/status], verbs: [get, list, watch]}
 ---
-# What `sandberth flags set` writes, for a RoleBinding in this namespace. The cluster's own role edit would be too much
-# here: it may run Pods as the operator.
+# Permissions for `sandberth flags set`, for a RoleBinding in this namespace. The built-in role edit is too broad,
+# because it can run Pods as the operator.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -40,9 +40,9 @@ metadata:
     app.kubernetes.io/component: flags-editor
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, patch]}
-- {apiGroups: [""], resources: [configmaps], verbs: [create]}  # where it is gone; a name cannot narrow a create
+- {apiGroups: [""], resources: [configmaps], verbs: [create]}  # if it was deleted; a create cannot be restricted to a name
 ---
-# What `sandberth top`, `what-if` and `doctor` read beyond that, and nothing is written: for those who run the cluster.
+# Extra read-only permissions for `sandberth top`, `what-if` and `doctor`, for cluster administrators.
 # kubectl create clusterrolebinding sandberth-inspector-NAME --clusterrole=sandberth-inspector --user=NAME
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -55,8 +55,8 @@ rules:
 - {apiGroups: [""], resources: [pods, nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, list, watch]}
 - {apiGroups: [node.k8s.io], resources: [runtimeclasses], verbs: [get, list, watch]}
-# where a template's claimed volumes are, which host features templates may use: what-if decides as the operator does;
-# and whether there is such a namespace, and has quotas, which it says it does not count
+# what-if reads claimed volumes and allowed host features, like the operator. It also checks that the namespace exists,
+# and warns that it does not count quotas.
 - {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumes], verbs: [get]}
 - {apiGroups: [""], resources: [resourcequotas], verbs: [list]}
 - {apiGroups: [""], resources: [namespaces], verbs: [get]}
@@ -66,5 +66,5 @@ rules:
 - apiGroups: [admissionregistration.k8s.io]
   resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
   verbs: [get, list, watch]
-# asks what a program may do, and changes nothing
+# checks a component's permissions, and changes nothing
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}

@@ -1,4 +1,4 @@
-# One on each node. It asks that node's own kubelet, so it needs the pod network and nothing of the host.
+# One reporter on each node. It reads the node's kubelet over the pod network and needs no host access.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -17,7 +17,7 @@ spec:
     spec:
       serviceAccountName: sandberth-reporter
       automountServiceAccountToken: false  # the API server would extend that token to a year
-      enableServiceLinks: false  # a Service of an unlucky name would set our options
+      enableServiceLinks: false  # a Service's variables could collide with our options
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 10
       nodeSelector: {kubernetes.io/os: linux}
@@ -43,7 +43,7 @@ spec:
           valueFrom: {fieldRef: {fieldPath: status.hostIP}}
         - name: SANDBERTH_POD_UID
           valueFrom: {fieldRef: {fieldPath: metadata.uid}}
-        # Without limits of its own, a container's limits are what the node has: so no right to read Nodes is needed.
+        # Unset limits default to the node's allocatable size, so the reporter need not read Nodes.
         - name: SANDBERTH_ALLOCATABLE_MILLICORES
           valueFrom: {resourceFieldRef: {resource: limits.cpu, divisor: 1m}}
         - name: SANDBERTH_ALLOCATABLE_BYTES
@@ -63,6 +63,6 @@ spec:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}
-        # No limits, see above; the reporter bounds its memory itself, by the size of an answer that it takes.
+        # No limits, see above. The reporter bounds its memory by limiting the size of responses.
         resources:
           requests: {cpu: 10m, memory: 40Mi}

@@ -1,4 +1,4 @@
-# When it ends: at an instant at the latest, after which its object stays for ten minutes. A lost Pod is not made again.
+# Ends at a fixed time at the latest, and is deleted ten minutes after its end. A lost Pod is not recreated.
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
 metadata:

@@ -1,4 +1,4 @@
-# Where it may run: Linux nodes, tainted ones too. Where it would like to: node-2, if that is eligible.
+# Runs on Linux nodes, including tainted ones. Prefers node-2, if that is eligible.
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
 metadata:

@@ -36,7 +36,7 @@ def test_a_refusal_that_lasts_is_trouble_and_names_what_is_refused(
 
     clock.now_s = 15.0
 
-    assert access.trouble() == f"reading nodes is refused: {error}"
+    assert access.trouble() == f"reading nodes is rejected: {error}"
 
 
 def test_it_counts_from_the_first_refusal(access: Access, clock: Clock) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.nodes.events import report_orphans
-from sandberth.control.sandboxes.events import TOLD_AFTER_SECONDS, report_long_waits
+from sandberth.control.sandboxes.events import REPORT_AFTER_SECONDS, report_long_waits
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Node
@@ -56,7 +56,7 @@ class Teller:
 
     def tell(self, name: str = "box", message: str = "no room", reason: str = "NoEligibleNode", **more: Any) -> None:
         about = About("sandberth.dev/v1alpha1", "Sandbox", "team", name, f"uid-{name}")
-        self.events.tell(self.metrics, self.now_s, about, reason, message, **more)
+        self.events.record(self.metrics, self.now_s, about, reason, message, **more)
 
     async def post(self) -> list[str]:
         """Send, and return the verbs that this took."""
@@ -161,7 +161,7 @@ async def test_a_flood_of_one_reason_is_a_few_events_and_the_next_says_how_many_
     teller.tell("next")
     await teller.post()
 
-    assert f"({500 - BURST} more like this were not told of)" in list(teller.api.events.values())[-1]["message"]
+    assert f"({500 - BURST} more like this were dropped)" in list(teller.api.events.values())[-1]["message"]
     assert teller.count("left-out") == 500 - BURST
     assert teller.count("sent") == BURST + 1
 
@@ -175,7 +175,7 @@ async def test_memory_is_bounded_however_many_are_told() -> None:
     for number in range(500):
         teller.tell(f"many-{number}", burst=10_000, reason="InvalidFlag")
 
-    assert len(teller.events._told) == 1000
+    assert len(teller.events._sent) == 1000
     assert len(teller.events._pending) == 200
 
 
@@ -313,7 +313,7 @@ async def test_a_wait_is_told_once_when_it_has_been_long_with_what_the_status_sa
     waits = Waits()
     await waits.apply("box")
 
-    waits.bench.now_s += TOLD_AFTER_SECONDS - 1
+    waits.bench.now_s += REPORT_AFTER_SECONDS - 1
     early = await waits.told()
     waits.bench.now_s += 2
     first = await waits.told()
@@ -333,7 +333,7 @@ async def test_a_wait_that_ends_in_time_is_not_told() -> None:
     await waits.apply("box")
     waits.bench.delete("box")
 
-    waits.bench.now_s += TOLD_AFTER_SECONDS + 1
+    waits.bench.now_s += REPORT_AFTER_SECONDS + 1
 
     assert await waits.told() == []
 
@@ -342,7 +342,7 @@ async def test_of_many_long_waits_all_are_told_in_the_end_at_the_rate_that_is_al
     waits = Waits()
     names = [f"box-{number}" for number in range(BURST + 3)]
     await waits.apply(*names)
-    waits.bench.now_s += TOLD_AFTER_SECONDS + 1
+    waits.bench.now_s += REPORT_AFTER_SECONDS + 1
 
     assert len(await waits.told()) == BURST
     assert len(await waits.told()) == BURST, "not before time has passed"

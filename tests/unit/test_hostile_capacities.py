@@ -40,7 +40,7 @@ def test_a_wrong_setting_costs_neither_the_other_settings_nor_the_report(caplog:
     assert capacity.spec.overcommit_percent is None
     assert (capacity.spec.max_sandboxes, capacity.spec.unschedulable) == (3, True)
     assert capacity.status.report is not None
-    assert "NodeCapacity node-a cannot be read whole: spec.overcommitPercent: " in caplog.text
+    assert "NodeCapacity node-a cannot be read completely: spec.overcommitPercent: " in caplog.text
 
 
 def test_a_wrong_report_costs_no_setting(caplog: pytest.LogCaptureFixture) -> None:
@@ -76,7 +76,7 @@ def test_a_node_that_cannot_be_read_counts_as_it_was_before(caplog: pytest.LogCa
 
     (node,) = streams.nodes
     assert node.metadata.resource_version == "1"
-    assert "Node node-a cannot be read whole: " in caplog.text
+    assert "Node node-a cannot be read completely: " in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ async def test_no_more_than_the_limit_are_inside_and_they_enter_in_their_order()
     await asyncio.gather(*tasks)
 
     assert entered == [0, 1, 2, 3, 4]
-    assert limiter.under_way == 0
+    assert limiter.in_flight == 0
 
 
 async def test_one_that_gives_up_waiting_leaves_its_turn_to_the_next() -> None:
@@ -53,7 +53,7 @@ async def test_one_that_gives_up_waiting_leaves_its_turn_to_the_next() -> None:
 
     assert entered[0] == 0
     assert entered[-1] == 2
-    assert limiter.under_way == 0
+    assert limiter.in_flight == 0
 
 
 def test_a_busy_server_gets_half_as_many_once_for_all_that_were_sent_together(clock: Clock) -> None:

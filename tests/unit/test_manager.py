@@ -45,7 +45,7 @@ async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(
         resync.access._now_s = lambda now_s=now_s: now_s
         server.answer(answer)
         await resync._look_at(resync._streams[-1], is_round=True)
-        answers.append((operator._what_is_missing() or "ready").partition(":")[0])
+        answers.append((operator._readiness_problem() or "ready").partition(":")[0])
 
     assert answers == ["ready", "ready", "sandboxes cannot be read", "ready"]
 
@@ -66,11 +66,11 @@ async def test_an_operator_that_gets_no_list_any_more_is_not_ready(
     async with asyncio.timeout(60):
         while informer.errors < 2:  # noqa: ASYNC110 - nothing announces it
             await asyncio.sleep(0.01)
-    early = operator._what_is_missing()
+    early = operator._readiness_problem()
     now_s += 31.0
-    late = operator._what_is_missing()
+    late = operator._readiness_problem()
     monkeypatch.setattr(informer, "_was_unreachable", True)
-    away = operator._what_is_missing()
+    away = operator._readiness_problem()
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -210,7 +210,7 @@ async def test_an_event_that_cannot_be_made_does_not_end_the_operator(
     monkeypatch.setattr(manager, "_EVENTS_SECONDS", 0.01)
     monkeypatch.setattr(state.api, "create_event", create)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
-    state.events.tell(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
+    state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
     working = begin_work(operator)
     waiting = asyncio.create_task(sent.wait())
@@ -240,7 +240,7 @@ async def test_an_api_server_that_takes_no_events_holds_up_no_view(
     monkeypatch.setattr(state.api, "create_event", hangs)
     monkeypatch.setattr(operator.nodes.capacities, "write_view", looks)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
-    state.events.tell(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
+    state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
     state.streams.nodes.observe(Node(Metadata("node-a", "uid-a", "1")))
 

@@ -235,7 +235,7 @@ async def test_a_port_that_is_taken_is_one_line_that_names_the_option(
 ) -> None:
     second = DashboardServer(composer, now_s=asyncio.get_running_loop().time)
 
-    with pytest.raises(SandberthError, match="--dashboard-port names another port"):
+    with pytest.raises(SandberthError, match="choose another --dashboard-port"):
         await second.start("127.0.0.1", server.port)
     await second.stop()
 

@@ -139,7 +139,7 @@ async def test_one_let_into_the_quota_has_the_next_of_its_namespace_tried(bench:
     await bench.step(first)
     await bench.step(second)
 
-    bench.reconciler.placer.quota.room("team")
+    bench.reconciler.placer.quota.retry_first("team")
     await bench.step(second)
     assert bench.api.verbs().count("create") == 2, "it is not its turn"
     await bench.step(first)
@@ -156,7 +156,7 @@ async def test_a_sandbox_that_is_deleted_while_over_the_quota_takes_no_turn_with
     await bench.step(first)
     await bench.step(second)
 
-    bench.reconciler.placer.quota.room("team")
+    bench.reconciler.placer.quota.retry_first("team")
     bench.delete("first")
     await bench.step(first)
     await bench.step(second)
@@ -428,7 +428,7 @@ async def test_a_finished_sandbox_is_deleted_in_the_version_that_was_looked_at_a
 async def test_a_create_that_is_refused_after_a_long_time_says_why(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sandberth.control.sandboxes.placing._TELL_SILENCE_AFTER_SECONDS", 0.01)
+    monkeypatch.setattr("sandberth.control.sandboxes.placing._REPORT_SILENCE_AFTER_SECONDS", 0.01)
     create = bench.api.create_pod
 
     async def slowly(body: dict[str, Any]) -> dict[str, Any]:
@@ -490,7 +490,7 @@ async def test_a_start_is_told_the_later_the_more_creates_are_under_way(
     bench: Bench, creates: int, patience_s: float
 ) -> None:
     uid = bench.apply()
-    bench.api.creates.under_way = creates
+    bench.api.creates.in_flight = creates
 
     await bench.reconciler.reconcile(uid)
     bench.now_s += patience_s - 0.01
@@ -523,13 +523,13 @@ async def test_what_goes_wrong_at_a_start_is_told_at_once(bench: Bench, status: 
 async def test_what_there_is_to_do_has_its_own_lane_and_the_namespace_its_turn(bench: Bench) -> None:
     uid, lanes = bench.apply(), []
 
-    lanes.append(bench.reconciler._lane_of(uid))
+    lanes.append(bench.reconciler._pool_of(uid))
     await bench.reconciler.reconcile(uid)
-    lanes.append(bench.reconciler._lane_of(uid))
+    lanes.append(bench.reconciler._pool_of(uid))
     bench.pod_becomes(phase="Running")
-    lanes.append(bench.reconciler._lane_of(uid))
+    lanes.append(bench.reconciler._pool_of(uid))
     bench.delete()
-    lanes.append(bench.reconciler._lane_of(uid))
+    lanes.append(bench.reconciler._pool_of(uid))
 
     assert lanes == [("creates", "team"), ("starts", "team"), ("statuses", "team"), ("deletes", "team")]
 

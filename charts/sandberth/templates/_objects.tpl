@@ -1,7 +1,7 @@
 {{/*
-What every template is made of: the objects of one file under files/, which is the very file that kustomize reads.
+Returns the objects of one file under files/ as a YAML list. kustomize reads the same file.
 
-They are in the namespace of the release and carry Helm's labels. Called with the root and the path; a YAML list.
+They are in the namespace of the release and carry Helm's labels. Arguments: the root and the path.
 */}}
 {{- define "sandberth.objects" -}}
 {{- $root := index . 0 -}}
@@ -39,8 +39,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
 {{/*
-Puts what a user may set into a program: its Deployment or DaemonSet. Called with the root, the object, the values that
-say where it runs, and the options that were set; it changes the object and yields nothing.
+Applies the user's values to a Deployment or DaemonSet in place, without output.
+Arguments: the root, the object, its values, and its command-line options.
 */}}
 {{- define "sandberth.program" -}}
 {{- $root := index . 0 -}}

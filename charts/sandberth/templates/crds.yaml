@@ -1,4 +1,4 @@
-{{- /* Here and not in a folder crds/, which helm upgrade would leave as it is. */ -}}
+{{- /* The CRDs are templates, because helm upgrade ignores the folder crds/. */ -}}
 {{- if .Values.crds.enabled }}
 {{- range $path, $_ := .Files.Glob "files/crds/*.yaml" }}
 {{- range include "sandberth.objects" (list $ $path) | fromYamlArray }}

@@ -7,7 +7,7 @@
 {{- $container := first $pod.containers }}
 {{- /* As the components kubelet-certificate and kubelet-insecure-tls do. */}}
 {{- if eq $values.kubelet.tls "certificate" }}
-{{- /* Without this the DaemonSet's Pods would be refused, and only its status would say why. */}}
+{{- /* Without this the DaemonSet's Pods would be rejected, and only its status would say why. */}}
 {{- $namespace := lookup "v1" "Namespace" "" $.Release.Namespace }}
 {{- $level := get (($namespace.metadata).labels | default dict) "pod-security.kubernetes.io/enforce" }}
 {{- if has $level (list "baseline" "restricted") }}

@@ -1,4 +1,4 @@
-{{- /* Whatever is in the base and is not a program: accounts, rights, admission policies, the ConfigMap of the flags. */ -}}
+{{- /* The base without its workloads: ServiceAccounts, RBAC, admission policies, the ConfigMap of the flags. */ -}}
 {{- range $path, $_ := .Files.Glob "files/base/*.yaml" }}
 {{- $file := base $path }}
 {{- $off := list "namespace.yaml" "operator.yaml" "reporter.yaml" }}

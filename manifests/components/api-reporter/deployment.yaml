@@ -15,7 +15,7 @@ spec:
       labels: {app.kubernetes.io/name: sandberth-reporter-api}
     spec:
       serviceAccountName: sandberth-reporter-api
-      enableServiceLinks: false  # a Service of an unlucky name would set our options
+      enableServiceLinks: false  # a Service's variables could collide with our options
       automountServiceAccountToken: false  # the API server would extend that token to a year
       securityContext:
         runAsNonRoot: true  # as the image's own user, or the one that OpenShift gives

@@ -1,4 +1,4 @@
-# One reporter for all nodes, from the API server, in the place of one on each node: for clusters where kubelets cannot
+# One reporter for all nodes, from the API server, instead of one on each node: for clusters where kubelets cannot
 # be reached or no DaemonSet may run.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -1,5 +1,4 @@
-# What the api reporter may do. That it writes status.report alone is a matter of admission: admission-reports.yaml in
-# the base.
+# Permissions of the api reporter. admission-reports.yaml in the base restricts it to status.report.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -5,7 +5,7 @@ metadata:
 spec:
   type: Limited
   limited:
-    # Of 247 in all by default: 5 of the 600 requests that an API server works on at once.
+    # With the default total of 247 shares, this is 5 of an API server's 600 concurrent requests.
     nominalConcurrencyShares: 2
     lendablePercent: 0
     borrowingLimitPercent: 0

@@ -1,6 +1,6 @@
-# For clusters whose kubelets sign their serving certificates themselves (kubeadm's and kind's default): each node's own
-# certificate is mounted as the authority, so that TLS is verified all the same. The mount is a hostPath, of that one
-# file, and no Pod Security level but privileged allows one: the namespace's labels say so.
+# For kubelets with self-signed serving certificates (the default of kubeadm and kind). Each node's certificate is
+# mounted as the CA, so TLS is still verified. That one file is a hostPath, so the namespace gets the Pod Security level
+# privileged.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

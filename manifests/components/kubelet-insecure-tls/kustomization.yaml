@@ -1,5 +1,5 @@
-# The kubelet's certificate is not verified: whoever can answer at a node's address can read the reporter's token and
-# make up the node's report. Each reporter says so in its log.
+# The kubelet's certificate is not verified. Someone who impersonates a kubelet receives the reporter's token and can
+# forge the node's report. Each reporter logs a warning.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,6 +1,5 @@
-# spec is what stands in a rule file of a Prometheus without its operator. Each alert has an entry in docs/runbook.md.
-# Every replica is scraped, the standby too, and both know all nodes and Sandboxes: so gauges are taken by max, and
-# what is counted, which only the leader does, by sum.
+# spec also works as a plain Prometheus rule file. Each alert has an entry in docs/runbook.md. Every replica is scraped
+# and knows all nodes and Sandboxes, so gauges use max. Only the leader counts, so counters use sum.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -28,26 +27,26 @@ spec:
         description: For two minutes no replica has held the Lease, so nothing is placed, followed or cleaned up. Running Sandboxes stay.
         runbook_url: docs/runbook.md#sandberthnoleader
     - alert: SandberthOperatorRestarts
-      # No subquery: it would look at whole minutes alone, and miss lives that are over by then.
+      # A subquery would sample once a minute and miss shorter-lived processes.
       expr: max(changes(process_start_time_seconds[30m]) and on (job, instance) last_over_time(sandberth_leader[30m])) > 3
       labels: {severity: warning}
       annotations:
-        summary: A Sandberth operator starts again and again.
+        summary: A Sandberth operator restarts repeatedly.
         description: One replica has started {{ $value | humanize }} times within half an hour.
         runbook_url: docs/runbook.md#sandberthoperatorrestarts
     - alert: SandberthShellRestarts
       expr: max(increase(sandberth_shell_restarts_total[15m])) > 5
       labels: {severity: warning}
       annotations:
-        summary: kopf ends and is started again, over and over.
-        description: The watches of Nodes, NodeCapacities and flags began again {{ $value | humanize }} times within 15 minutes; a look beside them heals what they miss, a minute late.
+        summary: kopf restarts repeatedly.
+        description: The watches of Nodes, NodeCapacities and flags restarted {{ $value | humanize }} times within 15 minutes; the resync finds missed changes a minute late.
         runbook_url: docs/runbook.md#sandberthshellrestarts
     - alert: SandberthInternalErrors
       expr: sum(increase(sandberth_work_errors_total[15m])) + sum(increase(sandberth_listener_errors_total[15m])) > 0
       labels: {severity: warning}
       annotations:
-        summary: The Sandberth operator ran into a fault of its own.
-        description: The work was tried again; the log has a traceback for each. Please report it.
+        summary: The Sandberth operator had an internal error.
+        description: The work was retried; the log has a traceback for each. Please report it.
         runbook_url: docs/runbook.md#sandberthinternalerrors
     - alert: SandberthQueueSlow
       expr: max by (lane) (sandberth_queue_oldest_seconds) > 30
@@ -64,15 +63,15 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: Sandboxes find no node ({{ $labels.reason }}).
-        description: The Sandbox that has waited longest has done so for {{ $value | humanizeDuration }}.
+        description: The longest wait is {{ $value | humanizeDuration }}.
         runbook_url: docs/runbook.md#sandberthnoroom
     - alert: SandberthPlacementSlow
       expr: histogram_quantile(0.99, sum by (le) (rate(sandberth_placement_seconds_bucket[10m]))) > 0.025
       for: 10m
       labels: {severity: warning}
       annotations:
-        summary: Decisions take long.
-        description: One decision in a hundred takes more than {{ $value | humanizeDuration }}; a tenth of a millisecond is usual.
+        summary: Placement decisions are slow.
+        description: One decision in a hundred takes more than {{ $value | humanizeDuration }}.
         runbook_url: docs/runbook.md#sandberthplacementslow
     - alert: SandberthStartSlow
       expr: histogram_quantile(0.95, sum by (le) (rate(sandberth_start_seconds_bucket[15m]))) > 60
@@ -107,7 +106,7 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: Many nodes do not report.
-        description: "{{ $value | humanizePercentage }} of the nodes have no report that counts; they are second choice, and their load is guessed."
+        description: "{{ $value | humanizePercentage }} of the nodes have no usable report; they are fallback nodes, and their load is estimated."
         runbook_url: docs/runbook.md#sandberthreportsstale
     - alert: SandberthZombies
       expr: max(sandberth_zombies) > 0
@@ -115,7 +114,7 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: Nodes still run Sandboxes whose Pods are gone.
-        description: "{{ $value }} Sandboxes were force-deleted and still run; nobody but the node knows of them."
+        description: "{{ $value }} Sandboxes were force-deleted and still run; only node reports show them."
         runbook_url: docs/runbook.md#sandberthzombies
     - alert: SandberthLedgerDrift
       expr: |-
@@ -124,7 +123,7 @@ spec:
       for: 15m
       labels: {severity: warning}
       annotations:
-        summary: What nodes report and what the operator accounts drift apart.
+        summary: Node reports differ from the operator's accounting.
         description: The reports differ from the Pods by {{ $value | humanizePercentage }} of the CPU that is held.
         runbook_url: docs/runbook.md#sandberthledgerdrift
     - alert: SandberthFlagInvalid
@@ -132,13 +131,13 @@ spec:
       for: 5m
       labels: {severity: warning}
       annotations:
-        summary: The ConfigMap sandberth-flags has values that are not in force ({{ $labels.kind }}).
-        description: "{{ $value }} keys. Where a value is invalid the last good one holds; a key that is no flag is read by nobody."
+        summary: The ConfigMap sandberth-flags has values that are ignored ({{ $labels.kind }}).
+        description: "{{ $value }} keys. A flag with an invalid value keeps its last good one; unknown keys are ignored."
         runbook_url: docs/runbook.md#sandberthflaginvalid
   - name: sandberth.api
     rules:
     - alert: SandberthApiErrors
-      # A Pod that is refused is its namespace's affair: a quota, a policy.
+      # Rejected Pod creates are excluded, because a namespace's quota or policy causes them.
       expr: |-
         sum(
           rate(sandberth_api_requests_total{code=~"5..|429|401|403|none"}[5m])
@@ -147,14 +146,14 @@ spec:
       for: 10m
       labels: {severity: warning}
       annotations:
-        summary: The API server refuses or fails the operator's requests.
-        description: "{{ $value | humanizePercentage }} of the requests were not answered, or by 401, 403, 429 or 5xx; Pods that were refused are left out."
+        summary: The API server rejects or fails the operator's requests.
+        description: "{{ $value | humanizePercentage }} of the requests got no response, or 401, 403, 429 or 5xx; rejected Pod creates are excluded."
         runbook_url: docs/runbook.md#sandberthapierrors
     - alert: SandberthRetries
       expr: sum by (of, failure) (rate(sandberth_retries_total[10m])) > 1
       for: 10m
       labels: {severity: warning}
       annotations:
-        summary: Work is tried again all the time ({{ $labels.of }}, {{ $labels.failure }}).
+        summary: The operator retries constantly ({{ $labels.of }}, {{ $labels.failure }}).
         description: "{{ $value | humanize }} times a second."
         runbook_url: docs/runbook.md#sandberthretries

@@ -1,4 +1,4 @@
-# For scrapes alone: without a cluster IP each replica is asked by itself, the standby too.
+# Only for scrapes. The Service is headless, so every replica is scraped, including the standby.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +7,7 @@ metadata:
   labels: {app.kubernetes.io/name: sandberth-operator}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # one that is not ready has most to tell
+  publishNotReadyAddresses: true  # metrics matter most when a replica is not ready
   selector: {app.kubernetes.io/name: sandberth-operator}
   ports:
   - {name: metrics, port: 8080, targetPort: metrics}

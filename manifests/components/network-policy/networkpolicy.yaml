@@ -1,4 +1,4 @@
-# Ingress alone: what they talk to (the API server, the kubelets, the cluster's DNS) has addresses of your cluster's own.
+# Ingress only, because the addresses of the API server, kubelets and DNS differ between clusters.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

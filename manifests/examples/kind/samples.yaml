@@ -1,4 +1,4 @@
-# Six Sandboxes for a kind cluster: the image of Sandberth itself is the one that is surely on every node.
+# Six Sandboxes for a kind cluster. They use Sandberth's image, because every node has it.
 ---
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox

@@ -1,5 +1,4 @@
-# For the local bed: its nodes run no containers and have no kubelets, so operator and api reporter are processes of the
-# host.
+# For the local cluster. Its nodes have no kubelets, so the operator and the api reporter run as host processes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -64,7 +64,7 @@ class Gauges(Collector):
         )
         yield _by(
             "sandberth_longest_wait_seconds",
-            "How long the Sandbox that has waited longest for this reason has done so.",
+            "Longest current wait of a Sandbox, by reason.",
             "reason",
             [(reason, waiting.get(reason, (0, 0.0))[1]) for reason in reasons],
         )
@@ -81,22 +81,22 @@ class Gauges(Collector):
         )
         yield _by(
             "sandberth_queue_oldest_seconds",
-            "How long the object that has waited longest for a worker has done so.",
+            "Longest current wait for a worker.",
             "lane",
             [(lane, longest) for lane, (_, longest) in waits.items()],
         )
         limiters = (("create", self.state.api.creates), ("delete", self.state.api.deletes))
         yield _by(
             "sandberth_pace_limit",
-            "Requests on Pods that may be under way at once, as the API server's answers allow.",
+            "Concurrency limit for Pod requests; it adapts to the API server's responses.",
             "verb",
             [(verb, int(limiter.limit)) for verb, limiter in limiters],
         )
         yield _by(
             "sandberth_pace_under_way",
-            "Requests on Pods that are under way.",
+            "Pod requests in flight.",
             "verb",
-            [(verb, limiter.under_way) for verb, limiter in limiters],
+            [(verb, limiter.in_flight) for verb, limiter in limiters],
         )
 
     def _nodes(self) -> Iterator[Metric]:
@@ -123,7 +123,7 @@ class Gauges(Collector):
             [(str(kind), freshness.count(kind)) for kind in Freshness],
         )
         in_progress = sum(account.in_progress for account in accounts)
-        yield _gauge("sandberth_creates_in_progress", "Creates without an answer.", in_progress)
+        yield _gauge("sandberth_creates_in_progress", "Creates without a response.", in_progress)
         zombies = sum(account.zombies for account in accounts)
         yield _gauge("sandberth_zombies", "Sandboxes reported by a node although their Pod is gone.", zombies)
         drift = dict.fromkeys((View.METRICS, View.IN_PROGRESS, View.OPTIMISTIC), 0)
@@ -134,19 +134,19 @@ class Gauges(Collector):
                     drift[view] += abs(account.accounted(view, now_s).cpu_millicores - exact)
         yield _by(
             "sandberth_ledger_drift_cpu_cores",
-            "CPU by which a view of the ledger differs from the reconciled one, summed over the nodes.",
+            "CPU by which an accounting mode differs from the reconciled one, summed over the nodes.",
             "view",
             [(str(view), amount / 1000) for view, amount in drift.items()],
         )
         even = evenness((), shares_of(self.state.fleet))
         yield _gauge(
             "sandberth_imbalance_cv",
-            "Standard deviation over mean, over the nodes that may be chosen, of the share of CPU that is held.",
+            "Coefficient of variation of the allocated CPU share of schedulable nodes.",
             even.cv_allocated,
         )
         yield _gauge(
             "sandberth_imbalance_max_over_mean",
-            "The fullest node's share of CPU over the mean share; 1 where all are even.",
+            "The fullest node's share of CPU over the mean share; 1 if all are equal.",
             even.max_over_mean,
         )
 
@@ -166,7 +166,7 @@ class Gauges(Collector):
         )
         yield _counts(
             "sandberth_work_errors",
-            "Pieces of work that ended in a fault of ours and were tried again.",
+            "Work items that were retried after an internal error.",
             "queue",
             [
                 ("sandboxes", self.reconciler.queue.failures),
@@ -176,7 +176,7 @@ class Gauges(Collector):
         unreadable = {"Node": 0, "NodeCapacity": 0, "Sandbox": 0, **streams.unreadable, "Pod": self.pods.undecodable}
         yield _counts(
             "sandberth_unreadable_objects",
-            "Versions of objects that could not be read, or not whole; the log names them.",
+            "Object versions that were partly or wholly unreadable; the log names them.",
             "kind",
             unreadable.items(),
         )

@@ -26,8 +26,8 @@ from sandberth.control.gauges import Gauges
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.election import Election
 from sandberth.control.leaderelection.leadership import Leadership
-from sandberth.control.nodes import metrics as nodemetrics
 from sandberth.control.nodes.controller import NodeController
+from sandberth.control.nodes.metrics import exposition
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.sandboxes.events import report_long_waits
 from sandberth.control.settings import Settings
@@ -45,7 +45,7 @@ LOG = logging.getLogger(__name__)
 _SILENCE_LIMIT_SECONDS = 300.0
 _MISSED_LIMIT = 3
 _EVENTS_SECONDS = 1.0
-_CLOCK_LOOK_SECONDS = 1.0
+_CLOCK_CHECK_SECONDS = 1.0
 _KOPF_STEADY_SECONDS = 60.0
 _LONGEST_KOPF_PAUSE_SECONDS = 2.0
 _FINISH_SECONDS = 1.0
@@ -117,7 +117,7 @@ class Operator:
                 self.pods,
             )
         )
-        self.server = Server(alive=self._what_is_dead, ready=self._what_is_missing, exposition=self.exposition)
+        self.server = Server(alive=self._liveness_problem, ready=self._readiness_problem, exposition=self.exposition)
         self.page: Page | None = None
         if settings.dashboard_port:
             self.page = Page(self.state, role=self._role, leader=self._leader, queues=self._queues)
@@ -134,7 +134,7 @@ class Operator:
         try:
             if self.page is not None:
                 await self.page.server.start(self.settings.dashboard_host, self.settings.dashboard_port)
-                LOG.info("The page is on %s:%d.", self.settings.dashboard_host, self.page.server.port)
+                LOG.info("The dashboard is on %s:%d.", self.settings.dashboard_host, self.page.server.port)
             async with asyncio.TaskGroup() as group:
                 if self.page is not None:
                     group.create_task(self.page.remember(), name="page")
@@ -148,7 +148,7 @@ class Operator:
                     len(self.state.streams.sandboxes),
                     len(self.state.streams.pods),
                 )
-                group.create_task(self.resync.run(), name="healing")
+                group.create_task(self.resync.run(), name="resync")
                 group.create_task(self._run_kopf(), name="kopf")
                 if self.election is not None:
                     group.create_task(self.election.run(), name="election")
@@ -174,7 +174,7 @@ class Operator:
             async with asyncio.timeout(_RELEASE_SECONDS):
                 await self.election.release()
         except TimeoutError:
-            LOG.warning("The Lease was not given up in time, so others wait until it expires.")
+            LOG.warning("The Lease was not released in time, so others wait until it expires.")
 
     async def _catch_up(self) -> None:
         """Wait until the cache has everything that was stored before this process became the leader.
@@ -192,7 +192,7 @@ class Operator:
         self._enqueue_everything()
         LOG.info("At work.")
         self._work = [group.create_task(each.run(), name=type(each).__name__) for each in self._controllers]
-        group.create_task(self._tell(), name="events")
+        group.create_task(self._send_events(), name="events")
         group.create_task(self._watch_the_clock(), name="clock")
 
     async def _run_kopf(self) -> None:
@@ -214,7 +214,7 @@ class Operator:
                 why = f"{type(error).__name__}: {error}"
             ends = ends + 1 if self.state.now_s() - began_s < _KOPF_STEADY_SECONDS else 1
             pause = pause_seconds(ends, self.state.rng, first=0.3, longest=_LONGEST_KOPF_PAUSE_SECONDS)
-            LOG.warning("kopf ended (%s); its streams begin again in %.1f s.", why, pause)
+            LOG.warning("kopf ended (%s); its watches restart in %.1f s.", why, pause)
             self.state.metrics.shell_restarts.inc()
             await asyncio.sleep(pause)
             await self.resync.read_all()  # kopf watches only resources that are served when it starts
@@ -228,21 +228,21 @@ class Operator:
         state = self.state
         ahead = state.wall_s() - state.now_s()
         while True:
-            await asyncio.sleep(_CLOCK_LOOK_SECONDS)
+            await asyncio.sleep(_CLOCK_CHECK_SECONDS)
             step = state.wall_s() - state.now_s() - ahead
-            if abs(step) > _CLOCK_LOOK_SECONDS:
-                LOG.warning("The clock was set by %+.0f s.", step)
+            if abs(step) > _CLOCK_CHECK_SECONDS:
+                LOG.warning("The clock jumped by %+.0f s.", step)
                 ahead += step
                 self._enqueue_everything()
 
-    async def _tell(self) -> None:
+    async def _send_events(self) -> None:
         """Send due Events once a second, in a separate task so that failures delay nothing else."""
         while True:
             try:
                 report_long_waits(self.state, self._phase_counts)
                 await self.state.events.post(self.state.api, self.state.metrics, self.state.now_s())
             except Exception:  # a failed Event must not stop the operator
-                LOG.exception("The Events of this moment were not told.")
+                LOG.exception("Sending Events failed.")
             await asyncio.sleep(_EVENTS_SECONDS)
 
     # --- dashboard ---
@@ -260,7 +260,7 @@ class Operator:
 
     # --- probes and metrics ---
 
-    def _what_is_missing(self) -> str | None:
+    def _readiness_problem(self) -> str | None:
         if not self._is_synced:
             return self.resync.obstacle or self.pods.obstacle or "the first lists are not complete"
         if self.election is not None and self.election.trouble is not None:
@@ -269,7 +269,7 @@ class Operator:
             return self.pods.obstacle
         return self.resync.unserved or self.resync.access.trouble()
 
-    def _what_is_dead(self) -> str | None:
+    def _liveness_problem(self) -> str | None:
         silence = self.pods.seconds_since_activity()
         if self._is_synced and silence > _SILENCE_LIMIT_SECONDS:
             return f"the stream of {self.pods.path} has been silent for {silence:.0f} s"
@@ -282,5 +282,5 @@ class Operator:
         state = self.state
         if not self._is_active:
             state.ledger.rebuild_optimistic_sums()  # a standby sends no creates, and must show the same sums
-        nodes = nodemetrics.exposition(state.fleet, state.now_s(), state.flags.parameters)
+        nodes = exposition(state.fleet, state.now_s(), state.flags.parameters)
         return generate_latest(state.metrics.registry) + nodes.encode()

@@ -121,9 +121,9 @@ async def _run(settings: Settings) -> int:
 def _failure(running: asyncio.Task[None]) -> int:
     error = running.exception()
     if isinstance(error, SandberthError):
-        LOG.critical("The operator leaves: %s", error)
+        LOG.critical("The operator exits: %s", error)
         return 1
-    LOG.critical("The operator cannot go on and leaves; it is to be started again.", exc_info=error)
+    LOG.critical("The operator exits after an error and must be restarted.", exc_info=error)
     return 1
 
 

@@ -108,7 +108,7 @@ class Ledger:
         if existing is not None:
             if existing.node_name == account.node_name:
                 return
-            raise LedgerError(f"attempt {attempt_id} holds room on {existing.node_name} already")
+            raise LedgerError(f"attempt {attempt_id} holds capacity on {existing.node_name} already")
         tombstone = account.tombstones.get(attempt_id)
         ended_pod_uid = None if tombstone is None else tombstone.pod_uid
         self._reserve(attempt_id, account.node_name, nominal, requests, ended_pod_uid)
@@ -443,12 +443,12 @@ class Ledger:
             ):
                 running, expected = getattr(account, name), getattr(fresh, name)
                 if running != expected:
-                    raise LedgerError(f"{account.node_name}: {name} is {running}, its holdings say {expected}")
+                    raise LedgerError(f"{account.node_name}: {name} is {running}, its allocations say {expected}")
             if +account.requested_extended != +fresh.requested_extended:
-                raise LedgerError(f"{account.node_name}: extended resources differ from the holdings")
+                raise LedgerError(f"{account.node_name}: extended resources differ from the allocations")
             reported = sum((size for size in account.reported_only.values()), ZERO)
             if reported != account.reconciled - account.held:
-                raise LedgerError(f"{account.node_name}: what only the report knows is summed wrongly")
+                raise LedgerError(f"{account.node_name}: the sum of reported-only sandboxes is wrong")
             if account.block != account.packed():
                 raise LedgerError(f"{account.node_name}: the figures for decisions are {account.figures}, out of date")
 

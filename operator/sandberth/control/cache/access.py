@@ -6,7 +6,7 @@ import msgspec
 
 from sandberth.kube.errors import ApiError, Unreachable
 
-_PATIENCE_SECONDS = 15.0  # replacing a role or renewing a token causes brief rejections
+_GRACE_SECONDS = 15.0  # replacing a role or renewing a token causes brief rejections
 BLIND_SECONDS = 30.0  # a starting API server returns all kinds of errors
 
 
@@ -15,18 +15,18 @@ class Access:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._refused: dict[str, tuple[float, str]] = {}  # resource -> first rejection, latest message
+        self._rejected: dict[str, tuple[float, str]] = {}  # resource -> first rejection, latest message
         self._failing: dict[str, tuple[float, float, str]] = {}  # -> first and last failure in a row, newest message
 
     @property
     def is_refused(self) -> bool:
         """Whether the last read of any resource was rejected."""
-        return bool(self._refused)
+        return bool(self._rejected)
 
     def answered(self, what: str) -> None:
         """A read succeeded."""
         self._failing.pop(what, None)
-        self._refused.pop(what, None)
+        self._rejected.pop(what, None)
 
     def failed(self, what: str, error: Exception) -> None:
         """Record a failed read. No response says nothing about permissions, so an earlier rejection remains."""
@@ -36,16 +36,16 @@ class Access:
         if not isinstance(error, ApiError):
             return
         if error.status not in {401, 403}:
-            self._refused.pop(what, None)
+            self._rejected.pop(what, None)
             return
-        since, _ = self._refused.get(what, (self._now_s(), ""))
-        self._refused[what] = since, str(error)
+        since, _ = self._rejected.get(what, (self._now_s(), ""))
+        self._rejected[what] = since, str(error)
 
     def trouble(self) -> str | None:
         """Describe a read that has long been rejected or failing, or return None."""
-        for what, (since, message) in self._refused.items():
-            if self._now_s() - since >= _PATIENCE_SECONDS:
-                return f"reading {what} is refused: {message}"
+        for what, (since, message) in self._rejected.items():
+            if self._now_s() - since >= _GRACE_SECONDS:
+                return f"reading {what} is rejected: {message}"
         for what, (first_s, last_s, message) in self._failing.items():
             if last_s - first_s > BLIND_SECONDS:
                 return f"{what} cannot be read: {message}"

@@ -134,7 +134,7 @@ class EventHandlers:
         try:
             taken = self._state.fleet.accept_report(report_of(capacity.uid, report), self._seen_s(report))
         except ValueError as error:
-            LOG.warning("The report of NodeCapacity %s cannot be read: %s; the one before holds", capacity.name, error)
+            LOG.warning("The report of NodeCapacity %s cannot be read: %s; keeping the last one", capacity.name, error)
             reports.labels("unreadable").inc()
             return
         reports.labels("taken" if taken else "outdated").inc()
@@ -206,7 +206,7 @@ def _disowned_elsewhere(pod: PodFacts, owner: CachedSandbox) -> PodFacts:
     if owner.namespace == pod.namespace:
         return pod
     LOG.warning(
-        "Pod %s/%s: metadata.ownerReferences names a Sandbox of another namespace, %s; it counts as nobody's.",
+        "Pod %s/%s: metadata.ownerReferences names a Sandbox of another namespace, %s; the owner is ignored.",
         pod.namespace,
         pod.name,
         owner.namespace,

@@ -14,7 +14,7 @@ from sandberth.kube import names
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"
 _UNKNOWN_SHOWN = 5
-_MOST_AT_ONCE = 1_000  # the ConfigMap's editor needs an Event for every problem
+_EVENT_BURST = 1_000  # the ConfigMap's editor needs an Event for every problem
 
 
 class FlagSource:
@@ -24,7 +24,7 @@ class FlagSource:
         self._state = state
         self._changed = changed
         self.version = 0  # the last resourceVersion applied
-        self._told: frozenset[tuple[str, str]] = frozenset()
+        self._reported: frozenset[tuple[str, str]] = frozenset()
         self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # kind of problem -> number of keys
         self.is_read = False
         self._show(state.flags)
@@ -52,9 +52,9 @@ class FlagSource:
         reading = read_configmap(body, self._state.flags if self.is_read else None)
         self.is_read = True
         self.wrong = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
-        self._tell(body, reading)
+        self._report_problems(body, reading)
         if reading.flags != self._state.flags:
-            LOG.info("Flags in force: %s", reading.flags.by_key())
+            LOG.info("Effective flags: %s", reading.flags.by_key())
             self._state.flags = reading.flags
             self._show(reading.flags)
             self._changed()
@@ -69,35 +69,35 @@ class FlagSource:
             self.version = version
             self.observe(None)
 
-    def _tell(self, body: Mapping[str, Any] | None, reading: Reading) -> None:
+    def _report_problems(self, body: Mapping[str, Any] | None, reading: Reading) -> None:
         in_force = reading.flags.by_key()
-        complaints = [
+        problems = [
             (names.INVALID_FLAG, problem.key, problem.told(in_force[problem.key])) for problem in reading.problems
         ]
         if reading.unknown:
             shown = ", ".join(short(key) for key in reading.unknown[:_UNKNOWN_SHOWN])
             more = len(reading.unknown) - _UNKNOWN_SHOWN
             text = f"{shown} and {more} more" if more > 0 else shown
-            complaints.append((_UNKNOWN_FLAG, "", f"no flag that Sandberth knows, and nothing reads it: {text}"))
-        complaints += [
+            problems.append((_UNKNOWN_FLAG, "", f"unknown flags are ignored: {text}"))
+        problems += [
             ("FlagReturnedToDefault", key, f"{key} is not set any more and is back at {reading.flags.by_key()[key]}")
             for key in reading.returned
         ]
         if reading.warning:
-            complaints.append((names.LOW_OVERCOMMIT, OVERCOMMIT, reading.warning))
-        told = frozenset((reason, message) for reason, _, message in complaints)
-        for reason, key, message in complaints:
-            if (reason, message) in self._told:
+            problems.append((names.LOW_OVERCOMMIT, OVERCOMMIT, reading.warning))
+        reported = frozenset((reason, message) for reason, _, message in problems)
+        for reason, key, message in problems:
+            if (reason, message) in self._reported:
                 continue
             LOG.warning("ConfigMap %s: %s", names.FLAGS_CONFIGMAP, message)
             self._state.metrics.flag_problems.labels(key if key in KEYS else "other", reason).inc()
             # Version and message identify the Event, so another replica does not repeat it.
             case = f"{self.version} {message}"
             state = self._state
-            state.events.tell(
-                state.metrics, state.now_s(), self._about(body), reason, message, case=case, burst=_MOST_AT_ONCE
+            state.events.record(
+                state.metrics, state.now_s(), self._about(body), reason, message, case=case, burst=_EVENT_BURST
             )
-        self._told = told
+        self._reported = reported
 
     def _about(self, body: Mapping[str, Any] | None) -> About:
         uid = "" if body is None else body["metadata"]["uid"]

@@ -22,7 +22,7 @@ class PhaseCounts:
         self._now_s = now_s
         self.phases: Counter[str] = Counter()
         self._waits: dict[str, dict[str, float]] = {}  # reason -> UID -> since when, the longest wait first
-        self._untold: dict[str, dict[str, float]] = {}  # the waits that have no Event yet
+        self._unreported: dict[str, dict[str, float]] = {}  # the waits that have no Event yet
 
     def changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Apply a Sandbox change to the counts."""
@@ -37,11 +37,11 @@ class PhaseCounts:
             return
         if old is not None and old_reason:
             del self._waits[old_reason][old.uid]
-            self._untold[old_reason].pop(old.uid, None)
+            self._unreported[old_reason].pop(old.uid, None)
         if new is not None and new_reason:
             since_s = self._now_s()
             self._waits.setdefault(new_reason, {})[new.uid] = since_s
-            self._untold.setdefault(new_reason, {})[new.uid] = since_s
+            self._unreported.setdefault(new_reason, {})[new.uid] = since_s
 
     def waiting(self) -> Iterator[tuple[str, int, float]]:
         """Yield each reason with its number of waiting Sandboxes and longest wait in seconds (0 if none)."""
@@ -53,13 +53,13 @@ class PhaseCounts:
         """Return UID and reason of unreported waits of at least `seconds`: a few per reason, longest first."""
         now_s = self._now_s()
         found: list[tuple[str, str]] = []
-        for reason, waits in self._untold.items():
+        for reason, waits in self._unreported.items():
             for uid, since_s in islice(waits.items(), _AT_ONCE):
                 if now_s - since_s < seconds:
                     break
                 found.append((uid, reason))
         return found
 
-    def told(self, uid: str, reason: str) -> None:
+    def mark_reported(self, uid: str, reason: str) -> None:
         """Mark this wait as reported."""
-        self._untold[reason].pop(uid, None)
+        self._unreported[reason].pop(uid, None)

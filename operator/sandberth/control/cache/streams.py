@@ -58,7 +58,7 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     try:
         content = orjson.dumps(kept)
     except (TypeError, RecursionError):
-        wrong = [part for part in ("spec", "status") if not _can_be_kept(kept[part])]
+        wrong = [part for part in ("spec", "status") if not _can_be_encoded(kept[part])]
         problem = f"{' and '.join(wrong)}: nested too deeply, or a number too large: nothing that a Pod can hold"
         content = orjson.dumps({**kept, **{part: {} for part in wrong}, "spec": {}})  # without a spec it is not placed
     version = int(metadata["resourceVersion"])
@@ -99,7 +99,7 @@ def lived_seconds(seen: CachedSandbox, wall_s: float) -> float | None:
     return max(0.0, wall_s - started_at.timestamp())
 
 
-def _can_be_kept(part: object) -> bool:
+def _can_be_encoded(part: object) -> bool:
     try:
         orjson.dumps(part)
     except (TypeError, RecursionError):
@@ -132,7 +132,7 @@ class Streams:
         }
         self.event_counts: Counter[str] = Counter()  # events from kopf by stream, to detect a dead watch
         self.unreadable: Counter[str] = Counter()  # partly or wholly unreadable object versions, by kind
-        self._told: dict[str, str] = {}  # UID of a Node or NodeCapacity -> last logged problem
+        self._logged: dict[str, str] = {}  # UID of a Node or NodeCapacity -> last logged problem
         self.unverified: set[str] = set()  # Sandboxes that are read again before acting on them
         self.sandboxes.subscribe(self._sandbox_changed)
 
@@ -160,9 +160,9 @@ class Streams:
         try:
             node = convert_node(body)
         except msgspec.ValidationError as error:
-            self._tell("Node", body, f"{error}; it counts as it was before", deleted=deleted)
+            self._log_problem("Node", body, f"{error}; keeping the last version", deleted=deleted)
             return
-        self._tell("Node", body, "", deleted=deleted)
+        self._log_problem("Node", body, "", deleted=deleted)
         self.nodes.observe(node, deleted=deleted, in_stream=False)
 
     def observe_capacity(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
@@ -172,18 +172,18 @@ class Streams:
         try:
             capacity, problem = readable(body)
         except ValidationError as error:
-            self._tell("NodeCapacity", body, describe(error), deleted=deleted)
+            self._log_problem("NodeCapacity", body, describe(error), deleted=deleted)
             return
-        self._tell("NodeCapacity", body, problem, deleted=deleted)
+        self._log_problem("NodeCapacity", body, problem, deleted=deleted)
         self.capacities.observe(capacity, deleted=deleted, in_stream=False)
 
-    def _tell(self, kind: str, body: Mapping[str, Any], problem: str, *, deleted: bool) -> None:
+    def _log_problem(self, kind: str, body: Mapping[str, Any], problem: str, *, deleted: bool) -> None:
         """Log why an object is unreadable, once until the problem changes."""
         uid = body["metadata"]["uid"]
         if deleted or not problem:
-            self._told.pop(uid, None)
+            self._logged.pop(uid, None)
             return
         self.unreadable[kind] += 1
-        if self._told.get(uid) != problem:
-            self._told[uid] = problem
-            LOG.warning("%s %s cannot be read whole: %s", kind, body["metadata"].get("name"), problem)
+        if self._logged.get(uid) != problem:
+            self._logged[uid] = problem
+            LOG.warning("%s %s cannot be read completely: %s", kind, body["metadata"].get("name"), problem)

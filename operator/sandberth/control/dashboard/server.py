@@ -64,7 +64,7 @@ class DashboardServer:
             await site.start()
         except OSError as error:
             raise SandberthError(
-                f"cannot serve the page on {host}:{port}; --dashboard-port names another port: {error}"
+                f"cannot serve the dashboard on {host}:{port}; choose another --dashboard-port: {error}"
             ) from error
         self.port = self._runner.addresses[0][1]
 
@@ -77,7 +77,7 @@ class DashboardServer:
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
         if not is_own_host(request.headers.get("Host", ""), self._host):
-            return web.Response(text="the page is at http://localhost, or at an address\n", status=421)
+            return web.Response(text="open the dashboard at localhost or an IP address\n", status=421)
         fetched_from = request.headers.get("Sec-Fetch-Site")
         if request.path != "/" and fetched_from is not None and fetched_from not in _OWN_FETCHES:
             return web.Response(text="not for other sites\n", status=403)
@@ -91,7 +91,7 @@ class DashboardServer:
 
     async def _stream(self, request: web.Request) -> web.StreamResponse:
         if self.watchers >= MOST_WATCHERS:
-            return web.Response(text=f"{MOST_WATCHERS} pages are open already\n", status=503)
+            return web.Response(text=f"{MOST_WATCHERS} dashboards are already open\n", status=503)
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         self.watchers += 1
         try:

@@ -36,7 +36,7 @@ class Timing:
         return self.duration_seconds * 9 / 20
 
     @property
-    def look_seconds(self) -> float:
+    def poll_seconds(self) -> float:
         """Between two reads of a Lease that another candidate holds."""
         return min(1.0, self.duration_seconds / 10)
 
@@ -109,7 +109,7 @@ class Candidate:
         self._is_current = False  # the next decision always needs a new read
         if self._is_free(now_s):
             return Write(self._record)
-        self._next_try_s = min(now_s + self.timing.look_seconds, self._expiry_s)
+        self._next_try_s = min(now_s + self.timing.poll_seconds, self._expiry_s)
         return Wait(self._next_try_s - now_s)
 
     def seen(self, record: Record | None, now_s: float) -> None:

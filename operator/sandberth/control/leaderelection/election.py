@@ -60,7 +60,7 @@ class Election:
         self._now_s = now_s
         self._sleep = sleep
         self._body: dict[str, Any] = {}  # the last response, kept to preserve other writers' fields
-        self._told_holder: str | None = None
+        self._logged_holder: str | None = None
         self._is_failing = False
         self._sent_at_s = 0.0
         self._sent_time = ""  # the renewTime of our newest write, by which a read recognises it; "" before the first
@@ -107,10 +107,10 @@ class Election:
                     if not error.conflict or attempt == _RELEASES:
                         raise
                     continue  # the cancelled renewal was carried out in between
-                LOG.info("The Lease is given up.")
+                LOG.info("The Lease is released.")
                 return
         except SandberthError as error:
-            LOG.warning("The Lease was not given up, so others wait until it expires: %s", error)
+            LOG.warning("The Lease was not released, so others wait until it expires: %s", error)
 
     async def _read(self) -> None:
         try:
@@ -125,8 +125,8 @@ class Election:
         self.candidate.seen(_record(body, self.candidate.timing) if body else None, self._now_s())
         if self.holder == self.candidate.identity and body["spec"].get("renewTime") == self._sent_time:
             self._note_written()  # the write's response was lost
-        if self.holder != self._told_holder and not self.candidate.leads:
-            self._told_holder = self.holder
+        if self.holder != self._logged_holder and not self.candidate.leads:
+            self._logged_holder = self.holder
             LOG.info("Standing by: the Lease is held by %s.", self.holder or "nobody")
 
     async def _write(self, over: Record | None) -> None:
@@ -171,7 +171,7 @@ class Election:
             return  # another candidate was faster
         self._metrics.lease_errors.inc()
         if isinstance(error, ApiError) and error.status in {401, 403}:
-            self.trouble = f"the Lease {names.OPERATOR_LEASE} is refused: {error}"
+            self.trouble = f"access to the Lease {names.OPERATOR_LEASE} is rejected: {error}"
         level = logging.DEBUG if self._is_failing else logging.WARNING
         self._is_failing = True
         LOG.log(level, "The Lease %s/%s: %s", self._namespace, names.OPERATOR_LEASE, error)

@@ -12,8 +12,8 @@ import time
 from sandberth.control.leaderelection.leadership import Leadership
 
 LOG = logging.getLogger(__name__)
-_LOOK_SECONDS = 0.25
-_LAST_WORDS_SECONDS = 0.2
+_CHECK_SECONDS = 0.25
+_LOG_TIMEOUT_SECONDS = 0.2
 
 
 def watch(leadership: Leadership) -> None:
@@ -23,9 +23,9 @@ def watch(leadership: Leadership) -> None:
 
 def leave_at_once(reason: str) -> None:
     """Exit with code 1, even if stderr blocks and the log line is lost."""
-    words = threading.Thread(target=LOG.critical, args=("The operator leaves at once: %s.", reason), daemon=True)
-    words.start()
-    words.join(_LAST_WORDS_SECONDS)
+    logger = threading.Thread(target=LOG.critical, args=("The operator exits at once: %s.", reason), daemon=True)
+    logger.start()
+    logger.join(_LOG_TIMEOUT_SECONDS)
     os._exit(1)
 
 
@@ -33,6 +33,6 @@ def _watch(leadership: Leadership) -> None:
     while not leadership.is_over:
         left = leadership.seconds_left
         if left > 0:
-            time.sleep(min(left, _LOOK_SECONDS))
+            time.sleep(min(left, _CHECK_SECONDS))
         elif not leadership.is_over:  # a shutdown may have ended it since the last check
             leave_at_once("its Lease was not renewed in time")

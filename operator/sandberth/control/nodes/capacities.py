@@ -56,7 +56,7 @@ class Capacities:
             if capacity is None:
                 await self._create(node)
         except SandberthError as error:
-            LOG.info("NodeCapacity %s: %s; tried again.", name, error)
+            LOG.info("NodeCapacity %s: %s; retrying.", name, error)
             self._state.metrics.retries.labels("nodecapacity", failure_of(error)).inc()
             count = self._errors[name] = self._errors.get(name, 0) + 1
             self.queue.add_after(name, pause_after(error, count, self._state.rng))

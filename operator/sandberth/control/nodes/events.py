@@ -15,11 +15,11 @@ def report_orphans(state: State, node: Node) -> None:
     if not count:
         return
     about, now_s = About("v1", "Node", "default", node.facts.name, node.facts.uid), state.now_s()
-    if state.events.has_room(about, ZOMBIES, now_s):
+    if state.events.allows(about, ZOMBIES, now_s):
         message = (
             f"still runs {count} sandboxes whose Pods are gone, as after a force-delete; only its report shows them"
         )
-        state.events.tell(state.metrics, now_s, about, ZOMBIES, message)
+        state.events.record(state.metrics, now_s, about, ZOMBIES, message)
 
 
 def report_low_overcommit(state: State, node: Node) -> None:
@@ -28,4 +28,4 @@ def report_low_overcommit(state: State, node: Node) -> None:
     message = low_overcommit("spec.overcommitPercent", node.settings.overcommit_percent)
     if capacity is not None and message is not None:
         about = About(names.API_VERSION, names.NODECAPACITY_KIND, "default", capacity.name, capacity.uid)
-        state.events.tell(state.metrics, state.now_s(), about, names.LOW_OVERCOMMIT, message, case=message)
+        state.events.record(state.metrics, state.now_s(), about, names.LOW_OVERCOMMIT, message, case=message)

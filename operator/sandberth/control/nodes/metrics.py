@@ -16,7 +16,7 @@ from sandberth.core.resources import Resources
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class NodeSample:
     """One node at one moment."""
 
     node: Node
@@ -33,81 +33,81 @@ class NodeMetric:
 
     name: str
     text: str
-    value: Callable[[Look], float | None]
+    value: Callable[[NodeSample], float | None]
 
 
-def _used_cpu(look: Look) -> float | None:
-    used = look.account.reported_used_cpu
+def _used_cpu(sample: NodeSample) -> float | None:
+    used = sample.account.reported_used_cpu
     return None if used is None else used / 1000
 
 
-def _used_memory(look: Look) -> float | None:
-    report = look.account.report
+def _used_memory(sample: NodeSample) -> float | None:
+    report = sample.account.report
     return None if report is None or report.used is None else report.used.memory_bytes
 
 
-def _reported_cpu(look: Look) -> float | None:
-    report = look.account.report
+def _reported_cpu(sample: NodeSample) -> float | None:
+    report = sample.account.report
     return None if report is None else report.allocated.cpu_millicores / 1000
 
 
-def _reported_memory(look: Look) -> float | None:
-    report = look.account.report
+def _reported_memory(sample: NodeSample) -> float | None:
+    report = sample.account.report
     return None if report is None else report.allocated.memory_bytes
 
 
-def _is_schedulable(look: Look) -> float:
-    return float(schedulable_reason(look.node, look.overcommit_percent, look.now_s)[0])
+def _is_schedulable(sample: NodeSample) -> float:
+    return float(schedulable_reason(sample.node, sample.overcommit_percent, sample.now_s)[0])
 
 
 NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_schedulable",
-        "1 where the node takes Sandboxes without tolerations, else 0; the condition Schedulable says why.",
+        "1 if the node accepts Sandboxes without tolerations, else 0; the condition Schedulable says why.",
         _is_schedulable,
     ),
     NodeMetric(
         "sandberth_node_report_age_seconds",
         "Time since the node's last report was first seen, by our own clock.",
-        lambda look: look.account.report_age_seconds(look.now_s),
+        lambda sample: sample.account.report_age_seconds(sample.now_s),
     ),
     NodeMetric(
-        "sandberth_node_sandboxes", "Sandboxes that the node holds room for.", lambda look: look.account.sandboxes
+        "sandberth_node_sandboxes", "Sandboxes with an allocation on the node.", lambda sample: sample.account.sandboxes
     ),
     NodeMetric(
         "sandberth_node_starting_sandboxes",
-        "Of them, those that do not run yet.",
-        lambda look: look.account.starting,
+        "Sandboxes on the node that do not run yet.",
+        lambda sample: sample.account.starting,
     ),
     NodeMetric(
         "sandberth_node_overcommit_ratio",
-        "CPU that may be promised, as a multiple of what the node has.",
-        lambda look: look.node.overcommit_percent(look.overcommit_percent) / 100,
+        "Limit of nominal CPU, as a multiple of allocatable CPU.",
+        lambda sample: sample.node.overcommit_percent(sample.overcommit_percent) / 100,
     ),
     NodeMetric(
         "sandberth_node_allocatable_cpu_cores",
-        "CPU that the node gives to Pods.",
-        lambda look: look.account.allocatable.cpu_millicores / 1000,
+        "Allocatable CPU of the node.",
+        lambda sample: sample.account.allocatable.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_allocatable_memory_bytes",
-        "Memory that the node gives to Pods.",
-        lambda look: look.account.allocatable.memory_bytes,
+        "Allocatable memory of the node.",
+        lambda sample: sample.account.allocatable.memory_bytes,
     ),
     NodeMetric(
         "sandberth_node_accounted_cpu_cores",
-        "CPU that placement counts for the node, under the flags in force.",
-        lambda look: look.accounted.cpu_millicores / 1000,
+        "CPU that placement counts for the node, in the current accounting mode.",
+        lambda sample: sample.accounted.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_accounted_memory_bytes",
-        "Memory, counted in the same way.",
-        lambda look: look.accounted.memory_bytes,
+        "Memory that placement counts for the node.",
+        lambda sample: sample.accounted.memory_bytes,
     ),
     NodeMetric(
         "sandberth_node_reconciled_cpu_cores",
         "CPU of every Pod and Sandbox on the node, each once, under any flags.",
-        lambda look: look.account.reconciled.cpu_millicores / 1000,
+        lambda sample: sample.account.reconciled.cpu_millicores / 1000,
     ),
     NodeMetric("sandberth_node_reported_cpu_cores", "CPU allocated, by the node's last report.", _reported_cpu),
     NodeMetric(
@@ -115,33 +115,33 @@ NODE_METRICS: Final = (
     ),
     NodeMetric(
         "sandberth_node_in_progress_cpu_cores",
-        "CPU reserved for Pods whose create has no answer yet.",
-        lambda look: look.account.in_progress_cpu / 1000,
+        "CPU reserved for Pods whose create has no response yet.",
+        lambda sample: sample.account.in_progress_cpu / 1000,
     ),
     NodeMetric(
         "sandberth_node_in_progress_memory_bytes",
-        "Memory reserved for Pods whose create has no answer yet.",
-        lambda look: look.account.in_progress_memory,
+        "Memory reserved for Pods whose create has no response yet.",
+        lambda sample: sample.account.in_progress_memory,
     ),
     NodeMetric(
         "sandberth_node_unconfirmed_cpu_cores",
         "CPU of Sandboxes that exist and are not in the last report.",
-        lambda look: look.unconfirmed.cpu_millicores / 1000,
+        lambda sample: sample.unconfirmed.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_unconfirmed_memory_bytes",
         "Memory of Sandboxes that exist and are not in the last report.",
-        lambda look: look.unconfirmed.memory_bytes,
+        lambda sample: sample.unconfirmed.memory_bytes,
     ),
     NodeMetric(
         "sandberth_node_requested_cpu_cores",
         "CPU requests of all Pods, as the kubelet sums them.",
-        lambda look: look.account.requested_cpu / 1000,
+        lambda sample: sample.account.requested_cpu / 1000,
     ),
     NodeMetric(
         "sandberth_node_requested_memory_bytes",
         "Memory requests of all Pods, as the kubelet sums them.",
-        lambda look: look.account.requested_memory,
+        lambda sample: sample.account.requested_memory,
     ),
     NodeMetric("sandberth_node_used_cpu_cores", "CPU really used, by the node's last report.", _used_cpu),
     NodeMetric("sandberth_node_used_memory_bytes", "Memory really used, by the node's last report.", _used_memory),
@@ -150,23 +150,23 @@ NODE_METRICS: Final = (
 
 def exposition(fleet: Fleet, now_s: float, parameters: Parameters) -> str:
     """Return the metrics of all nodes in the Prometheus text format."""
-    looks = [
-        (f'{{node="{_escaped(node.facts.name)}"}}', _look(node, now_s, parameters)) for node in fleet.nodes.values()
+    samples = [
+        (f'{{node="{_escaped(node.facts.name)}"}}', _sample(node, now_s, parameters)) for node in fleet.nodes.values()
     ]
-    return "".join(line for metric in NODE_METRICS for line in _lines(metric, looks))
+    return "".join(line for metric in NODE_METRICS for line in _lines(metric, samples))
 
 
-def _look(node: Node, now_s: float, parameters: Parameters) -> Look:
+def _sample(node: Node, now_s: float, parameters: Parameters) -> NodeSample:
     account = node.account
     accounted = account.accounted(parameters.view, now_s)
-    return Look(node, account, accounted, account.unconfirmed_size(), now_s, parameters.overcommit_percent)
+    return NodeSample(node, account, accounted, account.unconfirmed_size(), now_s, parameters.overcommit_percent)
 
 
-def _lines(metric: NodeMetric, looks: list[tuple[str, Look]]) -> Iterator[str]:
+def _lines(metric: NodeMetric, samples: list[tuple[str, NodeSample]]) -> Iterator[str]:
     name, value_of = metric.name, metric.value
     yield f"# HELP {name} {metric.text}\n# TYPE {name} gauge\n"
-    for labels, look in looks:
-        value = value_of(look)
+    for labels, sample in samples:
+        value = value_of(sample)
         if value is not None:
             yield f"{name}{labels} {value!r}\n"
 

@@ -98,5 +98,5 @@ class NodeStatusWriter:
             if isinstance(error, ApiError) and error.conflict:  # a report came first
                 self.node_changed(uid)
             else:
-                LOG.info("The view of node %s was not written: %s", node.facts.name, error)
+                LOG.info("The status of NodeCapacity %s was not written: %s", node.facts.name, error)
             return True

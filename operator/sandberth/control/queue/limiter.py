@@ -25,7 +25,7 @@ class Limiter:
     def __init__(self, most: int, *, least: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
         self.most, self._least = most, min(least, most)
         self.limit = float(most)
-        self.under_way = 0
+        self.in_flight = 0
         self._clock = clock
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._slowed_at = -_ONE_STEP_SECONDS
@@ -33,40 +33,40 @@ class Limiter:
     @property
     def asked_for(self) -> int:
         """The number of requests in flight or waiting."""
-        return self.under_way + len(self._waiting)
+        return self.in_flight + len(self._waiting)
 
     async def __aenter__(self) -> None:
-        while self.under_way >= int(self.limit):
-            turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.append(turn)
+        while self.in_flight >= int(self.limit):
+            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.append(waiter)
             try:
-                await turn
+                await waiter
             except asyncio.CancelledError:
-                self._let_in()  # pass a granted slot on to the next waiter
+                self._admit()  # pass a granted slot on to the next waiter
                 raise
-        self.under_way += 1
+        self.in_flight += 1
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.under_way -= 1
-        self._let_in()
+        self.in_flight -= 1
+        self._admit()
 
     def answered(self, seconds: float, *, busy: bool = False) -> None:
         """Adjust the limit to a request's duration. `busy` means overload or no response."""
         if not busy and seconds <= _SLOW_SECONDS:
             self.limit = min(float(self.most), self.limit + 1 / self.limit)
-            self._let_in()
+            self._admit()
             return
         now = self._clock()
         if now - self._slowed_at >= _ONE_STEP_SECONDS:
             self._slowed_at = now
             self.limit = max(float(self._least), self.limit * (_BUSY if busy else _SLOWER))
 
-    def _let_in(self) -> None:
-        free = int(self.limit) - self.under_way
+    def _admit(self) -> None:
+        free = int(self.limit) - self.in_flight
         while free > 0 and self._waiting:
-            turn = self._waiting.popleft()
-            if not turn.done():
-                turn.set_result(None)
+            waiter = self._waiting.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
                 free -= 1

@@ -11,35 +11,35 @@ class QuotaQueues:
 
     def __init__(self, try_now: Callable[[str], None]) -> None:
         self._try_now = try_now
-        self._lines: dict[str, dict[str, None]] = {}  # namespace -> UIDs in retry order
+        self._queues: dict[str, dict[str, None]] = {}  # namespace -> UIDs in retry order
 
     def __len__(self) -> int:
-        return sum(map(len, self._lines.values()))
+        return sum(map(len, self._queues.values()))
 
-    def refused(self, namespace: str, uid: str) -> None:
+    def rejected(self, namespace: str, uid: str) -> None:
         """Move a Sandbox to the back, because smaller ones may still fit."""
-        line = self._lines.setdefault(namespace, {})
-        line.pop(uid, None)
-        line[uid] = None
+        queue = self._queues.setdefault(namespace, {})
+        queue.pop(uid, None)
+        queue[uid] = None
 
-    def room(self, namespace: str) -> None:
+    def retry_first(self, namespace: str) -> None:
         """Retry the first Sandbox, after a Pod of this namespace ended or was admitted."""
-        line = self._lines.get(namespace)
-        if line:
-            self._try_now(next(iter(line)))
+        queue = self._queues.get(namespace)
+        if queue:
+            self._try_now(next(iter(queue)))
 
     def left(self, namespace: str, uid: str) -> None:
         """Remove a Sandbox that was admitted or rejected for another reason, and retry the next."""
-        line = self._lines.get(namespace)
-        if line is None or uid not in line:
+        queue = self._queues.get(namespace)
+        if queue is None or uid not in queue:
             return
-        del line[uid]
-        if line:
-            self.room(namespace)
+        del queue[uid]
+        if queue:
+            self.retry_first(namespace)
         else:
-            del self._lines[namespace]
+            del self._queues[namespace]
 
     def gone(self, uid: str) -> None:
         """Remove a deleted Sandbox whose namespace is not known."""
-        for namespace in [name for name, line in self._lines.items() if uid in line]:
+        for namespace in [name for name, queue in self._queues.items() if uid in queue]:
             self.left(namespace, uid)

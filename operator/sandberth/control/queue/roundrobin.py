@@ -25,7 +25,7 @@ class RoundRobinQueue(Generic[K]):
     def pop(self) -> K:
         """Remove and return the next tenant's oldest key. Raises IndexError if the queue is empty."""
         if not self._length:
-            raise IndexError("nobody waits")
+            raise IndexError("the queue is empty")
         tenant = next(iter(self._parts))
         part = self._parts.pop(tenant)
         key = part.popleft()

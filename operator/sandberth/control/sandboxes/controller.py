@@ -46,7 +46,7 @@ class SandboxController:
         self._is_active = False
         self.memories = Memories(state.now_s)
         self._errors: dict[str, int] = {}  # UID -> errors in a row
-        self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
+        self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._pool_of)
         self._reader = Reader(state)
         self._writer = StatusWriter(state, self._reader, self.queue)
         self._remover = Remover(state, self.memories, self._reader, self.queue)
@@ -95,7 +95,7 @@ class SandboxController:
             }
         )
 
-    def _lane_of(self, uid: str) -> tuple[str, str]:
+    def _pool_of(self, uid: str) -> tuple[str, str]:
         """Return the worker pool for a Sandbox's likely next step, and its namespace."""
         seen, pod = self._state.streams.sandboxes.get(uid), self._state.pod_of(uid)
         if seen is None:
@@ -126,17 +126,21 @@ class SandboxController:
             return
         if lost_its_owner(old, pod) and old.owner_uid is not None:
             self.queue.add(old.owner_uid)
-        if pod.owner_uid is not None and pod.owner_uid != self._state.quiet and not self._only_goes(pod.owner_uid, new):
+        if (
+            pod.owner_uid is not None
+            and pod.owner_uid != self._state.quiet
+            and not self._is_leftover_terminating(pod.owner_uid, new)
+        ):
             self.queue.add(pod.owner_uid)
         if new is None:
             self._name_is_free(pod)
         if (new is None or new.terminal) and (old is None or not old.terminal):
             self._wake_waiting()
-            self.placer.quota.room(pod.namespace)
+            self.placer.quota.retry_first(pod.namespace)
         elif self._frees(old, new):
             self._wake_waiting()
 
-    def _only_goes(self, owner_uid: str, pod: PodFacts | None) -> bool:
+    def _is_leftover_terminating(self, owner_uid: str, pod: PodFacts | None) -> bool:
         """Return whether a deleted Sandbox's Pod is terminating, and so needs no work until it is gone."""
         if pod is None or not pod.deleting or owner_uid in self._state.streams.sandboxes:
             return False
@@ -196,7 +200,7 @@ class SandboxController:
         except SandberthError as error:
             # The API server is busy or unreachable, or the object changed, so retry.
             seen = self._state.streams.sandboxes.get(uid)
-            LOG.info("Sandbox %s: %s; tried again.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
+            LOG.info("Sandbox %s: %s; retrying.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
             self.queue.add_after(uid, self._pause_after(uid, error))
             if self._errors[uid] > 1:  # one conflict is normal and keeps the queue position
                 self.placer.forget(uid)

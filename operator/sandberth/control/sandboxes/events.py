@@ -12,7 +12,7 @@ from sandberth.kube import names
 from sandberth.kube.names import PlacedReason, SandboxCondition
 
 LOG = logging.getLogger(__name__)
-TOLD_AFTER_SECONDS = 30.0  # shorter waits are normal
+REPORT_AFTER_SECONDS = 30.0  # shorter waits are normal
 
 
 def of_sandbox(seen: CachedSandbox) -> About:
@@ -22,20 +22,20 @@ def of_sandbox(seen: CachedSandbox) -> About:
 
 def report_attempt_ended(state: State, seen: CachedSandbox, reason: PlacedReason, message: str) -> None:
     """Record an Event that a Pod was lost or rejected by its node."""
-    text = f"{message}; it is placed anew"
-    state.events.tell(state.metrics, state.now_s(), of_sandbox(seen), reason.value, text)
+    text = f"{message}; it is placed again"
+    state.events.record(state.metrics, state.now_s(), of_sandbox(seen), reason.value, text)
 
 
 def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
     """Record Events for Sandboxes that have long waited for one reason. Rate-limited ones follow later."""
     now_s = state.now_s()
-    for uid, reason in phase_counts.overdue(TOLD_AFTER_SECONDS):
+    for uid, reason in phase_counts.overdue(REPORT_AFTER_SECONDS):
         seen = state.streams.sandboxes.get(uid)
-        if seen is not None and not state.events.has_room(of_sandbox(seen), reason, now_s):
+        if seen is not None and not state.events.allows(of_sandbox(seen), reason, now_s):
             continue
-        phase_counts.told(uid, reason)
+        phase_counts.mark_reported(uid, reason)
         if seen is not None:
-            state.events.tell(state.metrics, now_s, of_sandbox(seen), reason, _why(seen))
+            state.events.record(state.metrics, now_s, of_sandbox(seen), reason, _why(seen))
 
 
 def _why(seen: CachedSandbox) -> str:
@@ -45,4 +45,4 @@ def _why(seen: CachedSandbox) -> str:
     except ValidationError:
         placed = None
     message = "" if placed is None else placed.message
-    return f"has waited for more than {TOLD_AFTER_SECONDS:.0f} s: {message}"
+    return f"has waited for more than {REPORT_AFTER_SECONDS:.0f} s: {message}"

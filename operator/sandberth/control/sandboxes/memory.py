@@ -45,18 +45,18 @@ class SandboxMemory(Attempts):
     waits_since_s: float | None = None  # since when no node was found for it
     made_from: tuple[int, int] | None = None  # generation and fingerprint of the last create's spec
     root_is_forbidden: bool = False  # by the Pod Security level of its namespace
-    refusals: int = 0  # definite rejections in a row by namespace or policy
-    refused_reason: str = ""
-    refused_generation: int = 0
+    rejections: int = 0  # definite rejections in a row by namespace or policy
+    rejected_reason: str = ""
+    rejected_generation: int = 0
     retry_at_s: float = 0.0
     excluded: dict[str, Exclusion] = field(default_factory=dict)  # Node UID -> until when
-    node_refusals: int = 0
+    node_rejections: int = 0
     unschedulable: tuple[str, float] | None = (
         None  # UID of an unbound Pod, and since when kube-scheduler cannot bind it
     )
     unschedulables: int = 0  # Pods in a row that kube-scheduler could not bind
     retry_unschedulable_at_s: float = 0.0  # when their nodes may be tried again, if no other is left
-    last_node_refusal: str = ""  # the message of the last rejection by a node
+    last_node_rejection: str = ""  # the message of the last rejection by a node
     counted_pod: str | None = None  # UID of the last Pod that was counted as rejected or failed
     failed_starts: int = 0  # Pods that failed before running, through their own fault
     lost_attempt: int = 0  # the number of the last attempt that was counted as lost

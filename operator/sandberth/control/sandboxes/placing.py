@@ -32,10 +32,10 @@ from sandberth.kube.retries import Failure, failure_of, pause_after, pause_of
 from sandberth.kube.template import ignored_preferences, scheduler_features
 
 _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
-_LOOK_AGAIN_SECONDS = 60.0  # volumes and RuntimeClasses are not watched
-_TELL_AFTER_TRIES = 3
-_TELL_FAILURES_AFTER_SECONDS = 0.75
-_TELL_SILENCE_AFTER_SECONDS = 1.5  # a shorter delay would cost normal creates a write
+_RECHECK_SECONDS = 60.0  # volumes and RuntimeClasses are not watched
+_REPORT_AFTER_TRIES = 3
+_REPORT_FAILURES_AFTER_SECONDS = 0.75
+_REPORT_SILENCE_AFTER_SECONDS = 1.5  # a shorter delay would cost normal creates a write
 
 
 class Placer:
@@ -57,7 +57,7 @@ class Placer:
     def cause_is_gone(self, uid: str, reason: PlacedReason) -> None:
         """Retry now: the cause of the last rejection is gone."""
         memory = self._memories.get(uid)
-        if memory is not None and memory.refused_reason == reason and memory.retry_at_s:
+        if memory is not None and memory.rejected_reason == reason and memory.retry_at_s:
             memory.retry_at_s = 0.0
             self._queue.add(uid)
 
@@ -80,7 +80,7 @@ class Placer:
             return None
         verdict = await self._validator.of(work.sandbox, memory)
         if verdict.requirements is None:
-            await self._refuse(work, PlacedReason.INVALID_POD, verdict.message)
+            await self._reject(work, PlacedReason.INVALID_POD, verdict.message)
             return None
         if not await self._reader.is_current(work) or self._state.streams.sandboxes.get(work.uid) is not work.seen:
             self._queue.add(work.uid)  # it changed while something was read
@@ -91,19 +91,19 @@ class Placer:
             memory.retry_at_s = 0.0
             self.waiting.placed(work.uid)
             return await self.send(work)
-        if self._goes_anywhere(work, verdict.requirements):
+        if self._leave_to_scheduler(work, verdict.requirements):
             self.waiting.remove(work.uid)
             return await self.send(work)
         is_new = work.uid not in self.waiting
         self.waiting.add(work.uid, (verdict.requirements, excluded))
         if memory.requirements is None or memory.requirements[0] != work.sandbox.generation:
-            self._queue.add_after(work.uid, _LOOK_AGAIN_SECONDS)
+            self._queue.add_after(work.uid, _RECHECK_SECONDS)
         message = no_node_message(decision, len(self._state.fleet.nodes), verdict.requirements)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if self._retry_unbindable_nodes(work):
             reason = PlacedReason.UNSCHEDULABLE
-        if excluded and memory.last_node_refusal:
-            message += f"; the last was {memory.last_node_refusal}"
+        if excluded and memory.last_node_rejection:
+            message += f"; the last was {memory.last_node_rejection}"
         record = decision_record(decision, work.stored_attempt, self._state.flags.parameters, work.now)
         if is_new:  # retries would flood the decision log
             self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
@@ -150,21 +150,21 @@ class Placer:
         """Send the attempt's create. Return the Pod if it was created and the Sandbox is unchanged."""
         try:
             pod = await self._sent(work)
-        except Rejected as refused:
+        except Rejected as rejected:
             is_root = work.sandbox.spec.image and self._user_of(work) is RunAs.ROOT
-            if is_root and "violates PodSecurity" in refused.error.message:
+            if is_root and "violates PodSecurity" in rejected.error.message:
                 work.memory.root_is_forbidden = True
                 self._queue.add(work.uid)
             else:
-                await self._refuse(work, rejection_reason(refused.error), refused.error.message)
+                await self._reject(work, rejection_reason(rejected.error), rejected.error.message)
         except NameTaken as taken:
-            await self._refuse(work, PlacedReason.POD_NAME_TAKEN, str(taken))
+            await self._reject(work, PlacedReason.POD_NAME_TAKEN, str(taken))
         except Unanswered as error:
             self.again(work.uid, work.memory, error)
-            if self._is_worth_telling(work.memory):
-                await self._tell_unanswered(work, f"the create is not answered, the same one is sent again: {error}")
+            if self._should_report(work.memory):
+                await self._report_unanswered(work, f"the create is not answered, the same one is sent again: {error}")
         else:
-            work.memory.refusals = 0
+            work.memory.rejections = 0
             if pod is not None and self._state.streams.sandboxes.get(work.uid) is work.seen:
                 return pod
             self._queue.add(work.uid)
@@ -176,24 +176,25 @@ class Placer:
             work.memory.attempt.began_s = work.now_s
         sending = asyncio.ensure_future(self.binder.send(work.uid, work.memory))
         try:
-            done, _ = await asyncio.wait({sending}, timeout=_TELL_SILENCE_AFTER_SECONDS)
-            if not done and not work.memory.refusals:  # the last rejection is the more useful message
+            done, _ = await asyncio.wait({sending}, timeout=_REPORT_SILENCE_AFTER_SECONDS)
+            if not done and not work.memory.rejections:  # the last rejection is the more useful message
                 with suppress(SandberthError):  # a failed status write must not lose the create's response
-                    await self._tell_unanswered(work, "the create is not answered yet")
+                    await self._report_unanswered(work, "the create is not answered yet")
             return await sending
         finally:
             sending.cancel()
 
-    def _is_worth_telling(self, memory: SandboxMemory) -> bool:
+    def _should_report(self, memory: SandboxMemory) -> bool:
         """Return whether an attempt has been unanswered so often, or for so long, that it is worth a write."""
         attempt = memory.attempt
         if attempt is None or attempt.began_s is None:
             return False
         return (
-            attempt.tries >= _TELL_AFTER_TRIES or self._state.now_s() - attempt.began_s >= _TELL_FAILURES_AFTER_SECONDS
+            attempt.tries >= _REPORT_AFTER_TRIES
+            or self._state.now_s() - attempt.began_s >= _REPORT_FAILURES_AFTER_SECONDS
         )
 
-    async def _tell_unanswered(self, work: Work, message: str) -> None:
+    async def _report_unanswered(self, work: Work, message: str) -> None:
         newest = self._state.streams.sandboxes.get(work.uid)
         if newest is work.seen and work.sandbox.deletion_timestamp is None:
             await self._writer.write_waiting(work, PlacedReason.CREATE_UNANSWERED, message)
@@ -223,8 +224,8 @@ class Placer:
     def _must_pause(self, work: Work) -> bool:
         """Return whether the Sandbox is in backoff. If so, schedule its retry."""
         memory = work.memory
-        refused = memory.retry_at_s if memory.refused_generation == work.sandbox.generation else 0.0
-        left = max(refused, memory.next_attempt_at_s) - work.now_s
+        rejected = memory.retry_at_s if memory.rejected_generation == work.sandbox.generation else 0.0
+        left = max(rejected, memory.next_attempt_at_s) - work.now_s
         if left > 0:
             self._queue.add_after(work.uid, left)
         return left > 0
@@ -233,7 +234,7 @@ class Placer:
         # The server updates the quota's usage shortly afterwards, so reset the backoff.
         memory = self._memories.get(uid)
         if memory is not None:
-            memory.refusals = 0
+            memory.rejections = 0
         self.cause_is_gone(uid, PlacedReason.QUOTA_EXCEEDED)
 
     def _excluded(self, work: Work) -> frozenset[str]:
@@ -249,7 +250,7 @@ class Placer:
                 self._queue.add_after(work.uid, due - work.now_s)
         return frozenset(excluded)
 
-    def _goes_anywhere(self, work: Work, requirements: Requirements) -> bool:
+    def _leave_to_scheduler(self, work: Work, requirements: Requirements) -> bool:
         """Leave the choice to kube-scheduler after `scheduler_after_seconds`; return whether that happened.
 
         A Sandbox that requests a resource which no node lists does not wait.
@@ -285,18 +286,18 @@ class Placer:
                 self._queue.add_after(work.uid, max(0.0, exclusion.expires_s - work.now_s))
         return bool(tried)
 
-    async def _refuse(self, work: Work, reason: PlacedReason, message: str) -> None:
+    async def _reject(self, work: Work, reason: PlacedReason, message: str) -> None:
         """Report a rejection that no node caused. Retry after a backoff, or when the cause changes."""
         memory = work.memory
         self.waiting.remove(work.uid)
         if reason is PlacedReason.QUOTA_EXCEEDED:
-            self.quota.refused(work.sandbox.namespace, work.uid)
+            self.quota.rejected(work.sandbox.namespace, work.uid)
         else:
             self.quota.left(work.sandbox.namespace, work.uid)
-        memory.refusals += 1
-        memory.refused_generation = work.sandbox.generation
-        memory.refused_reason = reason
-        pause = pause_of(Failure.REFUSED, memory.refusals, self._state.rng)
+        memory.rejections += 1
+        memory.rejected_generation = work.sandbox.generation
+        memory.rejected_reason = reason
+        pause = pause_of(Failure.REFUSED, memory.rejections, self._state.rng)
         memory.retry_at_s = work.now_s + pause
         self._queue.add_after(work.uid, pause)
         requirements = memory.requirements[1] if memory.requirements is not None else None

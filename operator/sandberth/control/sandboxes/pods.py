@@ -23,9 +23,9 @@ from sandberth.kube.retries import pause_seconds
 MAX_FAILED_STARTS = 3
 _LOSSES_FORGOTTEN_SECONDS = 600.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0
-_START_UNTOLD_SECONDS = 0.05
-_START_UNTOLD_SECONDS_A_CREATE = 0.2  # for each other create in flight
-_LONGEST_START_UNTOLD_SECONDS = 10.0  # clients give up on Sandboxes without a node
+_STATUS_DELAY_SECONDS = 0.05
+_STATUS_DELAY_PER_CREATE_SECONDS = 0.2  # for each other create in flight
+_MAX_STATUS_DELAY_SECONDS = 10.0  # clients give up on Sandboxes without a node
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Pods:
         if not pod.bound:
             if await self._unbound.gives_up(work, pod):
                 return
-            if not self._unbound.is_worth_telling(work, pod):
+            if not self._unbound.should_report(work, pod):
                 pod = replace(pod, unschedulable=None)
         if self._may_soon_run(work, pod):
             return
@@ -85,7 +85,7 @@ class Pods:
         work.memory.record = work.memory.requirements = None  # both are large, and the status is written
         work.memory.warnings = ()
         if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
-            work.memory.refusals = work.memory.failed_starts = work.memory.node_refusals = (
+            work.memory.rejections = work.memory.failed_starts = work.memory.node_rejections = (
                 work.memory.unschedulables
             ) = 0
             self._count_start(work, pod)
@@ -106,10 +106,10 @@ class Pods:
         is_new = pod.bound and pod.phase == "Pending" and not pod.deleting and not pod.waiting_message
         if not is_new or work.status.node_name is not None or work.stored_attempt >= work.number_of(pod):
             return False
-        others = max(0, work.memory.made_beside - 1)
-        patience = _START_UNTOLD_SECONDS + _START_UNTOLD_SECONDS_A_CREATE * others
-        longest = min(_LONGEST_START_UNTOLD_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)
-        left = min(patience, longest) - self._lifetime.age_seconds(work, pod)
+        others = max(0, work.memory.concurrent_creates - 1)
+        delay = _STATUS_DELAY_SECONDS + _STATUS_DELAY_PER_CREATE_SECONDS * others
+        longest = min(_MAX_STATUS_DELAY_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)
+        left = min(delay, longest) - self._lifetime.age_seconds(work, pod)
         if left > 0:
             self._queue.add_after(work.uid, left)
         return left > 0
@@ -163,14 +163,14 @@ class Pods:
             self._count_loss(work, number)
             message = f"the Pod was lost on {pod.node_name}: {why}"
             await self._writer.write_attempt_ended(work, number, PlacedReason.POD_LOST, message)
-        elif self._count_refusal(work, pod, ending) >= MAX_FAILED_STARTS:
+        elif self._count_rejection(work, pod, ending) >= MAX_FAILED_STARTS:
             message = f"{MAX_FAILED_STARTS} Pods failed before they ran; the last on {pod.node_name}: {why}"
             await self._lifetime.finish(work, Phase.FAILED, FinishedReason.FAILED, message, pod=pod)
         else:
-            message = work.memory.last_node_refusal = f"refused by {pod.node_name}: {why}"
+            message = work.memory.last_node_rejection = f"rejected by {pod.node_name}: {why}"
             await self._writer.write_attempt_ended(work, number, PlacedReason.NODES_REFUSED, message)
 
-    def _count_refusal(self, work: Work, pod: PodFacts, ending: Ending) -> int:
+    def _count_rejection(self, work: Work, pod: PodFacts, ending: Ending) -> int:
         """Exclude the node that did not run the Pod; return how many Pods failed before they ran."""
         memory = work.memory
         if memory.counted_pod == pod.uid:
@@ -180,8 +180,8 @@ class Pods:
             memory.failed_starts += 1
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None:
-            memory.node_refusals += 1
-            count, rng, longest = memory.node_refusals, self._state.rng, LONGEST_EXCLUSION_SECONDS
+            memory.node_rejections += 1
+            count, rng, longest = memory.node_rejections, self._state.rng, LONGEST_EXCLUSION_SECONDS
             pause = pause_seconds(count, rng, longest=longest)
             # The API does not show every shortage of a kubelet, so retry even without a visible change.
             blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)

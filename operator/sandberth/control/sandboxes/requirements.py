@@ -46,11 +46,11 @@ class Validator:
         """Return the verdict. Raises ApiError or Unreachable if something it depends on cannot be read."""
         if memory.requirements is not None and memory.requirements[0] == sandbox.generation:
             return Verdict(memory.requirements[1])
-        refused = sandbox_refusals(sandbox)
-        if refused:
-            refused = sandbox_refusals(sandbox, await self._allowed_host_features())
-        if refused:
-            return Verdict(None, "; ".join(refused))
+        problems = sandbox_refusals(sandbox)
+        if problems:
+            problems = sandbox_refusals(sandbox, await self._allowed_host_features())
+        if problems:
+            return Verdict(None, "; ".join(problems))
         try:
             runtime_class, claims = await self._runtime_class(sandbox), claims_of(sandbox.spec)
             requirements = requirements_of(sandbox.spec, runtime_class, await self._volumes(sandbox.namespace, claims))
@@ -114,7 +114,7 @@ def requirements_of(
         requests = spec_requests(counted)
     except PodSpecError as error:
         raise PodSpecError(f"podTemplate.spec: {error}") from error
-    _refuse_negative(requests)
+    _reject_negative(requests)
     cpu, size = spec.resources.cpu, spec.resources.memory
     return Requirements(
         nominal=Resources(
@@ -130,7 +130,7 @@ def requirements_of(
     )
 
 
-def _refuse_negative(requests: Requests) -> None:
+def _reject_negative(requests: Requests) -> None:
     """Raise PodSpecError for a negative request, which must not be reserved before the server rejects it."""
     amounts = {
         "cpu": requests.cpu_millicores,

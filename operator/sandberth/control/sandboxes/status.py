@@ -19,7 +19,7 @@ from sandberth.kube.pods import ORDINARY_WAITS, PodFacts
 from sandberth.kube.sandbox import Decision as DecisionStatus
 from sandberth.kube.sandbox import NominalSize, SandboxStatus
 
-_TELLING_WAITS = {  # a container's own reason -> the Sandbox's
+_WAITING_REASONS = {  # a container's own reason -> the Sandbox's
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
     **dict.fromkeys(
         ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "RegistryUnavailable"),
@@ -205,7 +205,7 @@ def _readiness(pod: PodFacts, *, node_ready: bool, taken_by: str | None) -> tupl
 
 def _why_containers_are_not_ready(pod: PodFacts) -> tuple[ReadyReason, str]:
     if pod.waiting_reason not in ORDINARY_WAITS:
-        reason = _TELLING_WAITS.get(pod.waiting_reason, ReadyReason.STARTING)
+        reason = _WAITING_REASONS.get(pod.waiting_reason, ReadyReason.STARTING)
         return reason, f"{pod.waiting_reason}: {pod.waiting_message}".rstrip(": ")
     if pod.ended:
         return ReadyReason.CONTAINER_ENDED, pod.ended

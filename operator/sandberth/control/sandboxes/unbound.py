@@ -12,8 +12,8 @@ from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import pause_seconds
 
-_NODES_BEFORE_A_REST = 3
-_TELL_AFTER_SECONDS = 1.5
+_NODES_BEFORE_BACKOFF = 3
+_REPORT_AFTER_SECONDS = 1.5
 
 
 class Unbound:
@@ -48,15 +48,15 @@ class Unbound:
                 message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
             await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message)
             return True
-        why = await self._why_hopeless(work, pod)
+        why = await self._reason_to_give_up(work, pod)
         if why is None:
             return False
         self._count(work, pod)
-        message = work.memory.last_node_refusal = f"not bound to {pod.node_name}: {why}"
+        message = work.memory.last_node_rejection = f"not bound to {pod.node_name}: {why}"
         await self._writer.write_attempt_ended(work, number, PlacedReason.UNSCHEDULABLE, message)
         return True
 
-    async def _why_hopeless(self, work: Work, pod: PodFacts) -> str | None:
+    async def _reason_to_give_up(self, work: Work, pod: PodFacts) -> str | None:
         """Return why an unbound Pod is given up, None while it is too early for that."""
         if await self._reader.node_is_gone(pod):
             return "the node is gone"
@@ -72,7 +72,7 @@ class Unbound:
             return None
         return f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}"
 
-    def is_worth_telling(self, work: Work, pod: PodFacts) -> bool:
+    def should_report(self, work: Work, pod: PodFacts) -> bool:
         """Return whether kube-scheduler's rejection is already in the status, or has lasted long enough for a write.
 
         With a briefly stale cache, kube-scheduler rejects a Pod and binds it right afterwards.
@@ -82,8 +82,8 @@ class Unbound:
             return False
         if ready is not None and ready.message.startswith(statuses.SCHEDULER_SAYS):
             return True
-        patience = min(_TELL_AFTER_SECONDS, self._state.settings.unschedulable_after_seconds / 2)
-        left = since[1] + patience - work.now_s
+        delay = min(_REPORT_AFTER_SECONDS, self._state.settings.unschedulable_after_seconds / 2)
+        left = since[1] + delay - work.now_s
         if left > 0:
             self._queue.add_after(work.uid, left)
         return left <= 0
@@ -95,7 +95,7 @@ class Unbound:
             return
         memory.counted_pod = pod.uid
         memory.unschedulables += 1
-        rests, tries_since = divmod(memory.unschedulables, _NODES_BEFORE_A_REST)
+        rests, tries_since = divmod(memory.unschedulables, _NODES_BEFORE_BACKOFF)
         first = self._state.settings.unschedulable_after_seconds / 2
         pause = pause_seconds(rests + 1, self._state.rng, first=first, longest=LONGEST_EXCLUSION_SECONDS)
         memory.retry_unschedulable_at_s = work.now_s + pause
@@ -104,5 +104,5 @@ class Unbound:
         if node is not None:
             memory.excluded[node.facts.uid] = Exclusion(work.now_s + pause, None, generation)
         if tries_since == 0:
-            memory.retry_at_s, memory.refused_generation = work.now_s + pause, generation
-            memory.refused_reason = PlacedReason.UNSCHEDULABLE
+            memory.retry_at_s, memory.rejected_generation = work.now_s + pause, generation
+            memory.rejected_reason = PlacedReason.UNSCHEDULABLE

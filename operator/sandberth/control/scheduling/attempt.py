@@ -55,4 +55,4 @@ class Attempts:
     warnings: tuple[str, ...] = ()  # of the API server about the last create, until the status has them
     last_number: int = 0  # the largest attempt number seen in its Pods
     pod_made: tuple[str, float] | None = None  # UID of the Pod, and its creation time by our clock
-    made_beside: int = 0  # creates in flight or waiting when the Pod was created
+    concurrent_creates: int = 0  # creates in flight or waiting when the Pod was created

@@ -37,9 +37,9 @@ class Unanswered(SandberthError):  # noqa: N818 - an outcome, not a fault
 class Binder:
     """Sends the open attempt of an owner."""
 
-    def __init__(self, state: State, room_given_back: Callable[[], None]) -> None:
+    def __init__(self, state: State, on_release: Callable[[], None]) -> None:
         self._state = state
-        self._room_given_back = room_given_back
+        self._on_release = on_release
 
     async def send(self, uid: str, attempts: Attempts) -> PodFacts | None:
         """Send the attempt's create once and apply the response. Return the Pod, or None if it has already ended.
@@ -69,7 +69,7 @@ class Binder:
             attempt.tries += 1
             raise Unanswered(error) from error
         if outcome is Outcome.REFUSED and attempt.tries == 0 and isinstance(error, ApiError):
-            self._give_back(attempts, attempt)
+            self._release(attempts, attempt)
             raise Rejected(error) from error
         # Either the name is taken, or an earlier try may have succeeded before this rejection.
         try:
@@ -78,13 +78,13 @@ class Binder:
             attempt.tries += 1
             raise Unanswered(unread) from unread
         if pod is None and outcome is Outcome.REFUSED and isinstance(error, ApiError):
-            self._give_back(attempts, attempt)
+            self._release(attempts, attempt)
             raise Rejected(error) from error
         if pod is None:  # it was deleted meanwhile, so the name is free
             attempt.tries += 1
             raise Unanswered(error) from error
         if pod.owner_uid != uid:
-            self._give_back(attempts, attempt)
+            self._release(attempts, attempt)
             raise NameTaken(f"the name belongs to a Pod that is not this Sandbox's (UID {pod.uid})") from error
         return self._adopted(attempts, attempt, pod)
 
@@ -97,7 +97,7 @@ class Binder:
     def _created(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
         pods, ledger = self._state.streams.pods, self._state.ledger
         attempts.attempt = None
-        attempts.made_beside = self._state.api.creates.asked_for
+        attempts.concurrent_creates = self._state.api.creates.asked_for
         attempts.last_number = max(attempts.last_number, attempt.number)
         if pod.terminal:
             ledger.release(attempt.attempt_id)
@@ -108,7 +108,7 @@ class Binder:
             ledger.pods_passed(pods.resource_version)
             ledger.create_answered(allocation_of(pod), pod.resource_version)
         if ledger.attempt(attempt.attempt_id) is None:
-            self._room_given_back()  # the Pod may have ended before the response, so no event follows
+            self._on_release()  # the Pod may have ended before the response, so no event follows
         if pod.uid not in pods and pod.resource_version <= pods.resource_version:
             return None  # the watch has passed this version, so the Pod is already deleted
         with self._state.without_requeue(pod.owner_uid or ""):
@@ -122,7 +122,7 @@ class Binder:
             attempts.record = None
         return self._created(attempts, attempt, pod)
 
-    def _give_back(self, attempts: Attempts, attempt: Attempt) -> None:
+    def _release(self, attempts: Attempts, attempt: Attempt) -> None:
         attempts.attempt = None
         self._state.ledger.release(attempt.attempt_id)
-        self._room_given_back()
+        self._on_release()

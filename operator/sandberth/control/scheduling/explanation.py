@@ -57,7 +57,7 @@ def placed_message(
         return ""
     name = chosen.node.facts.name
     if decision.preferred:
-        parts = [f"{name} is the preferred node and has room"]
+        parts = [f"{name} is the preferred node and has capacity"]
     else:
         count = decision.compared
         tied = sum(candidate.score == chosen.score for candidate in decision.candidates)

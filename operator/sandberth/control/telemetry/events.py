@@ -23,7 +23,7 @@ SECONDS_EACH = 6.0  # time to earn one more Event
 AGAIN_SECONDS = 300.0  # minimum time between updates of an Event's count
 _PENDING_SECONDS = 60.0  # unsent Events are kept this long, for a replica that becomes leader
 _PENDING_LIMIT = 200
-_TOLD_LIMIT = 1_000
+_SENT_LIMIT = 1_000
 _MESSAGE_BYTES = 1_024  # the API server's limit
 _NAME_LIMIT = 200
 
@@ -96,16 +96,16 @@ class _Allowance:
 class Events:
     """Pending and sent Events. Only the leader sends; a standby's Events expire after a minute."""
 
-    _told: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
+    _sent: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     _pending: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     _allowances: dict[str, _Allowance] = field(default_factory=dict)  # by reason, of which there are few
 
-    def has_room(self, about: About, reason: str, now_s: float) -> bool:
+    def allows(self, about: About, reason: str, now_s: float) -> bool:
         """Return whether the rate limit allows this Event, for callers that can try again later."""
         key = _key(about, reason)
-        return key in self._told or key in self._pending or self._allowance(reason, now_s, BURST).left >= 1
+        return key in self._sent or key in self._pending or self._allowance(reason, now_s, BURST).left >= 1
 
-    def tell(
+    def record(
         self,
         metrics: Metrics,
         now_s: float,
@@ -121,10 +121,10 @@ class Events:
         A `case` is reported once across leaders. Without one, an earlier leader's Event is counted as repeated.
         """
         key = _key(about, reason, case)
-        event = self._told.get(key) or self._pending.get(key)
+        event = self._sent.get(key) or self._pending.get(key)
         if event is not None:
             event.count += 1
-            event.message = _fitting(message)
+            event.message = _truncated(message)
             if event.sent_s is not None and now_s - event.sent_s >= AGAIN_SECONDS:
                 event.since_s = now_s
                 self._pending[key] = event
@@ -136,11 +136,11 @@ class Events:
             return
         allowance.left -= 1
         if allowance.left_out:
-            message += f" ({allowance.left_out} more like this were not told of)"
+            message += f" ({allowance.left_out} more like this were dropped)"
             allowance.left_out = 0
         digest = sha256("\n".join((about.namespace, *key)).encode()).hexdigest()[:16]
         name = f"{about.name[:_NAME_LIMIT].rstrip('.-')}.{digest}"
-        self._pending[key] = _Event(about, reason, _fitting(message), name, now_s, bool(case))
+        self._pending[key] = _Event(about, reason, _truncated(message), name, now_s, bool(case))
         if len(self._pending) > _PENDING_LIMIT:
             self._pending.popitem(last=False)
 
@@ -152,10 +152,10 @@ class Events:
             if now_s - event.since_s > _PENDING_SECONDS:
                 continue  # the previous leader has reported it
             is_new, event.sent_s = event.sent_s is None, now_s
-            self._told[key] = event  # before the await, so repeats during the request are counted
-            self._told.move_to_end(key)
-            if len(self._told) > _TOLD_LIMIT:
-                self._told.popitem(last=False)
+            self._sent[key] = event  # before the await, so repeats during the request are counted
+            self._sent.move_to_end(key)
+            if len(self._sent) > _SENT_LIMIT:
+                self._sent.popitem(last=False)
             outcome = "sent"
             try:
                 await self._send(api, event, is_new=is_new)
@@ -193,7 +193,7 @@ def _key(about: About, reason: str, case: str = "") -> Key:
     return about.uid or about.name, reason, case
 
 
-def _fitting(message: str) -> str:
+def _truncated(message: str) -> str:
     """Truncate a message to the API server's limit."""
     content = message.encode(errors="replace")
     if len(content) <= _MESSAGE_BYTES:

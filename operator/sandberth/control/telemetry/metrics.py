@@ -49,7 +49,7 @@ class Metrics:
 
         # --- placement ---
         self._placements = Counter(
-            "sandberth_placements", "Decisions, by the view in force and their outcome.", ["view", "outcome"],
+            "sandberth_placements", "Decisions, by accounting mode and outcome.", ["view", "outcome"],
             registry=registry,
         )  # fmt: skip
         for view in (View.METRICS, View.OPTIMISTIC, View.RECONCILED):  # the modes that flags can select
@@ -66,14 +66,14 @@ class Metrics:
         )
         self._rejected = Counter(
             "sandberth_placement_rejected_nodes",
-            "Nodes that decisions passed over, by reason.",
+            "Nodes that decisions rejected, by reason.",
             ["reason"],
             registry=registry,
         )
         for rejection in Rejection:
             self._rejected.labels(rejection)
         self.creates = Counter(
-            "sandberth_pod_creates", "Answers to Pod creates, by outcome.", ["outcome"], registry=registry
+            "sandberth_pod_creates", "Responses to Pod creates, by outcome.", ["outcome"], registry=registry
         )
         for answer in Outcome:
             self.creates.labels(answer)
@@ -81,13 +81,13 @@ class Metrics:
         # --- Sandboxes ---
         self.start_seconds = Histogram(
             "sandberth_start_seconds",
-            "Time from the first sight of a Sandbox to its status Running.",
+            "Time from first seeing a Sandbox to its status Running.",
             registry=registry,
             buckets=_START_BUCKETS,
         )
         self.placing_seconds = Histogram(
             "sandberth_placing_seconds",
-            "Time from the first sight of a Sandbox to its first Pod.",
+            "Time from first seeing a Sandbox to its first Pod.",
             registry=registry,
             buckets=_START_BUCKETS,
         )
@@ -105,7 +105,7 @@ class Metrics:
             buckets=_LIFETIME_BUCKETS,
         )
         self.finished = Counter(
-            "sandberth_sandboxes_finished", "Sandboxes that came to their end, by reason.", ["reason"],
+            "sandberth_sandboxes_finished", "Finished Sandboxes, by reason.", ["reason"],
             registry=registry,
         )  # fmt: skip
         for reason in FinishedReason:
@@ -114,7 +114,7 @@ class Metrics:
         self.lifetime_seconds.labels(DELETED)
         self.attempts_ended = Counter(
             "sandberth_attempts_ended",
-            "Attempts that ended without the Sandbox's own end, by reason; another follows.",
+            "Attempts that ended and are followed by another, by reason.",
             ["reason"],
             registry=registry,
         )
@@ -124,13 +124,13 @@ class Metrics:
         # --- the API server ---
         self._requests = Counter(
             "sandberth_api_requests",
-            "Answers of the API server, by verb, resource and status code; none where no answer came.",
+            "API requests, by verb, resource and status code; none if there was no response.",
             ["verb", "resource", "code"],
             registry=registry,
         )
         self._request_seconds = Histogram(
             "sandberth_api_request_seconds",
-            "Time until an answer began; watches are left out.",
+            "Time until a response began; watches are left out.",
             ["verb", "resource"],
             registry=registry,
             buckets=_REQUEST_BUCKETS,
@@ -142,7 +142,7 @@ class Metrics:
         )  # fmt: skip
         self.retries = Counter(
             "sandberth_retries",
-            "Work that is to be done again because a request failed, by what it is for and the class of the failure.",
+            "Retries after a failed request, by kind of work and failure class.",
             ["of", "failure"],
             registry=registry,
         )
@@ -151,7 +151,7 @@ class Metrics:
                 self.retries.labels(what, failure)
         self.events = Counter(
             "sandberth_events",
-            "Kubernetes Events, by reason and whether they were sent, failed, or left out because of their number.",
+            "Kubernetes Events, by reason and whether they were sent, failed, or dropped by the rate limit.",
             ["reason", "outcome"],
             registry=registry,
         )
@@ -161,10 +161,10 @@ class Metrics:
         for taken in ("taken", "outdated", "other-node", "unreadable"):
             self.reports.labels(taken)
         self.flag_problems = Counter(
-            "sandberth_flag_problems", "Flag values not taken over or gone.", ["key", "kind"], registry=registry
+            "sandberth_flag_problems", "Ignored or removed flag values.", ["key", "kind"], registry=registry
         )
         self.flag = Gauge(
-            "sandberth_flag", "1 for the value of each flag in force.", ["key", "value"], registry=registry
+            "sandberth_flag", "1 for the effective value of each flag.", ["key", "value"], registry=registry
         )
 
         # --- the process ---
@@ -178,7 +178,7 @@ class Metrics:
         )
         self.takeover_seconds = Gauge(
             "sandberth_takeover_seconds",
-            "Time from the Lease to the first placement allowed, of this process; 0 before.",
+            "Time from acquiring the Lease until this process could place; 0 before.",
             registry=registry,
         )
         self.lease_errors = Counter(
