@@ -111,8 +111,10 @@ class DashboardServer:
 
 
 def page_text() -> str:
-    """Return the page: one file with its style and its script."""
-    return resources.files("sandberth.control.dashboard").joinpath("page.html").read_text(encoding="utf-8")
+    """Return page.html with page.js inlined, so that one response carries the whole dashboard."""
+    folder = resources.files("sandberth.control.dashboard")
+    page, script = (folder.joinpath(name).read_text(encoding="utf-8") for name in ("page.html", "page.js"))
+    return page.replace("<script></script>", f"<script>\n{script}</script>")
 
 
 def policy_of(page: str) -> str:

@@ -1,0 +1,237 @@
+"use strict";
+{
+// Everything that comes from the cluster enters as text (textContent), never as markup.
+const PAGE = matchMedia("(max-width: 44rem)").matches ? 12 : 25, MORE = 100, QUAY_FROM = 13, SILENCE_MS = 5000, RETRY_MS = [500, 1000, 2000, 5000], NOTICE_MS = 60000;
+const $ = id => document.getElementById(id);
+const whole = new Intl.NumberFormat("en", {maximumFractionDigits: 0}), tenths = new Intl.NumberFormat("en", {maximumFractionDigits: 1});
+const byName = new Intl.Collator("en", {numeric: true}).compare;
+const cores = m => tenths.format(m / 1000), percent = x => (x < .0995 ? tenths : whole).format(100 * x) + " %";
+const clock = date => date.toLocaleTimeString("en-GB");
+const STATES = Object.assign(Object.create(null), {Schedulable: ["open", ""], NoReport: ["no report", "warn"], Stale: ["stale report", "warn"], NodeNotReady: ["not ready", "bad"], Cordoned: ["cordoned", "warn"], Tainted: ["tainted", "warn"], Full: ["full", "warn"], Disabled: ["disabled", "warn"]});
+const OPEN = new Set(["Schedulable", "NoReport", "Stale"]);
+
+function put(element, text) { if (element.textContent !== text) element.textContent = text; }
+function make(tag, className, text) { const e = document.createElement(tag); if (className) e.className = className; if (text !== undefined) e.textContent = text; return e; }
+function duration(s) { return s < 90 ? `${Math.round(s)} s` : s < 5400 ? `${Math.round(s / 60)} min` : s < 129600 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} d`; }
+function plural(n, one, many = one + "s") { return `${whole.format(n)} ${n === 1 ? one : many}`; }
+function nice(x) { const e = 10 ** Math.floor(Math.log10(x)); return [1, 2, 2.5, 5, 10].find(step => step * e >= x * .9999) * e; }
+
+// --- nodes ---
+let nodes = [], limit = PAGE;
+const rows = new Map();
+function read(table) {
+  return table.rows.map(values => {
+    const n = Object.fromEntries(table.fields.map((field, i) => [field, values[i]]));
+    n.limit = n.cpu * n.overcommit_percent / 100; n.held = n.confirmed + n.unconfirmed + n.in_progress;
+    n.share = n.limit ? n.held / n.limit : 0;
+    n.open = OPEN.has(n.schedulable);
+    [n.state, n.tone] = STATES[n.schedulable] || [n.schedulable, "warn"];
+    if (n.schedulable === "Schedulable" && n.fresh !== "Reported") [n.state, n.tone] = ["report late", "warn"];
+    return n;
+  });
+}
+const ORDERS = {
+  name: (a, b) => 0, full: (a, b) => b.share - a.share, empty: (a, b) => a.share - b.share,
+  report: (a, b) => (b.report_age_seconds ?? Infinity) - (a.report_age_seconds ?? Infinity) || 0, state: (a, b) => (a.tone === "") - (b.tone === "") || a.open - b.open || byName(a.state, b.state),
+};
+function scaleEnd(list) {
+  if ($("scale").value === "whole") return 1;
+  const most = list.reduce((m, n) => n.limit ? Math.max(m, Math.max(n.held, n.reported || 0, n.used || 0) / n.limit) : m, 0);
+  return most > 0 ? nice(most) : 1;
+}
+function addRow(name) {
+  const tr = make("tr"); tr.setAttribute("role", "row");
+  const th = make("th", "name", name); th.scope = "row"; th.setAttribute("role", "rowheader");
+  const load = make("td", "load"), bar = make("div", "bar"); bar.setAttribute("role", "img");
+  const parts = ["confirmed", "unconfirmed", "progress", "used", "reported"].map(part => bar.appendChild(make("i", part)));
+  load.append(bar);
+  const cells = ["CPU", "Used", "Memory", "Sandboxes", "Report"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
+  const state = make("td", "state"), tag = state.appendChild(make("span", "tag"));
+  tr.append(th, load, ...cells, state);
+  for (const td of tr.querySelectorAll("td")) td.setAttribute("role", "cell");
+  const row = {tr, bar, parts, cells, tag, drawn: ""};
+  rows.set(name, row);
+  return row;
+}
+function fill(row, n, end) {
+  put(row.cells[4], n.report_age_seconds === null ? "none" : duration(n.report_age_seconds));
+  const drawn = JSON.stringify([n, end], (key, value) => key === "report_age_seconds" ? 0 : value);
+  if (drawn === row.drawn) return;
+  row.drawn = drawn;
+  const at = m => `${n.limit ? Math.min(100, Math.max(0, 100 * m / n.limit / end)) : 0}%`;
+  let left = 0;
+  [n.confirmed, n.unconfirmed, n.in_progress].forEach((m, i) => { row.parts[i].style.left = at(left); row.parts[i].style.width = at(m); left += m; });
+  row.parts[3].style.width = at(n.used || 0);
+  row.parts[4].style.left = `calc(${at(n.reported || 0)} - ${n.reported ? 2 : 0}px)`; row.parts[4].hidden = n.reported === null;
+  row.bar.setAttribute("aria-label", `${percent(n.share)} of ${cores(n.limit)} CPU: ${cores(n.confirmed)} confirmed, ${cores(n.unconfirmed)} created since, ${cores(n.in_progress)} being created; ` + (n.reported === null ? "no report" : `the report says ${cores(n.reported)}`));
+  put(row.cells[0], `${cores(n.held)} / ${cores(n.limit)}`);
+  put(row.cells[1], n.used === null ? "–" : cores(n.used));
+  put(row.cells[2], n.memory ? percent(n.memory_held / n.memory) : "–");
+  put(row.cells[3], whole.format(n.sandboxes));
+  put(row.tag, n.state); row.tag.dataset.tone = n.tone; row.tr.classList.toggle("shut", !n.open);
+}
+function drawNodes() {
+  const words = $("find").value.trim().toLowerCase();
+  const found = nodes.filter(n => !words || n.name.toLowerCase().includes(words) || n.state.includes(words)).sort(ORDERS[$("order").value]);
+  const shown = found.slice(0, limit), end = scaleEnd(nodes), body = $("rows");
+  const gone = new Set(rows.keys());
+  shown.forEach((n, i) => {
+    const row = rows.get(n.name) || addRow(n.name);
+    gone.delete(n.name); fill(row, n, end);
+    if (body.children[i] !== row.tr) body.insertBefore(row.tr, body.children[i] || null);
+  });
+  for (const name of gone) { rows.get(name).tr.remove(); rows.delete(name); }
+  $("table").hidden = !shown.length; $("no-nodes").hidden = shown.length > 0;
+  put($("no-nodes"), nodes.length ? "No node has that in its name or state." : "The cluster has no nodes.");
+  put($("end"), percent(end));
+  put($("shown"), found.length === nodes.length && shown.length === found.length ? "" : `${whole.format(shown.length)} of ${whole.format(nodes.length)} shown`);
+  $("more").hidden = shown.length === found.length; put($("more"), `Show ${Math.min(MORE, found.length - shown.length)} more`);
+  drawQuay(end);
+}
+function drawQuay(end) {
+  $("quay").hidden = nodes.length < QUAY_FROM;
+  if ($("quay").hidden) return;
+  const width = 1000 / nodes.length, gap = Math.min(width * .2, 3), paths = ["", "", ""];
+  nodes.forEach((n, i) => {
+    let y = 100;
+    [n.confirmed, n.unconfirmed, n.in_progress].forEach((m, k) => {
+      const height = n.limit ? Math.min(y, 100 * m / n.limit / end) : 0; y -= height;
+      if (height > 0) paths[k] += `M${(i * width).toFixed(2)} ${y.toFixed(2)}h${(width - gap).toFixed(2)}v${height.toFixed(2)}h-${(width - gap).toFixed(2)}z`;
+    });
+  });
+  [...$("skyline").children].forEach((path, k) => path.setAttribute("d", paths[k]));
+  const fullest = nodes.reduce((a, b) => b.share > a.share ? b : a), emptiest = nodes.reduce((a, b) => b.share < a.share ? b : a);
+  const text = `All ${whole.format(nodes.length)} nodes by name; the top is ${percent(end)} of capacity. Fullest: ${fullest.name}, ${percent(fullest.share)}. Emptiest: ${emptiest.name}, ${percent(emptiest.share)}.`;
+  $("skyline").setAttribute("aria-label", text); put($("skyline-text"), text);
+}
+
+// --- spread ---
+function drawSpread(spread) {
+  const values = spread.history, known = values.filter(v => v !== null), most = known.length ? Math.max(...known) : 0, end = most > 0 ? Math.max(.1, nice(most)) : .1;
+  const span = Math.max(60, values.length - 1), x = i => +(360 * (1 - (values.length - 1 - i) / span)).toFixed(2), y = v => 100 - 100 * v / end;
+  let line = "", area = "", begin = null;
+  const close = i => { if (begin !== null) area += `V100H${x(begin)}Z`; begin = null; };
+  values.forEach((v, i) => {
+    if (v === null) { close(i); return; }
+    if (begin === null) { begin = i; line += `M${x(i)} ${y(v).toFixed(2)}h.01`; area += `M${x(i)} ${y(v).toFixed(2)}`; }
+    else { line += `L${x(i)} ${y(v).toFixed(2)}`; area += `L${x(i)} ${y(v).toFixed(2)}`; }
+  });
+  close();
+  const [areaPath, linePath] = $("curve").children; areaPath.setAttribute("d", area); linePath.setAttribute("d", line);
+  put($("top"), end.toFixed(2)); put($("since"), `${duration(span * spread.intervalSeconds)} ago`);
+  $("curve").setAttribute("aria-label", known.length ? `CV over the last ${duration(values.length * spread.intervalSeconds)}: now ${spread.cv === null ? "none" : spread.cv.toFixed(3)}, at most ${most.toFixed(3)}` : "No figures yet");
+}
+
+// --- decisions ---
+let latest = [], life = "";
+function entry(p) {
+  const li = make("li"), details = make("details"), summary = make("summary");
+  const what = make("span", "what"); what.append(make("span", "", `${p.namespace}/`), make("b", "", p.name));
+  summary.append(what, make("span", "quiet", p.decidedAt ? clock(new Date(p.decidedAt)) : ""));
+  const passed = Object.entries(p.rejected);
+  summary.append(make("span", "more", p.node === null ? `no node: ${passed.map(([why, n]) => `${n} ${why}`).join(", ") || "there is none"}` : `to ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`));
+  const body = make("div");
+  body.append(make("p", "", p.message));
+  if (p.candidates.length) {
+    const table = make("table"), head = table.createTHead().insertRow(), rest = table.createTBody();
+    ["Candidate", "Score", "Accounted CPU", "Being created", "Report"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
+    for (const [node, score, accounted, progress, age] of p.candidates) {
+      const tr = rest.insertRow(); if (node === p.node) tr.className = "chosen";
+      [node, score.toFixed(4), accounted, whole.format(progress), age === null ? "none" : duration(age)].forEach((text, i) => tr.append(make("td", i ? "number" : "name", text)));
+    }
+    body.append(table);
+  }
+  if (passed.length && p.node !== null) body.append(make("p", "quiet", `Passed over: ${passed.map(([why, n]) => `${n} ${why}`).join(", ")}`));
+  body.append(make("p", "quiet", `Attempt ${p.attempt}, ${p.view} view`));
+  details.append(summary, body); li.append(details); li.dataset.number = p.number;
+  return li;
+}
+function drawEntries(force) {
+  const list = $("entries"), first = Number(list.firstElementChild?.dataset.number || 0);
+  const newer = latest.filter(p => p.number > first);
+  const held = !force && list.firstElementChild && (list.querySelector("details[open]") || list.contains(document.activeElement));
+  $("newer").hidden = !held || !newer.length; put($("newer"), `Show ${newer.length} newer`);
+  $("no-entries").hidden = latest.length > 0; $("older").hidden = list.classList.contains("all") || latest.length <= 8; put($("older"), `Show ${latest.length - 8} older`);
+  if (held) return;
+  list.prepend(...newer.map(entry));
+  while (list.children.length > latest.length) list.lastElementChild.remove();
+}
+$("newer").addEventListener("click", () => { for (const d of $("entries").querySelectorAll("details[open]")) d.open = false; drawEntries(true); $("entries").querySelector("summary")?.focus(); });
+
+$("older").addEventListener("click", () => { $("entries").classList.add("all"); drawEntries(); $("entries").children[8]?.querySelector("summary").focus(); });
+
+// --- flags, figures ---
+function drawFlags(flags, view) {
+  const key = JSON.stringify(flags);
+  put($("view"), `The score uses the ${view} view`);
+  if ($("flag-rows").dataset.key === key) return;
+  $("flag-rows").dataset.key = key;
+  $("flag-rows").replaceChildren(...flags.map(flag => {
+    const tr = make("tr"); tr.setAttribute("role", "row");
+    const th = make("th"); th.scope = "row"; th.setAttribute("role", "rowheader"); th.append(make("code", "", flag.key));
+    const cells = [make("td", flag.value === flag.default ? "" : "changed"), make("td", "quiet"), make("td", "quiet", flag.meaning)];
+    cells[0].append(make("code", "", flag.value)); cells[1].append(make("code", "", flag.default));
+    for (const td of cells) td.setAttribute("role", "cell");
+    tr.append(th, ...cells); return tr;
+  }));
+}
+function figure(id, number, small) { const e = $(id), text = number + small; if (e.textContent === text) return; e.replaceChildren(number, make("small", "", small)); }
+function draw(s) {
+  if (s.process.started !== life) { life = s.process.started; $("entries").replaceChildren(); }
+  nodes = read(s.nodes).sort((a, b) => byName(a.name, b.name)); latest = s.placements;
+  const t = s.totals, open = nodes.filter(n => n.open).length, shut = Object.entries(s.schedulable).filter(([why]) => !OPEN.has(why));
+  put($("sandboxes"), whole.format(t.sandboxes));
+  put($("starting"), `${whole.format(t.starting)} starting` + (t.zombies ? `, ${plural(t.zombies, "zombie")}` : ""));
+  put($("waiting"), whole.format(t.waiting)); put($("queued"), t.queued ? `${whole.format(t.queued)} in the queue` : "the queue is empty");
+  figure("open", whole.format(open), ` of ${whole.format(t.nodes)}`);
+  put($("shut"), shut.map(([why, n]) => `${n} ${(STATES[why] || [why])[0]}`).join(", ") || "none is unschedulable");
+  figure("reports", whole.format(t.nodes - s.stale.count), ` of ${whole.format(t.nodes)}`);
+  put($("stale"), s.stale.count ? `missing: ${s.stale.names.slice(0, 3).join(", ")}${s.stale.count > 3 ? " …" : ""}` : "none is missing");
+  const held = nodes.reduce((m, n) => m + n.held, 0), all = nodes.reduce((m, n) => m + n.limit, 0);
+  put($("held"), whole.format(Math.round(held / 1000))); put($("limit"), all ? `${percent(held / all)} of ${whole.format(Math.round(all / 1000))}` : "");
+  put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "nothing is placed" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
+  $("accounting").hidden = false; put($("accounting"), `${s.view} view`);
+  const role = s.process.role;
+  $("role").hidden = false; $("role").dataset.tone = role === "leading" ? "good" : "warn";
+  put($("role"), role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);
+  put($("no-entries"), role === "standby" ? "This process stands by: the leader decides." : "None yet. Apply a Sandbox, and it shows here.");
+  put($("about"), `Read-only. Sandberth ${s.process.version}, up for ${duration(s.process.upSeconds)}.`);
+  drawNodes(); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.view);
+}
+
+// --- the connection ---
+let source = null, heard = 0, tries = 0, awaySince = null, retry = 0, noticeEnds = 0;
+function link(tone, text) { $("link").dataset.tone = tone; put($("link"), text); }
+function notice(tone, text) { $("notice").hidden = !text; $("notice").dataset.tone = tone; put($("notice"), text); }
+function connect() {
+  clearTimeout(retry); source?.close(); heard = performance.now();
+  const own = source = new EventSource("events");
+  own.onmessage = event => {
+    const snapshot = JSON.parse(event.data), wasAway = awaySince, restarted = life && snapshot.process.started !== life;
+    heard = performance.now(); tries = 0; awaySince = null;
+    $("main").classList.remove("away"); link("good", "Live"); document.title = "Sandberth";
+    if (wasAway) { notice("warn", `The operator was unreachable from ${clock(wasAway)} to ${clock(new Date())}${restarted ? " and has restarted" : ""}.`); noticeEnds = heard + NOTICE_MS; }
+    else if (noticeEnds && heard > noticeEnds) { noticeEnds = 0; notice("", ""); }
+    draw(snapshot);
+  };
+  own.onerror = () => { if (own === source) lost(); };
+}
+function lost() {
+  source?.close(); source = null;
+  if (document.hidden) return;
+  if (life && !awaySince) {
+    awaySince = new Date(); $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
+    notice("bad", `The operator does not answer since ${clock(awaySince)}. Its last data is shown below.`);
+  }
+  if (!life) notice("bad", "The operator does not answer, or sixteen dashboards are already open.");
+  link("bad", life ? "Disconnected, trying again" : "No answer, trying again");
+  clearTimeout(retry); retry = setTimeout(connect, RETRY_MS[Math.min(tries++, RETRY_MS.length - 1)]);
+}
+setInterval(() => { if (source && performance.now() - heard > SILENCE_MS) lost(); }, 1000);
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) { clearTimeout(retry); source?.close(); source = null; link("warn", "Paused"); } else if (!source) connect();
+});
+for (const id of ["find", "order", "scale"]) $(id).addEventListener("input", () => { limit = PAGE; drawNodes(); });
+$("more").addEventListener("click", () => { limit += MORE; drawNodes(); });
+connect();
+}
