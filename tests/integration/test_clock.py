@@ -34,7 +34,7 @@ def step(operator: OperatorProgram, tmp_path: Path) -> Iterator[Step]:
     usual, file = operator.command, tmp_path / "step"
 
     def noticed() -> int:
-        return operator.log.read_text().count("The clock was set")
+        return operator.log.read_text().count("The clock jumped")
 
     def put(seconds: float) -> None:
         before, replacement = noticed(), file.with_suffix(".new")

@@ -53,7 +53,7 @@ def test_a_long_wait_and_a_lost_pod_are_told_with_their_sandbox_and_a_life_witho
     (waits,) = wait_for(lambda: ours(objects, home, name="waits"), PATIENCE_SECONDS, "the wait is told")
 
     assert (lost["type"], lost["reason"], lost["count"]) == ("Warning", "PodLost", 1)
-    assert "it is placed anew" in lost["message"]
+    assert "it is placed again" in lost["message"]
     assert (waits["type"], waits["reason"], waits["count"]) == ("Warning", "NoEligibleNode", 1)
     assert "has waited for more than 30 s" in waits["message"]
     assert "nodes are eligible" in waits["message"]

@@ -164,7 +164,7 @@ def test_a_leader_that_is_stopped_gives_the_lease_up_and_the_other_goes_on_withi
         leader = replicas.leader(LONG_LEASE_SECONDS + BUSY_SECONDS)
         began = time.monotonic()
         assert leader.stop() == 0
-        if leader.says("The Lease is given up."):
+        if leader.says("The Lease is released."):
             break
         leader.start()  # the API server took more than the second that there is for it: once more
 

@@ -171,9 +171,7 @@ def test_an_unknown_key_is_warned_of_once(operator: OperatorProgram, objects: Ob
         _set(objects, {"best-of-k-alpha": "bad"})
         wait_for(lambda: events.messages("InvalidFlag"), what="a later warning")
 
-        assert events.messages("UnknownFlag") == [
-            "no flag that Sandberth knows, and nothing reads it: best-of-k-sampel-size"
-        ]
+        assert events.messages("UnknownFlag") == ["unknown flags are ignored: best-of-k-sampel-size"]
     finally:
         _set(objects, {"best-of-k-sampel-size": None})
 

@@ -132,7 +132,7 @@ def test_a_misspelt_key_sets_nothing_and_is_named(
     configmap(data={key: "7", "best-of-k-max-overcommit": "350"})
 
     wait_for(lambda: events.messages("UnknownFlag"), what="the Event")
-    assert events.messages("UnknownFlag") == [f"no flag that Sandberth knows, and nothing reads it: {key}"]
+    assert events.messages("UnknownFlag") == [f"unknown flags are ignored: {key}"]
     wait_for(lambda: _in_force(operator) == before | {"best-of-k-max-overcommit": "350"}, what="the other key applies")
 
 
@@ -191,7 +191,7 @@ def test_binary_data_sets_nothing_and_is_named(
     wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "50", what="the default")
     wait_for(lambda: events.messages("UnknownFlag"), what="the Event")
     (message,) = events.messages("UnknownFlag")
-    assert message.endswith("nothing reads it: binaryData.best-of-k-alpha, binaryData.noise")
+    assert message.endswith("unknown flags are ignored: binaryData.best-of-k-alpha, binaryData.noise")
     wait_for(lambda: events.messages("FlagReturnedToDefault"), what="the other Event")
     assert events.messages("FlagReturnedToDefault") == ["best-of-k-alpha is not set any more and is back at 50"]
 

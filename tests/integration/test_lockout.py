@@ -104,7 +104,7 @@ def test_an_operator_that_is_locked_out_after_its_start_is_not_ready_and_says_wh
 ) -> None:
     objects.delete("ClusterRoleBinding", ACCOUNT)
 
-    text = wait_for(lambda: not_ready(standby, "is refused"), 60, "not ready")
+    text = wait_for(lambda: not_ready(standby, "is rejected"), 60, "not ready")
 
     assert "403 Forbidden" in text
     assert standby.probe("livez") == 200, "a restart would not help"

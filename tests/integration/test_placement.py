@@ -242,7 +242,7 @@ def test_the_preferred_node_is_taken_though_others_are_less_loaded(berths: Berth
     status = berths.running("box")
 
     assert status["nodeName"] == preferred
-    assert condition(status, "Placed")["message"].startswith(f"{preferred} is the preferred node and has room")
+    assert condition(status, "Placed")["message"].startswith(f"{preferred} is the preferred node and has capacity")
 
 
 def test_another_node_is_taken_where_the_preferred_one_is_full_or_unknown(berths: Berths) -> None:

@@ -172,7 +172,7 @@ def test_it_survives_a_restart_of_the_operator_and_says_that_there_was_one(
         berth.program.restart()
 
         visitor.is_live()
-        expect(visitor.page.locator("#notice")).to_contain_text("and has started anew.")
+        expect(visitor.page.locator("#notice")).to_contain_text("and has restarted.")
         counts_all(visitor, boxes)
 
 

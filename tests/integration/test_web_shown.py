@@ -137,7 +137,7 @@ def test_who_listens_instead_of_looking_gets_all_of_it(browser: Browser, server:
         headings = page.get_by_role("heading", level=2).all_inner_texts()
         for heading in headings:
             expect(page.get_by_role("region", name=heading, exact=True)).to_have_count(1)
-        assert headings == ["Nodes", "Spread over time", "Last decisions", "Flags in force"]
+        assert headings == ["Nodes", "Spread over time", "Last decisions", "Effective flags"]
         for name in ("Find", "Order", "Scale"):
             expect(page.get_by_label(name)).to_be_visible()
         table = page.get_by_role("table", name="Nodes")
@@ -260,10 +260,10 @@ def test_an_operator_that_went_and_one_that_came_again_are_told_apart(browser: B
         visitor.is_live()
         expect(visitor.page.locator("#notice")).to_contain_text(re.compile(r"away from [\d:]+ to [\d:]+\.$"))
         server.stop()
-        expect(visitor.page.locator("#link")).to_contain_text("Away")
+        expect(visitor.page.locator("#link")).to_contain_text("Disconnected")
         server.show(moment | {"process": moment["process"] | {"started": "life-2"}})
         server.start()
-        expect(visitor.page.locator("#notice")).to_contain_text("and has started anew.")
+        expect(visitor.page.locator("#notice")).to_contain_text("and has restarted.")
 
 
 def test_a_standby_says_who_leads(browser: Browser, server: StandIn) -> None:

@@ -89,7 +89,7 @@ def test_a_pod_that_the_kubelet_finds_too_large_is_cleaned_up_and_placed_elsewhe
 
     assert box["status"]["nodeName"] == other
     assert box["status"]["placement"]["attempt"] == 2
-    assert f"refused by {full}: OutOfcpu" in condition_of(told, "Placed")["message"]
+    assert f"rejected by {full}: OutOfcpu" in condition_of(told, "Placed")["message"]
     first = [pod for pod in pods.versions if pod["spec"]["nodeName"] == full]
     assert next(pod["status"]["reason"] for pod in first if pod["status"]["phase"] == "Failed") == "OutOfcpu"
     assert first[-1].get("deleted")
