@@ -1,7 +1,6 @@
-"""The connection with the standard library against a real server: what each answer, and each fault, turns into."""
+"""The reporter's connection against a real server: what each answer, and each fault, turns into."""
 
 import asyncio
-import select
 import socket
 import ssl
 import time
@@ -11,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from sandberth.core.errors import SandberthError
+from sandberth.kube import connections
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import ClusterAccess, StaticToken, TokenFile
 from sandberth.kube.paths import MERGE_PATCH
@@ -79,9 +79,6 @@ async def test_a_connection_that_the_server_closed_is_opened_anew(server: HttpFa
     server.answers["/last"] = Reply(b"bye", close=True)
     connection = a_connection(server)
     await connection.request("GET", "/last")
-    kept = connection._connection
-    assert kept is not None
-    select.select([kept.sock], [], [], LONG)  # the server's end of the connection arrives
 
     await connection.request("GET", "/one")
 
@@ -89,7 +86,7 @@ async def test_a_connection_that_the_server_closed_is_opened_anew(server: HttpFa
 
 
 async def test_a_connection_at_rest_for_long_is_opened_anew(server: HttpFake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_KEEP_ALIVE_SECONDS", 0.0)
+    monkeypatch.setattr(connections, "_KEEP_ALIVE_SECONDS", 0.0)
     connection = a_connection(server)
 
     for _ in range(2):
@@ -125,15 +122,23 @@ async def test_a_request_that_is_cancelled_ends_at_once(server: HttpFake) -> Non
     assert time.monotonic() - began < NOT_FOR_EVER
 
 
-@pytest.mark.parametrize("reply", [Reply(b"x" * 1000, how="cut"), Reply(b"x" * 3000)])
+@pytest.mark.parametrize("reply", [Reply(b"x" * 1000, how="cut"), Reply(b"x" * 3000), Reply(b"x" * 3000, chunked=True)])
 async def test_an_answer_that_is_cut_or_too_large_is_no_answer(
     server: HttpFake, reply: Reply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MOST_BYTES", 2000)
+    monkeypatch.setattr(module, "MAX_RESPONSE_BYTES", 2000)
     server.answers["/odd"] = reply
 
     with pytest.raises(Unreachable):
         await a_connection(server).request("GET", "/odd")
+
+
+async def test_the_size_limit_applies_to_each_response(server: HttpFake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_RESPONSE_BYTES", 2000)
+    server.answers["/large"] = Reply(b"x" * 1500)
+    connection = a_connection(server)
+
+    assert [len(await connection.request("GET", "/large")) for _ in range(2)] == [1500, 1500]
 
 
 async def test_nobody_listening_is_no_answer() -> None:

@@ -23,8 +23,7 @@ import orjson
 from aiohttp.connector import Connection
 from yarl import URL
 
-from sandberth import __version__
-from sandberth.kube.connections import Connections
+from sandberth.kube.connections import COMMON_HEADERS, Connections
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.paths import JSON, MERGE_PATCH, resource_of
@@ -85,11 +84,7 @@ class Client:
 
     async def __aenter__(self) -> Self:
         self._login = asyncio.Lock()  # of this event loop
-        headers = {
-            "Accept-Encoding": "identity",  # compressing lists costs the server more than the bytes are worth
-            "User-Agent": f"sandberth/{__version__}",
-        }
-        self._connections = None if self.access.proxy else Connections(self.access, self._limit, headers)
+        self._connections = None if self.access.proxy else Connections(self.access, self._limit, COMMON_HEADERS)
         self._session = aiohttp.ClientSession(
             connector=_Connector(
                 self._before_write,
@@ -97,7 +92,7 @@ class Client:
                 ssl=self.access.tls or True,
             ),
             cookie_jar=aiohttp.DummyCookieJar(),
-            headers=headers,
+            headers=COMMON_HEADERS,
         )
         return self
 

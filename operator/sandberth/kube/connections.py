@@ -9,14 +9,20 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
+from math import inf
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
 import aiohappyeyeballs
 import httptools
 
+from sandberth import __version__
 from sandberth.kube.kubeconfig import ClusterAccess
 
+COMMON_HEADERS: Mapping[str, str] = {
+    "Accept-Encoding": "identity",  # compressing lists costs the server more than the bytes are worth
+    "User-Agent": f"sandberth/{__version__}",
+}
 _CONNECT_SECONDS = 10.0
 _KEEP_ALIVE_SECONDS = 60.0  # below the 90 s after which an API server closes idle connections
 _NEXT_ADDRESS_SECONDS = 0.25  # RFC 8305
@@ -46,9 +52,12 @@ class Connections:
     They know no proxy.
     """
 
-    def __init__(self, access: ClusterAccess, limit: int, headers: Mapping[str, str]) -> None:
+    def __init__(
+        self, access: ClusterAccess, limit: int, headers: Mapping[str, str], *, max_response_bytes: float = inf
+    ) -> None:
         url = urlsplit(access.server)
-        self._prefix = url.path
+        self._prefix = url.path.rstrip("/")
+        self._max_response_bytes = max_response_bytes
         headers = {"Host": url.netloc.rpartition("@")[2], **headers}
         self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._address = url.hostname or "", url.port or _DEFAULT_PORTS[url.scheme]
@@ -126,7 +135,7 @@ class Connections:
     async def _connect(self) -> "_Connection":
         self._check_open()
         loop = asyncio.get_running_loop()
-        connection = _Connection(loop, self._open)
+        connection = _Connection(loop, self._open, self._max_response_bytes)
         async with asyncio.timeout(_CONNECT_SECONDS):
             addresses = await loop.getaddrinfo(*self._address, type=socket.SOCK_STREAM)
             connected = await aiohappyeyeballs.start_connection(
@@ -154,7 +163,7 @@ class Connections:
 class _Connection(asyncio.Protocol):
     """One connection, with one request at a time. httptools calls the methods `on_...` as an answer comes in."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, open_ones: "set[_Connection]") -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, open_ones: "set[_Connection]", max_bytes: float) -> None:
         self.idle_since_s = 0.0
         self._loop = loop
         self._open = open_ones
@@ -165,7 +174,8 @@ class _Connection(asyncio.Protocol):
         self._retry_after: str | None = None
         self._warnings: list[str] = []
         self._is_clean = False
-        self._has_begun = False
+        self._max_bytes = max_bytes
+        self._received_bytes = 0  # of the current response, with its headers
         self._has_length = False
         self._ends_with_connection = False
 
@@ -173,7 +183,8 @@ class _Connection(asyncio.Protocol):
         """Send a request, return its answer. Raises OSError."""
         if self._transport is None or self._transport.is_closing():
             raise Unanswered(_CLOSED)
-        self._is_clean = self._has_begun = self._ends_with_connection = False
+        self._is_clean = self._ends_with_connection = False
+        self._received_bytes = 0
         answer = self._answer = self._loop.create_future()
         self._transport.write(request)
         result: Answer = await answer
@@ -198,7 +209,11 @@ class _Connection(asyncio.Protocol):
         if self._answer is None:  # nobody asked
             self.abort()
             return
-        self._has_begun = True
+        self._received_bytes += len(data)
+        if self._received_bytes > self._max_bytes:
+            self._fail(ConnectionError(f"the response is larger than {self._max_bytes // 2**20} MiB"))
+            self.abort()
+            return
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -235,7 +250,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._open.discard(self)
-        if not self._has_begun:
+        if not self._received_bytes:
             self._fail(Unanswered(_CLOSED))
         elif error is None and self._ends_with_connection:
             self.on_message_complete()
@@ -248,6 +263,7 @@ class _Connection(asyncio.Protocol):
             waiting.set_result(answer)
 
     def _fail(self, error: Exception) -> None:
+        self._pieces = []  # the reference cycle with the parser would keep them until a garbage collection
         waiting, self._answer = self._answer, None
         if waiting is not None and not waiting.done():
             waiting.set_exception(error)
