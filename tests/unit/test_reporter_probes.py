@@ -6,8 +6,9 @@ from contextlib import suppress
 
 import pytest
 
-from sandberth.reporter import probes as module
-from sandberth.reporter.probes import Probes, exposition
+from sandberth.kube import probeserver as module
+from sandberth.kube.probeserver import ProbeServer
+from sandberth.reporter.probes import exposition
 
 
 class State:
@@ -24,9 +25,11 @@ def state() -> State:
 
 
 @pytest.fixture
-async def probes(state: State) -> AsyncIterator[Probes]:
-    server = Probes(
-        alive=lambda: state.alive, ready=lambda: state.ready, metrics=lambda: exposition(written=3, failed=1, pods=7)
+async def probes(state: State) -> AsyncIterator[ProbeServer]:
+    server = ProbeServer(
+        alive=lambda: state.alive,
+        ready=lambda: state.ready,
+        exposition=lambda: exposition(written=3, failed=1, pods=7).encode(),
     )
     await server.start("127.0.0.1", 0)
     yield server
@@ -47,7 +50,7 @@ def get(path: str, method: str = "GET") -> bytes:
     return f"{method} {path} HTTP/1.1\r\nHost: x\r\nUser-Agent: kube-probe\r\n\r\n".encode()
 
 
-async def test_probes_follow_their_checks(probes: Probes, state: State) -> None:
+async def test_probes_follow_their_checks(probes: ProbeServer, state: State) -> None:
     live, ready = await ask(probes.port, get("/livez")), await ask(probes.port, get("/readyz?verbose"))
     state.alive, state.ready = "stuck", None
     dead, well = await ask(probes.port, get("/livez")), await ask(probes.port, get("/readyz"))
@@ -60,7 +63,7 @@ async def test_probes_follow_their_checks(probes: Probes, state: State) -> None:
     assert well.startswith(b"HTTP/1.1 200 ")
 
 
-async def test_metrics_are_prometheus_text(probes: Probes) -> None:
+async def test_metrics_are_prometheus_text(probes: ProbeServer) -> None:
     head, _, body = (await ask(probes.port, get("/metrics"))).partition(b"\r\n\r\n")
 
     assert b"Content-Type: text/plain; version=0.0.4" in head
@@ -70,33 +73,36 @@ async def test_metrics_are_prometheus_text(probes: Probes) -> None:
     assert b"sandberth_reporter_pods 7\n" in body
 
 
-async def test_other_paths_and_methods_are_refused(probes: Probes) -> None:
+async def test_other_paths_and_methods_are_refused(probes: ProbeServer) -> None:
     assert (await ask(probes.port, get("/"))).startswith(b"HTTP/1.1 404 ")
     assert (await ask(probes.port, get("/livez", "POST"))).startswith(b"HTTP/1.1 405 ")
     assert (await ask(probes.port, get("/livez", "HEAD"))).endswith(b"\r\n\r\n")
 
 
 @pytest.mark.parametrize("request_text", [b"x" * 100_000, b"\x00\xff\r\n\r\n"])
-async def test_what_is_no_request_harms_nobody(probes: Probes, request_text: bytes) -> None:
+async def test_what_is_no_request_harms_nobody(probes: ProbeServer, request_text: bytes) -> None:
     with suppress(ConnectionError):
         await ask(probes.port, request_text)
 
     assert (await ask(probes.port, get("/livez"))).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_silent_clients_are_sent_away(probes: Probes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silent_clients_are_sent_away(probes: ProbeServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_REQUEST_SECONDS", 0.1)
 
     assert await ask(probes.port, b"GET /livez HTTP/1.1\r\n") == b""
 
 
-async def test_a_crowd_of_silent_clients_is_turned_away(probes: Probes) -> None:
+async def test_at_the_connection_limit_a_probe_replaces_the_oldest_client(
+    probes: ProbeServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "_REQUEST_SECONDS", 60.0)
     crowd = [await asyncio.open_connection("127.0.0.1", probes.port) for _ in range(32)]
     try:
         async with asyncio.timeout(10):
-            reader, writer = await asyncio.open_connection("127.0.0.1", probes.port)
-            assert await reader.read() == b""
-            writer.close()
+            assert (await ask(probes.port, get("/livez"))).startswith(b"HTTP/1.1 200 ")
+            assert await crowd[0][0].read() == b""
+            assert not crowd[1][0].at_eof()
     finally:
         for _, each in crowd:
             each.close()

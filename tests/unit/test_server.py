@@ -6,8 +6,8 @@ from collections.abc import Callable
 import aiohttp
 import pytest
 
-from sandberth.control.telemetry import server as module
 from sandberth.control.telemetry.server import Server
+from sandberth.kube import probeserver as module
 
 
 class Figures:
@@ -76,8 +76,7 @@ async def becomes(claim: Callable[[], bool]) -> None:
 
 
 def connections(server: Server) -> int:
-    assert server._runner.server is not None
-    return len(server._runner.server.connections)
+    return len(server._connections)
 
 
 async def test_a_large_exposition_arrives_whole() -> None:
@@ -92,7 +91,7 @@ async def test_a_large_exposition_arrives_whole() -> None:
 
 
 async def test_a_scraper_that_reads_nothing_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_SLOW_SECONDS", 0.1)
+    monkeypatch.setattr(module, "_RESPONSE_SECONDS", 0.1)
     more_than_the_kernel_takes = b"x" * 16_000_000
     server = Server(alive=lambda: None, ready=lambda: None, exposition=lambda: more_than_the_kernel_takes)
     await server.start("127.0.0.1", 0)
@@ -109,7 +108,7 @@ async def test_a_scraper_that_reads_nothing_is_dropped(monkeypatch: pytest.Monke
 async def test_however_many_connect_the_next_is_answered_and_the_oldest_make_way(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "_MOST_CONNECTIONS", 10)
+    monkeypatch.setattr(Server, "max_connections", 10)
     server = Server(alive=lambda: None, ready=lambda: None, exposition=lambda: b"")
     await server.start("127.0.0.1", 0)
     crowd = []
@@ -123,7 +122,7 @@ async def test_however_many_connect_the_next_is_answered_and_the_oldest_make_way
         rest = [await reader.read() for reader, _ in crowd[:5]]
 
     assert rest == [b""] * 5, "they were closed"
-    await becomes(lambda: connections(server) == 10)
+    assert connections(server) == 10
     for _, writer in crowd:
         writer.transport.abort()
     await server.stop()

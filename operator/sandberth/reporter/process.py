@@ -9,7 +9,7 @@ import logging
 import signal
 from typing import Protocol
 
-from sandberth.reporter.probes import Probes
+from sandberth.kube.probeserver import ProbeServer
 
 LOG = logging.getLogger(__name__)
 
@@ -62,9 +62,11 @@ async def run_until_stopped(reporter: Reporter, host: str, port: int) -> int:
     return code
 
 
-async def _probes(reporter: Reporter, host: str, port: int) -> Probes | None:
+async def _probes(reporter: Reporter, host: str, port: int) -> ProbeServer | None:
     """Start to answer probes; a port that is taken is no reason not to report, and in a Pod the probe notices."""
-    probes = Probes(alive=reporter.not_alive, ready=reporter.not_ready, metrics=reporter.metrics)
+    probes = ProbeServer(
+        alive=reporter.not_alive, ready=reporter.not_ready, exposition=lambda: reporter.metrics().encode()
+    )
     try:
         await probes.start(host, port)
     except OSError as error:
