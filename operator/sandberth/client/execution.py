@@ -25,13 +25,12 @@ from sandberth.client.requests import Requests
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.paths import pod_path
+from sandberth.kube.retries import client_pause
 
 MAX_OUTPUT_BYTES = 64 * 2**20
 _HEARTBEAT_SECONDS = 60.0
 _KILL_SECONDS = 10.0
 _BUSY_CODES = frozenset({429, 503})
-_FIRST_PAUSE_SECONDS = 0.1
-_LONGEST_PAUSE_SECONDS = 2.0
 _ENV_SPELLINGS = ('"env"', "`env`", "'env'")  # runc, crun, youki
 
 
@@ -271,7 +270,7 @@ class Executor:
         path = f"{pod_path(self._namespace, self._name)}/exec"
         query = channels.query_of(argv, container, stdin=stdin)
         connection = await self._requests.connection()
-        pause = _FIRST_PAUSE_SECONDS
+        failures = 0
         try:
             async with asyncio.timeout(self._requests.timeout_seconds):
                 while True:
@@ -282,8 +281,8 @@ class Executor:
                     except ApiError as error:
                         if error.status not in _BUSY_CODES:
                             self._refused(error)
-                        await asyncio.sleep(max(pause, error.retry_after_seconds or 0.0))
-                        pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+                        failures += 1
+                        await asyncio.sleep(client_pause(error, failures))
         except TimeoutError as error:
             raise Unreachable("GET", path, error) from error
 

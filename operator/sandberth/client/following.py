@@ -23,10 +23,9 @@ from sandberth.kube.client import Client as Connection
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.names import SANDBOXES
 from sandberth.kube.paths import sandbox_path
+from sandberth.kube.retries import watch_pause
 
 LOG = logging.getLogger(__name__)
-_FIRST_PAUSE_SECONDS = 0.1
-_LONGEST_PAUSE_SECONDS = 2.0
 _SHORT_WATCH_SECONDS = 1.0
 
 
@@ -147,9 +146,9 @@ class Follower:
         """Watch until stopped, or until the server says no; then whoever waits is told."""
         try:
             connection = await self._requests.connection()
-            pause = 0.0
+            failures = 0
             while True:
-                await asyncio.sleep(pause * self._rng.uniform(0.5, 1.0))
+                await asyncio.sleep(watch_pause(failures, self._rng) if failures else 0)
                 began = time.monotonic()
                 try:
                     if self._position is None:
@@ -167,7 +166,7 @@ class Follower:
                     elif isinstance(error, ApiError) and error.is_definite_refusal:
                         raise
                 was_short = time.monotonic() - began < _SHORT_WATCH_SECONDS
-                pause = min(max(2 * pause, _FIRST_PAUSE_SECONDS), _LONGEST_PAUSE_SECONDS) if was_short else 0.0
+                failures = failures + 1 if was_short else 0
         except SandberthError as error:
             for mailbox in self._each():
                 mailbox.fail(self._requests.translated(error, "watch", SANDBOXES, self._namespace, ""))

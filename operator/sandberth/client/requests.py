@@ -29,6 +29,7 @@ from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.names import SANDBOXES
 from sandberth.kube.paths import sandbox_path
+from sandberth.kube.retries import client_pause
 
 T = TypeVar("T")
 
@@ -36,8 +37,6 @@ LOG = logging.getLogger(__name__)
 # Requests of one client; watches, logs and commands have connections of their own. More get no more done: they only
 # make each other wait, and the operator (docs/performance.md).
 _AT_ONCE = 16
-_FIRST_PAUSE_SECONDS = 0.1
-_LONGEST_PAUSE_SECONDS = 2.0
 _LOGIN_SECONDS = 3.0  # refused credentials are rarely a matter of time
 _PAGE_SIZE = 500
 _INVALID = frozenset({"Invalid", "BadRequest"})
@@ -153,7 +152,7 @@ class Requests:
         fault. One that a node answers takes no place, for a node may not answer at all.
         """
         connection = await self.connection()
-        loop, pause, began_at = asyncio.get_running_loop(), _FIRST_PAUSE_SECONDS, inf
+        loop, failures, began_at = asyncio.get_running_loop(), 0, inf
         while True:
             try:
                 async with nullcontext() if of_a_node else self._places:
@@ -164,8 +163,8 @@ class Requests:
             except TimeoutError as error:
                 raise Unreachable(verb, f"{resource} in namespace {namespace}", error) from error
             except (ApiError, Unreachable) as error:
-                asked = error.retry_after_seconds if isinstance(error, ApiError) else None
-                wait = max(pause, asked or 0.0)
+                failures += 1
+                wait = client_pause(error, failures)
                 is_final = isinstance(error, ApiError) and error.is_definite_refusal
                 is_login = isinstance(error, ApiError) and error.status == 401
                 last = min(deadline, began_at + _LOGIN_SECONDS) if is_login else deadline
@@ -173,7 +172,6 @@ class Requests:
                     raise self.translated(error, verb, resource, namespace, name) from error
                 LOG.debug("%s %s: %s; next try in %.1f s", verb, resource, error, wait)
             await asyncio.sleep(wait)
-            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
 
     def translated(self, error: SandberthError, verb: str, resource: str, namespace: str, name: str) -> SandberthError:
         """Return what an answer means for whoever asked; the same error where there is no better word for it."""

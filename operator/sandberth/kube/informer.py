@@ -18,14 +18,13 @@ import msgspec
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client, Params
 from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.retries import watch_pause
 from sandberth.kube.store import Key, Store
 
 T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
 _PAGE_SIZE = 500
-_FIRST_PAUSE_SECONDS = 0.1
-_LONGEST_PAUSE_SECONDS = 2.0  # so long after an outage the stream may still be down
 _LONGEST_RETRY_AFTER_SECONDS = 30.0
 _SHORT_WATCH_SECONDS = 1.0
 _WORKING_EVENTS = 50  # a busy API server ends watches that do not keep up; one that brought so many is no hot loop
@@ -212,8 +211,7 @@ class Informer(Generic[T]):
             self.obstacle = f"{self.path} cannot be read: {what}"
             if self._blind_since is None:
                 self._blind_since = self._clock()
-        longest = min(_FIRST_PAUSE_SECONDS * 2 ** min(self._failures - 1, 10), _LONGEST_PAUSE_SECONDS)
-        pause = max(longest * self._rng.uniform(0.5, 1.0), retry_after)
+        pause = max(watch_pause(self._failures, self._rng), retry_after)
         is_bug = not isinstance(error, SandberthError)
         LOG.log(
             logging.WARNING if self._failures == 1 else logging.DEBUG,
@@ -306,7 +304,7 @@ class Informer(Generic[T]):
             raise Unreachable("GET", self.path, EOFError("the watch ended at once"))
         self._failures = 0
         if was_short:
-            await asyncio.sleep(_FIRST_PAUSE_SECONDS * self._rng.uniform(0.5, 1.0))
+            await asyncio.sleep(watch_pause(1, self._rng))
 
     def _take(self, line: bytes) -> None:
         """Take in one event of the watch and move the position past it."""

@@ -18,6 +18,7 @@ from random import Random
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 
+EQUAL_JITTER = (0.5, 1.0)  # never exceeds the longest delay
 _LONGEST_RETRY_AFTER_SECONDS = 60.0  # whoever asks for more (a proxy, by mistake) would park a Sandbox for ever
 
 
@@ -57,17 +58,38 @@ def pause_of(failure: Failure, failures: int, rng: Random) -> float:
 def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
     """Return how many seconds to wait after this error, the `failures`-th in a row (from 1)."""
     pause = pause_of(failure_of(error), failures, rng)
-    asked_for = error.retry_after_seconds if isinstance(error, ApiError) else None
-    if asked_for is None:
+    asked_for = retry_after_seconds(error)
+    if not asked_for:
         return pause
     # Not all at once: the server has told many the same.
     return max(pause, min(asked_for, _LONGEST_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
 
 
-def pause_seconds(failures: int, rng: Random, *, first: float = 1.0, longest: float = 60.0) -> float:
-    """Return how long to wait after the `failures`-th failure in a row (from 1): doubled each time, +-20 %."""
-    pause = min(longest, first * 2.0 ** min(max(failures - 1, 0), 16))
-    return pause * rng.uniform(0.8, 1.2)
+def backoff_seconds(failures: int, *, first: float, longest: float) -> float:
+    """Return the delay after `failures` consecutive failures (from 1): doubled each time, without jitter."""
+    return min(longest, first * 2.0 ** min(max(failures - 1, 0), 20))
+
+
+def pause_seconds(
+    failures: int, rng: Random, *, first: float = 1.0, longest: float = 60.0, jitter: tuple[float, float] = (0.8, 1.2)
+) -> float:
+    """Return `backoff_seconds` times a random factor in the range `jitter`."""
+    return backoff_seconds(failures, first=first, longest=longest) * rng.uniform(*jitter)
+
+
+def watch_pause(failures: int, rng: Random) -> float:
+    """Return the delay before reopening a watch. After an outage a watch stays down for at most 2 s."""
+    return pause_seconds(failures, rng, first=0.1, longest=2.0, jitter=EQUAL_JITTER)
+
+
+def client_pause(error: Exception, failures: int) -> float:
+    """Return the Python client's delay before a retry. The caller's deadline limits a long Retry-After."""
+    return max(backoff_seconds(failures, first=0.1, longest=2.0), retry_after_seconds(error))
+
+
+def retry_after_seconds(error: Exception) -> float:
+    """Return the delay that the server requested, or 0."""
+    return (error.retry_after_seconds or 0.0) if isinstance(error, ApiError) else 0.0
 
 
 class Outcome(StrEnum):

@@ -20,6 +20,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.resources import Resources
 from sandberth.kube.errors import ApiError
 from sandberth.kube.pods import PodFacts
+from sandberth.kube.retries import EQUAL_JITTER, pause_seconds, retry_after_seconds
 from sandberth.reporter.capacity import Capacity
 from sandberth.reporter.kubelet import KubeletError, KubeletPods
 from sandberth.reporter.probes import exposition
@@ -222,11 +223,12 @@ class KubeletReporter:
         """Log a new trouble, and try again in a second, then two, four, at most an interval; all of it jittered."""
         self.failed += 1
         self._reports.begin(_cause(error), f"Node {self.settings.node_name} cannot be reported: {error}")
-        pause = min(self.settings.interval_seconds, _FIRST_RETRY_SECONDS * 2 ** min(self._failures, 20))
-        pause *= self._rng.uniform(0.5, 1.0)
-        if isinstance(error, ApiError) and error.retry_after_seconds is not None:
-            pause = max(pause, error.retry_after_seconds)
         self._failures += 1
+        longest = self.settings.interval_seconds
+        pause = pause_seconds(
+            self._failures, self._rng, first=_FIRST_RETRY_SECONDS, longest=longest, jitter=EQUAL_JITTER
+        )
+        pause = max(pause, retry_after_seconds(error))
         self._retry = asyncio.get_running_loop().call_later(pause, self.schedule.wake)
 
     def _cancel_retry(self) -> None:

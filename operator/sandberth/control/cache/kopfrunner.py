@@ -4,6 +4,7 @@ The controllers use only `on.event` handlers: the others write annotations or fi
 """
 
 import asyncio
+import itertools
 import logging
 import random
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -19,6 +20,7 @@ from sandberth.control.settings import Settings
 from sandberth.kube import names
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.listing import PAGE_SIZE
+from sandberth.kube.retries import pause_seconds
 
 # A watch that brings nothing for so long is taken for dead. The server sends a bookmark every minute or so.
 IDLE_SECONDS = 70.0
@@ -31,9 +33,9 @@ class _Endless:
     """Pauses between retries that never run out: kopf leaves the process when they do."""
 
     def __iter__(self) -> Iterator[float]:
-        yield from (0.1, 0.3, 0.6)
-        while True:
-            yield random.uniform(0.8, 1.2)
+        rng = random.Random()
+        for failures in itertools.count(1):
+            yield pause_seconds(failures, rng, first=0.1, longest=1.0)
 
 
 class _Everything(Collection[Any]):

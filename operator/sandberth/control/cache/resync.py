@@ -7,6 +7,7 @@ brings nothing at all is dead: see `missed_in_a_row`.
 """
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -25,6 +26,7 @@ from sandberth.kube.errors import ApiError
 from sandberth.kube.informer import WentBack
 from sandberth.kube.listing import pages, raw_key
 from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, sandbox_path
+from sandberth.kube.retries import pause_seconds
 from sandberth.kube.store import Key, Store
 
 LOG = logging.getLogger(__name__)
@@ -146,8 +148,7 @@ class Resync:
 
     async def until_success(self, read: Callable[[], Awaitable[None]], what: str) -> None:
         """Read until it succeeds; `obstacle` tells meanwhile why it does not. Raises WentBack."""
-        pause = 0.2
-        while True:
+        for failures in itertools.count(1):
             try:
                 await read()
             except WentBack:
@@ -157,8 +158,7 @@ class Resync:
                 self.access.failed(what, error)
                 self.unserved = self.obstacle if isinstance(error, NotServed) else None
                 LOG.warning("Cannot read %s yet: %s", what, error, exc_info=not _is_known(error))
-                await asyncio.sleep(pause * self._state.rng.uniform(0.8, 1.2))
-                pause = min(pause * 2, 5.0)
+                await asyncio.sleep(pause_seconds(failures, self._state.rng, first=0.2, longest=5.0))
             else:
                 self.obstacle = self.unserved = None
                 self.access.answered(what)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from sandberth.control.queue.roundrobin import RoundRobinQueue
+from sandberth.kube.retries import backoff_seconds
 
 K = TypeVar("K", bound=Hashable)
 
@@ -166,5 +167,5 @@ class WorkQueue(Generic[K]):
     def _retry(self, key: K) -> None:
         count = self._failures[key] = self._failures.get(key, 0) + 1
         self.failures += 1
-        pause = min(_LAST_BACKOFF_SECONDS, _FIRST_BACKOFF_SECONDS * 2 ** min(count - 1, 10))
+        pause = backoff_seconds(count, first=_FIRST_BACKOFF_SECONDS, longest=_LAST_BACKOFF_SECONDS)
         asyncio.get_running_loop().call_later(pause, self.add, key)
