@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
+from docs.site.blocking import TARGET, blocking_client
 from docs.site.commands import commands
 from docs.site.conditions import reasons
 from docs.site.flags import flags
@@ -38,7 +39,8 @@ def written(page: str) -> str:
 
 
 def main() -> None:
-    """Bring all pages up to date."""
+    """Update the blocking client and all pages."""
+    TARGET.write_text(blocking_client())
     for page in pages():
         page.write_text(written(page.read_text()))
 

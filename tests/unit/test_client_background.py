@@ -181,7 +181,7 @@ def test_a_call_from_its_own_loop_is_refused_rather_than_stuck() -> None:
 
 def test_a_client_that_is_dropped_closes_its_connections_and_ends_its_thread() -> None:
     client = Client(access=ClusterAccess("http://127.0.0.1:9"))
-    connection = client._loop.call(client._client._requests.connection())
+    connection = client._loop.call(client._async._requests.connection())
     thread, session = client._loop._thread, connection._session
     assert thread is not None
     assert session is not None

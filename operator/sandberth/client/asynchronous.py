@@ -33,7 +33,7 @@ LOG = logging.getLogger(__name__)
 START_SECONDS = 300.0
 EXEC_SECONDS = 60.0
 REQUEST_SECONDS = 30.0
-_PREFIX = "sandbox"
+DEFAULT_PREFIX = "sandbox"
 
 
 class AsyncClient:
@@ -82,7 +82,7 @@ class AsyncClient:
         self,
         *,
         name: str | None = None,
-        prefix: str = _PREFIX,
+        prefix: str = DEFAULT_PREFIX,
         until: Milestone | None = "ready",
         timeout: float = START_SECONDS,
         placed_within: float | None = None,
@@ -91,11 +91,12 @@ class AsyncClient:
     ) -> AbstractAsyncContextManager["AsyncSandbox"]:
         """Give a new Sandbox that is there for the length of an `async with` block, and deleted after it.
 
-        It is deleted also when the block, or the wait before it, ends by an exception or is cancelled; `keep` leaves
-        it. `until`, `timeout` and `placed_within` are those of `AsyncSandbox.wait`; None does not wait. Raises what
+        It is deleted also when the block, or the wait before it, ends by an exception or by cancellation.
+        `keep` leaves it.
+        `until`, `timeout` and `placed_within` are those of `AsyncSandbox.wait`; None does not wait. Raises what
         `create` and `wait` do.
         """
-        made_up = None if name else a_name(prefix or _PREFIX)
+        made_up = None if name else a_name(prefix or DEFAULT_PREFIX)
         check_wait(self.namespace, name or made_up or "", until, timeout=timeout, placed_within=placed_within)
         return self._sandbox(name, made_up, until, timeout, placed_within, keep=keep, fields=fields)
 
@@ -148,14 +149,14 @@ class AsyncClient:
         await sandbox.delete()
 
     async def create(
-        self, *, name: str | None = None, prefix: str = _PREFIX, **fields: Unpack[SandboxFields]
+        self, *, name: str | None = None, prefix: str = DEFAULT_PREFIX, **fields: Unpack[SandboxFields]
     ) -> "AsyncSandbox":
         """Create a Sandbox and return it at once; it stays until it is deleted.
 
         Without a `name` it gets one of its own. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and
         TypeError for an argument that there is not.
         """
-        body = sandbox_body(self.namespace, name or a_name(prefix or _PREFIX), fields, now=datetime.now(UTC))
+        body = sandbox_body(self.namespace, name or a_name(prefix or DEFAULT_PREFIX), fields, now=datetime.now(UTC))
         return self._of(await self._requests.create(body))
 
     async def get(self, name: str) -> "AsyncSandbox":
@@ -176,7 +177,8 @@ class AsyncClient:
         """Yield every Sandbox there is as ADDED, then each change of them, for as long as it is iterated over.
 
         It goes on through breaks of the connection. What changes of a Sandbox meanwhile, or while you are busy, is told
-        as one change. Leave by `contextlib.aclosing`, so that the watch ends at once.
+        as one change.
+        Leave by `contextlib.aclosing`, so that the watch ends at once.
         """
         params = _selector(labels)
         await self._requests.list(self.namespace, {**params, "fieldSelector": "metadata.name=none"})  # is it allowed?
@@ -339,7 +341,7 @@ class AsyncSandbox:
         """Run a command in the Sandbox; return its exit code and output once it has ended.
 
         `stdin` is all of its input; without it there is none. A command that cannot be started has exit code 127 (not
-        found) or 126, as in a shell. Whatever ends the wait (`timeout` in seconds, a cancel, more output than
+        found) or 126, as in a shell. Whatever ends the wait (`timeout` in seconds, cancellation, more output than
         `max_output_bytes`) also kills the command and its children, in images that have `env` and `sh`; ExecTimeout
         says whether. Raises CommandFailed with `check`, ExecTimeout, OutputTooLarge, ExecInterrupted,
         SandboxNotRunning, SandboxNotFound and Forbidden.
@@ -394,9 +396,10 @@ class AsyncSandbox:
     def logs(
         self, *, follow: bool = False, tail: int | None = None, timestamps: bool = False, container: str | None = None
     ) -> Awaitable[str] | AsyncGenerator[str, None]:
-        """Return what its program has printed (await it), or with `follow` an iterator over its lines until it ends.
+        """Return what its program has printed, or with `follow` an iterator over its lines until it ends.
 
         `tail` begins at the last so many lines. Raises SandboxNotRunning before the program has started.
+        Without `follow`, `await` the result.
         """
         name = self._snapshot.container if container is None else container
         logs = Logs(self._requests, self.namespace, self.name, name, tail=tail, timestamps=timestamps)

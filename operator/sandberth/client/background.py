@@ -3,11 +3,13 @@
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+S = TypeVar("S")
 
 _CLEANUP_SECONDS = 30.0
 _CALL = "sandberth-call"  # names the tasks that somebody waits for
@@ -115,6 +117,45 @@ class BackgroundLoop:
             if threading.current_thread() is self._thread:
                 raise RuntimeError("a Client must not be called from its own event loop: use AsyncClient")
             return self._loop
+
+
+@contextmanager
+def enter_context(
+    loop: BackgroundLoop, manager: AbstractAsyncContextManager[S], convert: Callable[[S], T]
+) -> Iterator[T]:
+    """Enter an asynchronous context for the length of a `with` block."""
+    entered: list[S] = []
+
+    async def enter() -> None:
+        entered.append(await manager.__aenter__())
+
+    try:
+        loop.call(enter())
+        yield convert(entered[0])
+    except BaseException as error:
+        # Ctrl-C may come between the end of the call and the block: then it has been entered all the same.
+        if not entered or not loop.call(manager.__aexit__(type(error), error, error.__traceback__)):
+            raise
+    else:
+        loop.call(manager.__aexit__(None, None, None))
+
+
+def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S], T]) -> Iterator[T]:
+    """Yield what an asynchronous iterator does, one at a time; one that is a generator is closed at the end."""
+
+    async def next_item() -> S:
+        return await source.__anext__()
+
+    try:
+        while True:
+            try:
+                item = loop.call(next_item())
+            except StopAsyncIteration:
+                return
+            yield convert(item)
+    finally:
+        if isinstance(source, AsyncGenerator):
+            loop.call(source.aclose())
 
 
 def _settle(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:

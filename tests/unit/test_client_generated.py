@@ -1,0 +1,31 @@
+"""The blocking client is generated from the asynchronous one."""
+
+import runpy
+import shutil
+from pathlib import Path
+
+import pytest
+
+from docs.site.blocking import TARGET, blocking_client
+from sandberth import AsyncClient
+from sandberth.kube.kubeconfig import ClusterAccess
+
+
+def test_the_blocking_client_is_up_to_date() -> None:
+    assert TARGET.read_text() == blocking_client(), "run `make reference`"
+
+
+def test_a_new_asynchronous_method_gets_a_blocking_wrapper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def repeat(self: AsyncClient, text: str, *, times: int) -> str:
+        return text * times
+
+    monkeypatch.setattr(AsyncClient, "repeat", repeat, raising=False)
+    folder = shutil.copytree(TARGET.parent, tmp_path / "client")
+    source = folder / "asynchronous.py"
+    added = "async def repeat(self, text: str, *, times: int = 2) -> str: ...\n    async def close("
+    source.write_text(source.read_text().replace("async def close(", added, 1))
+
+    (folder / "blocking.py").write_text(blocking_client(folder))
+
+    with runpy.run_path(str(folder / "blocking.py"))["Client"](access=ClusterAccess("http://unused.invalid")) as client:
+        assert client.repeat("a") == "aa"
