@@ -73,7 +73,7 @@ def _default(parameter: Any) -> str:
 
 
 def _facts(parameter: Any) -> str:
-    """Return what the help itself does not say: the choices, the bounds, the twin in the environment."""
+    """Return the choices, bounds and environment variable, which the help text omits."""
     facts = []
     annotation = parameter.type_descriptor.annotation
     if isinstance(annotation, type) and issubclass(annotation, StrEnum):

@@ -1,4 +1,4 @@
-"""The reasons for which nodes are passed over, from the core that gives them."""
+"""Lists the core's reasons for rejecting a node."""
 
 from sandberth.core.constraints import Rejection
 

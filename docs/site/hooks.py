@@ -1,4 +1,4 @@
-"""What MkDocs does not do by itself: docs/README.md is the navigation, and pages may link to files outside docs/."""
+"""MkDocs hooks: docs/README.md defines the navigation, and pages can link to files outside docs/."""
 
 import os
 import re
@@ -10,7 +10,7 @@ from mkdocs.structure.pages import Page
 
 DOCS = Path(__file__).parents[1]
 REPOSITORY = DOCS.parent
-COPIES = PurePosixPath("repository")  # where files from outside docs/ stand in the site
+COPIES = PurePosixPath("repository")  # site folder for files from outside docs/
 LINK = re.compile(r"(?<=\]\()([^)#\s:]+)(?=[)#])")  # a relative one, without its anchor
 
 
@@ -25,7 +25,7 @@ def navigation(index: str) -> list[dict[str, list[str]]]:
 
 
 def _in_site(page: PurePosixPath, link: str) -> str:
-    """Return where in the site a link of a page leads: into docs/ as it is, elsewhere to the copy of a file."""
+    """Return a link's target in the site. Links that leave docs/ point to a copy of the file."""
     origin = page.relative_to(COPIES) if page.is_relative_to(COPIES) else "docs" / page
     target = PurePosixPath(os.path.normpath(origin.parent / link))
     if target.is_relative_to("docs"):

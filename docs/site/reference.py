@@ -1,6 +1,7 @@
-"""Writes the parts of the pages that are made from the code: `make reference`, or `python -m docs.site.reference`.
+"""Generates the blocking client and parts of the docs: `make reference`, or `python -m docs.site.reference`.
 
-In a page such a part stands between `<!-- generated: NAME -->` and `<!-- end of generated -->`. A test compares.
+A generated part lies between `<!-- generated: NAME -->` and `<!-- end of generated -->`. Tests check that all output is
+up to date.
 """
 
 import re
@@ -34,7 +35,7 @@ def pages() -> Iterator[Path]:
 
 
 def written(page: str) -> str:
-    """Return the page with its generated parts made anew. Raises KeyError for a name that is none."""
+    """Return the page with its parts regenerated. Raises KeyError for an unknown part."""
     return PART.sub(lambda part: f"{part[1]}{PARTS[part[2]]().strip()}\n{part[3]}", page)
 
 

@@ -1,4 +1,4 @@
-"""A kind's reference, from its CustomResourceDefinition: every field, rule and column."""
+"""Generates a CRD's reference: every field, rule and column."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -31,9 +31,9 @@ def values() -> str:
 
 
 def chart_values(text: str) -> list[Value]:
-    """Return the values of such a file in its order. Raises ValueError for one without a comment.
+    """Return the values in file order. Raises ValueError for a value without a comment.
 
-    What has comments above its entries is no value but a level of the file.
+    A mapping with commented entries is a section, not a value.
     """
     return list(_values(yaml.compose(text), yaml.safe_load(text), "", text.splitlines()))
 

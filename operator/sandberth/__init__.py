@@ -1,7 +1,7 @@
-"""Sandberth: a Kubernetes operator that gives every sandbox its berth.
+"""Sandberth: a Kubernetes operator that places sandboxes on nodes by load.
 
-The names of the Python client are here too (`from sandberth import Client`), and loaded when they are first asked for:
-commands, and the process on every node, load none of it.
+The Python client's names (`from sandberth import Client`) load on first use, so commands and the per-node reporter do
+not import the client.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -10,11 +10,11 @@ __version__ = "0.1.0"
 
 if TYPE_CHECKING:
     from sandberth.client import *  # noqa: F403
-else:  # so that a type checker knows which names there are
+else:  # hidden from type checkers, so that they report unknown names
 
     def __getattr__(name: str) -> Any:
         """Return a public name of `sandberth.client`."""
-        if name[:1].isupper():  # what is asked for by another name is a module of this package
+        if name[:1].isupper():  # other names are submodules
             import importlib  # noqa: PLC0415 - keeps `import sandberth` cheap
 
             client = importlib.import_module("sandberth.client")

@@ -1,8 +1,7 @@
-"""What the kubelet reporter costs a node: `python -m tests.bench.reporter_cost --pods 100`.
+"""Measures the kubelet reporter's memory and CPU: `python -m tests.bench.reporter_cost --pods 100`.
 
-It runs the real command against a kubelet and an API server that are faked in this process, over TLS, with pods as
-large as real ones, more often than once in 20 s so that it is over soon. CPU is that of the reporter's process alone;
-millicores are for one report in 20 s.
+It runs the real command over TLS against a fake kubelet and API server, with pods of realistic size. A short interval
+keeps the run brief. CPU covers only the reporter's process; millicores assume one report every 20 s.
 """
 
 import argparse
@@ -71,7 +70,7 @@ def measure(pods: int, reports: int, interval: str = "200ms") -> dict[str, float
 
 
 def kubelet_of(fake: HttpFake, pods: int) -> int:
-    """Have the fake answer as a kubelet with that many pods, all of Sandboxes; return the length of its list."""
+    """Make the fake serve that many Sandbox pods as a kubelet. Return the size of the list in bytes."""
     documents = [a_pod_document(f"box-{number}", sandbox_uid=f"{number:036}") for number in range(pods)]
     content = json.dumps(a_pod_list(*documents)).encode()
     fake.answers["/pods"] = Reply(content, chunked=True)
@@ -80,7 +79,7 @@ def kubelet_of(fake: HttpFake, pods: int) -> int:
 
 
 def api_of(fake: HttpFake) -> list[Any]:
-    """Have the fake answer as an API server with one NodeCapacity; return the list that its patches go to."""
+    """Make the fake serve one NodeCapacity as an API server. Return the list that collects its patches."""
     writes: list[Any] = []
     owner = {"apiVersion": "v1", "kind": "Node", "name": "node-1", "uid": "node-uid"}
     metadata = {"name": "node-1", "uid": "capacity-uid", "resourceVersion": "1", "ownerReferences": [owner]}
@@ -112,7 +111,7 @@ def arguments(folder: Path, pair: Pair, kubelet: HttpFake, api: HttpFake) -> lis
 
 
 def _cpu_seconds(pid: int, api: HttpFake, writes: int) -> float:
-    """Return what the process has used when that many reports have come."""
+    """Wait for that many reports and return the CPU time of the process."""
     api.until_asked(f"{CAPACITY}/status", writes, 120)
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

@@ -1,4 +1,4 @@
-"""The Python client: Sandboxes from programs. `from sandberth import Client, AsyncClient`; docs/python.md."""
+"""The Python client: `from sandberth import Client, AsyncClient`. See docs/python.md."""
 
 import logging
 
@@ -31,7 +31,7 @@ from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import KubeconfigError
 from sandberth.kube.names import Phase
 
-logging.getLogger("sandberth").addHandler(logging.NullHandler())  # a library says nothing unless it is asked to
+logging.getLogger("sandberth").addHandler(logging.NullHandler())  # silent unless logging is configured
 
 __all__ = [
     "AlreadyExists",

@@ -1,4 +1,4 @@
-"""`AsyncClient` and `AsyncSandbox`: Sandboxes from a program that has an event loop."""
+"""`AsyncClient` and `AsyncSandbox`: the asyncio API. `make reference` generates `blocking.py` from it."""
 
 import asyncio
 import logging
@@ -37,14 +37,13 @@ DEFAULT_PREFIX = "sandbox"
 
 
 class AsyncClient:
-    """Sandboxes of one namespace of one cluster.
+    """Manages the Sandboxes of one namespace.
 
-    The cluster is `kubeconfig`, else $KUBECONFIG, else ~/.kube/config, else that of the Pod this runs in; `namespace`
-    is by default that of the kubeconfig's context or of the Pod. `request_timeout` bounds each request in seconds,
-    repetitions included. Raises KubeconfigError where there is no cluster to be found.
+    The cluster comes from `kubeconfig`, else $KUBECONFIG, else
+    /.kube/config, else the Pod's service account. `namespace` defaults to that of the context or the Pod.
+    `request_timeout` limits each request in seconds, including retries. Raises KubeconfigError if no cluster is found.
 
-    It opens its connections when they are first needed and belongs to the event loop that this happens in; use
-    `async with`, or call `close`.
+    Connections open on first use, which binds the client to that event loop. Use `async with` or call `close`.
     """
 
     def __init__(
@@ -72,7 +71,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Close the connections. Sandboxes that are still being deleted are waited for."""
+        """Wait for pending Sandbox deletes and close the connections."""
         if self._removals:
             await asyncio.gather(*self._removals, return_exceptions=True)
         await self._follower.stop()
@@ -89,12 +88,11 @@ class AsyncClient:
         keep: bool = False,
         **fields: Unpack[SandboxFields],
     ) -> AbstractAsyncContextManager["AsyncSandbox"]:
-        """Give a new Sandbox that is there for the length of an `async with` block, and deleted after it.
+        """Create a Sandbox for an `async with` block and delete it afterwards, unless `keep` is set.
 
-        It is deleted also when the block, or the wait before it, ends by an exception or by cancellation.
-        `keep` leaves it.
-        `until`, `timeout` and `placed_within` are those of `AsyncSandbox.wait`; None does not wait. Raises what
-        `create` and `wait` do.
+        It is also deleted after an exception or cancellation, in the block or while waiting. `until`, `timeout` and
+        `placed_within` are passed to `AsyncSandbox.wait`; `until=None` does not wait. Raises the errors of `create` and
+        `wait`.
         """
         made_up = None if name else a_name(prefix or DEFAULT_PREFIX)
         check_wait(self.namespace, name or made_up or "", until, timeout=timeout, placed_within=placed_within)
@@ -112,7 +110,7 @@ class AsyncClient:
         keep: bool,
         fields: SandboxFields,
     ) -> AsyncIterator["AsyncSandbox"]:
-        # Whoever is cancelled in the middle of the request must know what became of it, to delete it.
+        # A cancelled caller still needs the result of the create to delete the Sandbox.
         creation = asyncio.create_task(self.create(name=name or made_up, **fields))
         try:
             sandbox = await asyncio.shield(creation)
@@ -131,30 +129,30 @@ class AsyncClient:
                 await self._removed(creation, made_up)
 
     async def _removed(self, creation: "asyncio.Task[AsyncSandbox]", made_up: str | None) -> None:
-        """Return once a Sandbox is deleted; it is deleted also when nobody waits for that any longer."""
+        """Delete the Sandbox and wait. The delete continues if the caller is cancelled."""
         removal = asyncio.create_task(self._remove(creation, made_up))
         self._removals.add(removal)
         removal.add_done_callback(self._removals.discard)
         await asyncio.shield(removal)
 
     async def _remove(self, creation: "asyncio.Task[AsyncSandbox]", made_up: str | None) -> None:
-        """Delete what a create has made, once that is known; where it stays unknown, whatever has the made-up name."""
+        """Wait for the create and delete its Sandbox. If the outcome is unknown, delete by the generated name."""
         try:
             sandbox = await creation
         except (SandberthError, TypeError) as error:
             is_unknown = isinstance(error, Unreachable) or (isinstance(error, ApiError) and error.is_transient)
             if made_up is not None and is_unknown:
                 await self.delete(made_up)
-            return  # there is none; whoever waited for it knows why
+            return  # the caller already has the create's error
         await sandbox.delete()
 
     async def create(
         self, *, name: str | None = None, prefix: str = DEFAULT_PREFIX, **fields: Unpack[SandboxFields]
     ) -> "AsyncSandbox":
-        """Create a Sandbox and return it at once; it stays until it is deleted.
+        """Create a Sandbox and return it without waiting. It stays until it is deleted.
 
-        Without a `name` it gets one of its own. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and
-        TypeError for an argument that there is not.
+        Without `name`, a name is generated. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and TypeError
+        for an unknown argument.
         """
         body = sandbox_body(self.namespace, name or a_name(prefix or DEFAULT_PREFIX), fields, now=datetime.now(UTC))
         return self._of(await self._requests.create(body))
@@ -168,20 +166,19 @@ class AsyncClient:
         return [self._of(body) for body in await self._requests.list(self.namespace, _selector(labels))]
 
     async def delete(self, name: str) -> bool:
-        """Delete a Sandbox of that name; return whether there was one. Its Pod goes at once."""
+        """Delete a Sandbox by name and return whether it existed. Its Pod is deleted immediately."""
         return await self._requests.delete(self.namespace, name)
 
     async def watch(
         self, *, labels: Mapping[str, str] | str | None = None
     ) -> "AsyncGenerator[tuple[Change, AsyncSandbox], None]":
-        """Yield every Sandbox there is as ADDED, then each change of them, for as long as it is iterated over.
+        """Yield every existing Sandbox as ADDED, then each change.
 
-        It goes on through breaks of the connection. What changes of a Sandbox meanwhile, or while you are busy, is told
-        as one change.
-        Leave by `contextlib.aclosing`, so that the watch ends at once.
+        The watch reconnects automatically. Changes of one Sandbox during an outage, or while you are busy, are merged.
+        Use `contextlib.aclosing` to end the watch immediately.
         """
         params = _selector(labels)
-        await self._requests.list(self.namespace, {**params, "fieldSelector": "metadata.name=none"})  # is it allowed?
+        await self._requests.list(self.namespace, {**params, "fieldSelector": "metadata.name=none"})  # checks access
         store: Store[dict[str, Any]] = Store(mapping_key)
         changes = Changes()
         store.subscribe(changes.put)
@@ -209,22 +206,22 @@ AsyncSandboxes = list["AsyncSandbox"]  # inside the class, `list` is a method
 
 @dataclass(slots=True)
 class _Patience:
-    """Until when something may take; each None for as long as it likes. Times are of the loop's clock."""
+    """The time limits of a wait, on the event loop's clock. None means unlimited."""
 
     began_at: float
     seconds: float | None
     placed_within: float | None
-    unplaced_at: float  # since when it has no node, or when it had one last
+    unplaced_at: float  # when it last had a node, or the start of the wait
 
     def deadline(self, *, is_placed: bool) -> tuple[float | None, float]:
-        """Return when the next thing is due, and how long it then took."""
+        """Return the next deadline and its limit in seconds."""
         limits = [(self.began_at, self.seconds), (self.unplaced_at, None if is_placed else self.placed_within)]
         due = [(since + limit, limit) for since, limit in limits if limit is not None]
         return min(due, default=(None, 0.0))
 
 
 class AsyncSandbox:
-    """One Sandbox. What it says of itself is as it was last seen: by `wait`, `refresh` or the call that returned it."""
+    """One Sandbox. Properties show the state last read by `wait`, `refresh` or the call that returned it."""
 
     def __init__(self, requests: Requests, follower: Follower, snapshot: Snapshot) -> None:
         self._requests = requests
@@ -237,32 +234,32 @@ class AsyncSandbox:
 
     @property
     def name(self) -> str:
-        """Its name, which its Pod has too."""
+        """The name of the Sandbox and its Pod."""
         return self._snapshot.name
 
     @property
     def namespace(self) -> str:
-        """Its namespace."""
+        """The namespace."""
         return self._snapshot.namespace
 
     @property
     def uid(self) -> str:
-        """Its UID: the name may come back as another Sandbox, the UID never."""
+        """The UID. Unlike the name, it is never reused."""
         return self._snapshot.uid
 
     @property
     def manifest(self) -> dict[str, Any]:
-        """The whole object, as the API server gave it."""
+        """The complete object from the API server."""
         return self._snapshot.manifest
 
     @property
     def status(self) -> SandboxStatus:
-        """Its status: conditions, times, and the placement decision with its numbers."""
+        """The status: conditions, times and the placement decision."""
         return self._snapshot.status
 
     @property
     def phase(self) -> Phase:
-        """Where it is in its life."""
+        """The lifecycle phase."""
         return self.status.phase or Phase.PENDING
 
     @property
@@ -276,7 +273,7 @@ class AsyncSandbox:
         return self.status.pod_ip
 
     async def refresh(self) -> Self:
-        """Look again. Raises SandboxNotFound also where another Sandbox has the name by now."""
+        """Read the Sandbox again. Raises SandboxNotFound if it was deleted or replaced."""
         self._snapshot = self._same(await self._requests.get(self.namespace, self.name))
         return self
 
@@ -287,11 +284,11 @@ class AsyncSandbox:
         timeout: float | None = START_SECONDS,  # noqa: ASYNC109 - a deadline with an error that tells why
         placed_within: float | None = None,
     ) -> Self:
-        """Wait until it is placed, running, ready, or finished (Succeeded or Failed); return it.
+        """Wait until the Sandbox is placed, running, ready, or finished (Succeeded or Failed), and return it.
 
-        Raises SandboxFailed for one that has ended instead, also with exit code 0,
-        SandboxNotPlaced or SandboxNotReady after `timeout` seconds, with the reason, SandboxNotPlaced also after
-        `placed_within` seconds without a node, InvalidSandbox where its spec cannot become a Pod, and SandboxNotFound.
+        Raises SandboxFailed if it ends instead, even with exit code 0. Raises SandboxNotPlaced or SandboxNotReady, with
+        the reason, after `timeout` seconds, and SandboxNotPlaced after `placed_within` seconds without a node. Raises
+        InvalidSandbox if its spec cannot become a Pod, and SandboxNotFound.
         """
         check_wait(self.namespace, self.name, until, timeout=timeout, placed_within=placed_within)
         until = until or "ready"
@@ -315,7 +312,7 @@ class AsyncSandbox:
                     return self
 
     async def wait_deleted(self, *, timeout: float | None = START_SECONDS) -> None:  # noqa: ASYNC109
-        """Wait until there is no such Sandbox any more. Raises TimeoutError."""
+        """Wait until the Sandbox is deleted. Raises TimeoutError."""
         async with asyncio.timeout(timeout), self._follower.news_of(self.name) as mailbox:
             try:
                 while True:
@@ -324,7 +321,7 @@ class AsyncSandbox:
                 return
 
     async def delete(self) -> bool:
-        """Delete it, and no other of its name; return whether it was still there. Its Pod goes at once."""
+        """Delete this Sandbox by UID and return whether it existed. Its Pod is deleted immediately."""
         return await self._requests.delete(self.namespace, self.name, self.uid)
 
     async def exec(
@@ -338,13 +335,14 @@ class AsyncSandbox:
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
     ) -> ExecResult:
-        """Run a command in the Sandbox; return its exit code and output once it has ended.
+        """Run a command in the Sandbox and return its exit code and output.
 
-        `stdin` is all of its input; without it there is none. A command that cannot be started has exit code 127 (not
-        found) or 126, as in a shell. Whatever ends the wait (`timeout` in seconds, cancellation, more output than
-        `max_output_bytes`) also kills the command and its children, in images that have `env` and `sh`; ExecTimeout
-        says whether. Raises CommandFailed with `check`, ExecTimeout, OutputTooLarge, ExecInterrupted,
-        SandboxNotRunning, SandboxNotFound and Forbidden.
+        `stdin` is the complete input; the default is none. A command that cannot start has exit code 127 (not found) or
+        126, as in a shell. After `timeout` seconds, cancellation or more than `max_output_bytes` of output, the command
+        and its children are killed. This needs `env` and `sh` in the image; see `ExecTimeout.killed`.
+
+        Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, ExecInterrupted, SandboxNotRunning,
+        SandboxNotFound and Forbidden.
         """
         result = await self._executor.run(
             command,
@@ -365,10 +363,9 @@ class AsyncSandbox:
         timeout: float | None = None,
         container: str | None = None,
     ) -> AbstractAsyncContextManager[AsyncProcess]:
-        """Give a command that runs for the length of an `async with` block: read it in pieces, write to it.
+        """Run a command during an `async with` block, with streaming input and output.
 
-        However long its output, a few hundred KiB of it are kept at once. Leaving the block kills the command as `exec`
-        does, if it still runs.
+        At most a few hundred KiB of output are buffered. Leaving the block kills a running command, as `exec` does.
         """
         return self._executor.process(
             command,
@@ -396,9 +393,9 @@ class AsyncSandbox:
     def logs(
         self, *, follow: bool = False, tail: int | None = None, timestamps: bool = False, container: str | None = None
     ) -> Awaitable[str] | AsyncGenerator[str, None]:
-        """Return what its program has printed, or with `follow` an iterator over its lines until it ends.
+        """Return the container's log, or with `follow` an iterator over its lines until the container ends.
 
-        `tail` begins at the last so many lines. Raises SandboxNotRunning before the program has started.
+        `tail` starts that many lines before the end. Raises SandboxNotRunning before the container has started.
         Without `follow`, `await` the result.
         """
         name = self._snapshot.container if container is None else container
@@ -406,7 +403,7 @@ class AsyncSandbox:
         return logs.follow() if follow else logs.read()
 
     async def _news(self, mailbox: Mailbox) -> Snapshot:
-        """Return what is newer than what is known; a late watch also tells of a Sandbox that had the name before."""
+        """Return the next newer state. A lagging watch can also report an earlier Sandbox with the same name."""
         while True:
             news = await mailbox.next()
             if isinstance(news, LookAgain):

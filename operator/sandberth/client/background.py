@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, for callers that block."""
+"""An event loop in a background thread, for the blocking client."""
 
 import asyncio
 import os
@@ -12,13 +12,13 @@ T = TypeVar("T")
 S = TypeVar("S")
 
 _CLEANUP_SECONDS = 30.0
-_CALL = "sandberth-call"  # names the tasks that somebody waits for
+_CALL = "sandberth-call"  # name of the tasks that have a waiting caller
 
 
 class _Threads(ThreadPoolExecutor):
-    """A thread for each call, such as to resolve a name: Python's pools take none once the main thread has ended.
+    """Starts a thread for each call, such as a DNS lookup.
 
-    Other threads may go on then, with Sandboxes that they have yet to delete.
+    Python's pools reject work after the main thread ends, but other threads may still have Sandboxes to delete.
     """
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":
@@ -47,10 +47,10 @@ class BackgroundLoop:
         self._process_id = os.getpid()
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Return what a coroutine returns.
+        """Run a coroutine and return its result.
 
-        Whatever interrupts the wait, such as Ctrl-C, cancels the coroutine and waits for what it then has to do; a
-        second interruption does not wait. Raises RuntimeError where another thread closes the loop meanwhile.
+        An interruption such as Ctrl-C cancels the coroutine and waits for its cleanup. A second one does not wait.
+        Raises RuntimeError if another thread closes the loop.
         """
         try:
             loop = self._started()
@@ -72,7 +72,7 @@ class BackgroundLoop:
             with self._lock:
                 if self._loop is loop:
                     loop.call_soon_threadsafe(start)
-                else:  # closed since
+                else:  # closed in the meantime
                     coroutine.close()
                     outcome.cancel()
             return outcome.result()
@@ -85,7 +85,7 @@ class BackgroundLoop:
             raise
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """End the calls under way, run a last coroutine and end the thread; a later call starts another."""
+        """Cancel running calls, run a last coroutine and end the thread. A later call starts a new thread."""
         with self._lock:
             loop, thread, self._loop, self._thread = self._loop, self._thread, None, None
         if loop is None or thread is None or self._process_id != os.getpid():
@@ -102,7 +102,7 @@ class BackgroundLoop:
                 loop.stop()
 
         asyncio.run_coroutine_threadsafe(finish(), loop)
-        if threading.current_thread() is not thread:  # the garbage collector runs anywhere
+        if threading.current_thread() is not thread:  # a finalizer can run in any thread
             thread.join(_CLEANUP_SECONDS)
 
     def _started(self) -> asyncio.AbstractEventLoop:
@@ -133,7 +133,7 @@ def enter_context(
         loop.call(enter())
         yield convert(entered[0])
     except BaseException as error:
-        # Ctrl-C may come between the end of the call and the block: then it has been entered all the same.
+        # Ctrl-C can arrive after the context was entered but before the block starts.
         if not entered or not loop.call(manager.__aexit__(type(error), error, error.__traceback__)):
             raise
     else:
@@ -141,7 +141,7 @@ def enter_context(
 
 
 def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S], T]) -> Iterator[T]:
-    """Yield what an asynchronous iterator does, one at a time; one that is a generator is closed at the end."""
+    """Yield the converted items of an asynchronous iterator. A generator is closed at the end."""
 
     async def next_item() -> S:
         return await source.__anext__()
@@ -169,7 +169,7 @@ def _settle(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:
 
 
 def _wait(outcome: "Future[Any]") -> None:
-    """Return once a cancelled call is over, whatever came of it."""
+    """Wait for a cancelled call to end, ignoring its result."""
     done = threading.Event()
     outcome.add_done_callback(lambda _: done.set())
     done.wait(_CLEANUP_SECONDS)

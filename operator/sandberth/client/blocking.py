@@ -67,7 +67,7 @@ class Client:
 
     @property
     def namespace(self) -> str:
-        """The namespace of its Sandboxes."""
+        """The namespace of the Sandboxes."""
         return self._async.namespace
 
     def close(self) -> None:
@@ -101,12 +101,11 @@ class Client:
         keep: bool = False,
         **fields: Unpack[SandboxFields],
     ) -> "AbstractContextManager[Sandbox]":
-        """Give a new Sandbox that is there for the length of a `with` block, and deleted after it.
+        """Create a Sandbox for a `with` block and delete it afterwards, unless `keep` is set.
 
-        It is deleted also when the block, or the wait before it, ends by an exception or by Ctrl-C.
-        `keep` leaves it.
-        `until`, `timeout` and `placed_within` are those of `Sandbox.wait`; None does not wait. Raises what
-        `create` and `wait` do.
+        It is also deleted after an exception or Ctrl-C, in the block or while waiting. `until`, `timeout` and
+        `placed_within` are passed to `Sandbox.wait`; `until=None` does not wait. Raises the errors of `create` and
+        `wait`.
         """
         return cast(
             "AbstractContextManager[Sandbox]",
@@ -126,10 +125,10 @@ class Client:
     def create(
         self, *, name: str | None = None, prefix: str = DEFAULT_PREFIX, **fields: Unpack[SandboxFields]
     ) -> "Sandbox":
-        """Create a Sandbox and return it at once; it stays until it is deleted.
+        """Create a Sandbox and return it without waiting. It stays until it is deleted.
 
-        Without a `name` it gets one of its own. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and
-        TypeError for an argument that there is not.
+        Without `name`, a name is generated. Raises InvalidSandbox, AlreadyExists, Forbidden, NotServed, and TypeError
+        for an unknown argument.
         """
         return cast("Sandbox", self._blocking(self._async.create(name=name, prefix=prefix, **fields)))
 
@@ -142,20 +141,19 @@ class Client:
         return cast("Sandboxes", self._blocking(self._async.list(labels=labels)))
 
     def delete(self, name: str) -> bool:
-        """Delete a Sandbox of that name; return whether there was one. Its Pod goes at once."""
+        """Delete a Sandbox by name and return whether it existed. Its Pod is deleted immediately."""
         return cast("bool", self._blocking(self._async.delete(name)))
 
     def watch(self, *, labels: Mapping[str, str] | str | None = None) -> "Iterator[tuple[Change, Sandbox]]":
-        """Yield every Sandbox there is as ADDED, then each change of them, for as long as it is iterated over.
+        """Yield every existing Sandbox as ADDED, then each change.
 
-        It goes on through breaks of the connection. What changes of a Sandbox meanwhile, or while you are busy, is told
-        as one change.
+        The watch reconnects automatically. Changes of one Sandbox during an outage, or while you are busy, are merged.
         """
         return cast("Iterator[tuple[Change, Sandbox]]", self._blocking(self._async.watch(labels=labels)))
 
 
 class Sandbox:
-    """One Sandbox. What it says of itself is as it was last seen: by `wait`, `refresh` or the call that returned it."""
+    """One Sandbox. Properties show the state last read by `wait`, `refresh` or the call that returned it."""
 
     def __init__(self, sandbox: AsyncSandbox, blocking: Callable[[object], object]) -> None:
         self._async = sandbox
@@ -166,32 +164,32 @@ class Sandbox:
 
     @property
     def name(self) -> str:
-        """Its name, which its Pod has too."""
+        """The name of the Sandbox and its Pod."""
         return self._async.name
 
     @property
     def namespace(self) -> str:
-        """Its namespace."""
+        """The namespace."""
         return self._async.namespace
 
     @property
     def uid(self) -> str:
-        """Its UID: the name may come back as another Sandbox, the UID never."""
+        """The UID. Unlike the name, it is never reused."""
         return self._async.uid
 
     @property
     def manifest(self) -> dict[str, Any]:
-        """The whole object, as the API server gave it."""
+        """The complete object from the API server."""
         return self._async.manifest
 
     @property
     def status(self) -> SandboxStatus:
-        """Its status: conditions, times, and the placement decision with its numbers."""
+        """The status: conditions, times and the placement decision."""
         return self._async.status
 
     @property
     def phase(self) -> Phase:
-        """Where it is in its life."""
+        """The lifecycle phase."""
         return self._async.phase
 
     @property
@@ -205,28 +203,28 @@ class Sandbox:
         return self._async.pod_ip
 
     def refresh(self) -> Self:
-        """Look again. Raises SandboxNotFound also where another Sandbox has the name by now."""
+        """Read the Sandbox again. Raises SandboxNotFound if it was deleted or replaced."""
         self._blocking(self._async.refresh())
         return self
 
     def wait(
         self, until: Milestone = "ready", *, timeout: float | None = START_SECONDS, placed_within: float | None = None
     ) -> Self:
-        """Wait until it is placed, running, ready, or finished (Succeeded or Failed); return it.
+        """Wait until the Sandbox is placed, running, ready, or finished (Succeeded or Failed), and return it.
 
-        Raises SandboxFailed for one that has ended instead, also with exit code 0,
-        SandboxNotPlaced or SandboxNotReady after `timeout` seconds, with the reason, SandboxNotPlaced also after
-        `placed_within` seconds without a node, InvalidSandbox where its spec cannot become a Pod, and SandboxNotFound.
+        Raises SandboxFailed if it ends instead, even with exit code 0. Raises SandboxNotPlaced or SandboxNotReady, with
+        the reason, after `timeout` seconds, and SandboxNotPlaced after `placed_within` seconds without a node. Raises
+        InvalidSandbox if its spec cannot become a Pod, and SandboxNotFound.
         """
         self._blocking(self._async.wait(until, timeout=timeout, placed_within=placed_within))
         return self
 
     def wait_deleted(self, *, timeout: float | None = START_SECONDS) -> None:
-        """Wait until there is no such Sandbox any more. Raises TimeoutError."""
+        """Wait until the Sandbox is deleted. Raises TimeoutError."""
         self._blocking(self._async.wait_deleted(timeout=timeout))
 
     def delete(self) -> bool:
-        """Delete it, and no other of its name; return whether it was still there. Its Pod goes at once."""
+        """Delete this Sandbox by UID and return whether it existed. Its Pod is deleted immediately."""
         return cast("bool", self._blocking(self._async.delete()))
 
     def exec(
@@ -240,13 +238,14 @@ class Sandbox:
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
     ) -> ExecResult:
-        """Run a command in the Sandbox; return its exit code and output once it has ended.
+        """Run a command in the Sandbox and return its exit code and output.
 
-        `stdin` is all of its input; without it there is none. A command that cannot be started has exit code 127 (not
-        found) or 126, as in a shell. Whatever ends the wait (`timeout` in seconds, Ctrl-C, more output than
-        `max_output_bytes`) also kills the command and its children, in images that have `env` and `sh`; ExecTimeout
-        says whether. Raises CommandFailed with `check`, ExecTimeout, OutputTooLarge, ExecInterrupted,
-        SandboxNotRunning, SandboxNotFound and Forbidden.
+        `stdin` is the complete input; the default is none. A command that cannot start has exit code 127 (not found) or
+        126, as in a shell. After `timeout` seconds, Ctrl-C or more than `max_output_bytes` of output, the command
+        and its children are killed. This needs `env` and `sh` in the image; see `ExecTimeout.killed`.
+
+        Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, ExecInterrupted, SandboxNotRunning,
+        SandboxNotFound and Forbidden.
         """
         return cast(
             "ExecResult",
@@ -272,10 +271,9 @@ class Sandbox:
         timeout: float | None = None,
         container: str | None = None,
     ) -> "AbstractContextManager[Process]":
-        """Give a command that runs for the length of a `with` block: read it in pieces, write to it.
+        """Run a command during a `with` block, with streaming input and output.
 
-        However long its output, a few hundred KiB of it are kept at once. Leaving the block kills the command as `exec`
-        does, if it still runs.
+        At most a few hundred KiB of output are buffered. Leaving the block kills a running command, as `exec` does.
         """
         return cast(
             "AbstractContextManager[Process]",
@@ -300,9 +298,9 @@ class Sandbox:
     def logs(
         self, *, follow: bool = False, tail: int | None = None, timestamps: bool = False, container: str | None = None
     ) -> str | Iterator[str]:
-        """Return what its program has printed, or with `follow` an iterator over its lines until it ends.
+        """Return the container's log, or with `follow` an iterator over its lines until the container ends.
 
-        `tail` begins at the last so many lines. Raises SandboxNotRunning before the program has started.
+        `tail` starts that many lines before the end. Raises SandboxNotRunning before the container has started.
         """
         return cast(
             "str | Iterator[str]",
@@ -313,9 +311,9 @@ class Sandbox:
 
 
 class Process:
-    """A command that runs in a Sandbox: iterate over it for what it prints, in chunks, then see `exit_code`.
+    """A running command. Iterate over it for chunks of output, then read `exit_code`.
 
-    The output is read as fast as you iterate; a command that prints more waits.
+    Output is read only as fast as you iterate. A command that prints faster blocks.
     """
 
     def __init__(self, process: AsyncProcess, loop: BackgroundLoop, blocking: Callable[[object], object]) -> None:
@@ -332,15 +330,15 @@ class Process:
         return self._async.exit_code
 
     def wait(self) -> int:
-        """Return the exit code, once the command has ended; what it prints until then is dropped."""
+        """Wait for the command to end and return its exit code. Unread output is discarded."""
         return cast("int", self._blocking(self._async.wait()))
 
     def write(self, data: bytes | str) -> None:
-        """Send input; returns once it is on its way. The command must have been started with `stdin=True`."""
+        """Send input without waiting for it to be read. The command must have been started with `stdin=True`."""
         self._blocking(self._async.write(data))
 
     def close_stdin(self) -> None:
-        """Let the command see the end of its input."""
+        """Close the command's input."""
         self._blocking(self._async.close_stdin())
 
 

@@ -1,4 +1,4 @@
-"""What changed among Sandboxes and was not told yet: one change for each, however slow its reader is."""
+"""Buffers undelivered changes, at most one for each Sandbox, so that a slow reader costs little memory."""
 
 import asyncio
 from typing import Any, Literal
@@ -7,24 +7,24 @@ Change = Literal["ADDED", "MODIFIED", "DELETED"]
 
 
 class Changes:
-    """Changes in the order in which they began; later ones of the same Sandbox are told with the first."""
+    """FIFO queue of changes. Later changes of a Sandbox are merged into its first."""
 
     def __init__(self) -> None:
         self._untold: dict[str, tuple[Change, dict[str, Any]]] = {}  # by UID
         self._news = asyncio.Event()
 
     def put(self, old: dict[str, Any] | None, new: dict[str, Any] | None) -> None:
-        """Take in a change from one state to another; None: it is not there."""
+        """Record a change between two states. None means that the Sandbox does not exist."""
         body = new or old or {}
         uid = body["metadata"]["uid"]
         earlier = self._untold.get(uid)
-        is_known = old is not None if earlier is None else earlier[0] != "ADDED"  # to whoever reads
+        is_known = old is not None if earlier is None else earlier[0] != "ADDED"  # to the reader
         if new is not None:
             self._untold[uid] = ("MODIFIED" if is_known else "ADDED", new)
         elif is_known:
             self._untold[uid] = ("DELETED", body)
         else:
-            self._untold.pop(uid, None)  # it has come and gone
+            self._untold.pop(uid, None)  # added and deleted before delivery
         self.wake()
 
     def wake(self) -> None:
@@ -32,7 +32,7 @@ class Changes:
         self._news.set()
 
     async def next(self) -> tuple[Change, dict[str, Any]] | None:
-        """Return the oldest change once there is one; None if there is none and something else happened."""
+        """Wait for the oldest change. Return None if woken without one."""
         if not self._untold:
             await self._news.wait()
         self._news.clear()

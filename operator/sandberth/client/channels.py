@@ -16,14 +16,14 @@ from sandberth.client.errors import ExecError
 V5: Final = "v5.channel.k8s.io"
 V4: Final = "v4.channel.k8s.io"
 PROTOCOLS: Final = (V5, V4)
-NOT_FOUND_EXIT_CODE = 127  # as a shell has it
+NOT_FOUND_EXIT_CODE = 127  # as in a shell
 NOT_EXECUTABLE_EXIT_CODE = 126
 _PIECE_BYTES = 32_768
 _CLOSE = 255
 
 
 class Channel(IntEnum):
-    """What the bytes of a message are."""
+    """The stream that a message belongs to."""
 
     STDIN = 0
     STDOUT = 1
@@ -33,7 +33,7 @@ class Channel(IntEnum):
 
 
 class NotStarted(ExecError):  # noqa: N818 - what happened to the command
-    """The container's runtime could not start the command; `exit_code` is what a shell would say."""
+    """The container runtime could not start the command. `exit_code` follows shell conventions."""
 
     def __init__(self, message: str, exit_code: int) -> None:
         super().__init__(message)
@@ -59,7 +59,7 @@ def end_of_input() -> bytes:
 
 
 def exit_code_of(content: bytes) -> int:
-    """Return the exit code that the Status on the error channel tells.
+    """Return the exit code from the Status on the error channel.
 
     Raises NotStarted for a command that could not be started, and ExecError for any other failure.
     """

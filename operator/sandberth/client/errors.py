@@ -1,24 +1,24 @@
-"""What the Python client raises, each with what a program needs to decide and a person to mend it.
+"""Errors of the Python client, with fields for programs and messages that name the fix.
 
 SandberthError
 +-- SandboxError             about one Sandbox: name, namespace, reason, message
 |   +-- SandboxFailed        it ended as Failed
-|   +-- SandboxTimeout       what was waited for did not come in time (also a TimeoutError)
+|   +-- SandboxTimeout       a wait timed out (also a TimeoutError)
 |   |   +-- SandboxNotPlaced     it has no node; `rejected` counts the nodes by reason
-|   |   +-- SandboxNotReady      it has one, and is not ready there
+|   |   +-- SandboxNotReady      it has a node but is not ready
 |   +-- SandboxNotRunning    exec and logs need a container that has started
-|   +-- SandboxNotFound      there is none of that name, or no longer (also a LookupError)
-|   +-- InvalidSandbox       what was asked for cannot be; `fields` names each field (also a ValueError)
+|   +-- SandboxNotFound      it does not exist (also a LookupError)
+|   +-- InvalidSandbox       invalid arguments or spec; `fields` names each field (also a ValueError)
 +-- ExecError                a command
-|   +-- CommandFailed        it ended with another exit code than 0, and `check` was set
-|   +-- ExecTimeout          it did not end in time; `killed` says what became of it (also a TimeoutError)
-|   +-- OutputTooLarge       it printed more than was to be kept
-|   +-- ExecInterrupted      the connection broke: how it ended is not known
-+-- ApiError                 any other answer of the API server (kube/errors.py)
+|   +-- CommandFailed        non-zero exit code, and `check` was set
+|   +-- ExecTimeout          it timed out; see `killed` (also a TimeoutError)
+|   +-- OutputTooLarge       it exceeded the output limit
+|   +-- ExecInterrupted      the connection broke: the result is unknown
++-- ApiError                 any other response of the API server (kube/errors.py)
 |   +-- Forbidden            `verb` and `resource` are not allowed here
-|   +-- AlreadyExists        somebody else's object has the name
-|   +-- NotServed            the cluster knows no Sandboxes
-+-- Unreachable              no answer (kube/errors.py)
+|   +-- AlreadyExists        another object has the name
+|   +-- NotServed            the cluster lacks the Sandbox CRD
++-- Unreachable              no response (kube/errors.py)
 """
 
 import re
@@ -32,12 +32,12 @@ _DENIAL = re.compile(
     r"(?:ValidatingAdmissionPolicy .*? denied request|admission webhook .*? denied the request): (.*)", re.DOTALL
 )
 _FIELD = re.compile(r"((?:spec|metadata)[\w.\[\]]*): (.*)", re.DOTALL)
-_INVALID_VALUE = re.compile(r"^Invalid value: (?!\")")  # of a rule over several fields there is no value to show
+_INVALID_VALUE = re.compile(r"^Invalid value: (?!\")")  # a rule over several fields has no single value
 _SHOWN_OUTPUT = 2_000
 
 
 class SandboxError(SandberthError):
-    """Something about one Sandbox. `reason` is a stable word of docs/conditions.md, or "" where there is none."""
+    """An error about one Sandbox. `reason` is a stable condition reason, or ""."""
 
     def __init__(self, namespace: str, name: str, text: str, *, reason: str = "", message: str = "") -> None:
         super().__init__(f"Sandbox {namespace}/{name} {text}")
@@ -48,17 +48,17 @@ class SandboxError(SandberthError):
 
 
 class SandboxFailed(SandboxError):  # noqa: N818 - each of these is named for what happened
-    """It failed, or ended before it could be used: `reason` and `message` are those of its condition Finished."""
+    """The Sandbox failed or ended before use. `reason` and `message` come from its Finished condition."""
 
 
 class SandboxTimeout(SandboxError, TimeoutError):  # noqa: N818
-    """What was waited for did not come in time; the Sandbox is as it was."""
+    """A wait timed out. The Sandbox is unchanged."""
 
 
 class SandboxNotPlaced(SandboxTimeout):
-    """It has no node: `reason` and `message` are those of its condition Placed.
+    """The Sandbox has no node. `reason` and `message` come from its Placed condition.
 
-    `rejected` tells how many nodes were passed over for what reason at the last decision.
+    `rejected` counts the nodes that the last decision rejected, by reason.
     """
 
     def __init__(
@@ -76,11 +76,11 @@ class SandboxNotPlaced(SandboxTimeout):
 
 
 class SandboxNotReady(SandboxTimeout):
-    """It is on a node and cannot be used yet: `reason` and `message` are those of its condition Ready."""
+    """The Sandbox has a node but is not ready. `reason` and `message` come from its Ready condition."""
 
 
 class SandboxNotRunning(SandboxError):  # noqa: N818
-    """Its container has not started, or has ended: there is nothing to run a command in, or to read the log of."""
+    """The container has not started or has ended, so exec or logs are unavailable."""
 
 
 class SandboxNotFound(SandboxError, LookupError):  # noqa: N818
@@ -88,7 +88,7 @@ class SandboxNotFound(SandboxError, LookupError):  # noqa: N818
 
 
 class InvalidSandbox(SandboxError, ValueError):  # noqa: N818
-    """What was asked for cannot be. `fields` maps the path of each wrong field to what is wrong with it."""
+    """The Sandbox is invalid. `fields` maps each invalid field's path to its error."""
 
     def __init__(self, namespace: str, name: str, fields: Mapping[str, str]) -> None:
         text = "; ".join(f"{field}: {message}" if field else message for field, message in fields.items())
@@ -97,11 +97,11 @@ class InvalidSandbox(SandboxError, ValueError):  # noqa: N818
 
 
 class ExecError(SandberthError):
-    """A command could not be run, or its end is not known."""
+    """A command could not be run, or its result is unknown."""
 
 
 class CommandFailed(ExecError):  # noqa: N818
-    """A command ended with another exit code than 0."""
+    """A command ended with a non-zero exit code."""
 
     def __init__(self, command: tuple[str, ...], exit_code: int, stdout: str, stderr: str) -> None:
         said = (stderr or stdout).strip()[-_SHOWN_OUTPUT:]
@@ -113,7 +113,7 @@ class CommandFailed(ExecError):  # noqa: N818
 
 
 class ExecTimeout(ExecError, TimeoutError):  # noqa: N818
-    """A command did not end in time. `killed` is False where it could not be told whether it was: it may run on."""
+    """A command timed out. If `killed` is False, the kill is unconfirmed and the command may still be running."""
 
     def __init__(self, command: tuple[str, ...], seconds: float, *, killed: bool) -> None:
         fate = "was killed" if killed else "may run on in the Sandbox"
@@ -121,16 +121,16 @@ class ExecTimeout(ExecError, TimeoutError):  # noqa: N818
         self.command = command
         self.seconds = seconds
         self.killed = killed
-        self.stdout = ""  # what it had printed by then; `exec` fills both
+        self.stdout = ""  # output before the timeout; `exec` sets both
         self.stderr = ""
 
 
 class OutputTooLarge(ExecError):  # noqa: N818
-    """A command printed more than was to be kept; it was killed where that was possible."""
+    """A command exceeded the output limit. It was killed if possible."""
 
 
 class ExecInterrupted(ExecError):  # noqa: N818
-    """The connection broke before the command told how it ended. It may run on, and may have had its effect."""
+    """The connection broke before the exit code arrived. The command may have had effects and may still run."""
 
 
 class Forbidden(ApiError):  # noqa: N818
@@ -149,7 +149,7 @@ class Forbidden(ApiError):  # noqa: N818
 
 
 class AlreadyExists(ApiError):  # noqa: N818
-    """There is a Sandbox of that name already, and this call did not make it."""
+    """A Sandbox with that name exists, and this call did not create it."""
 
     def __init__(self, error: ApiError, namespace: str, name: str) -> None:
         super().__init__(
@@ -163,7 +163,7 @@ class AlreadyExists(ApiError):  # noqa: N818
 
 
 class NotServed(ApiError):  # noqa: N818
-    """The cluster does not know Sandboxes."""
+    """The cluster does not serve the Sandbox CRD."""
 
     def __init__(self, error: ApiError, server: str) -> None:
         super().__init__(
@@ -175,13 +175,13 @@ class NotServed(ApiError):  # noqa: N818
 
 
 def denial_of(error: ApiError) -> str | None:
-    """Return what an admission policy or webhook said against an object, None where the answer is not of one."""
+    """Return the message of an admission policy or webhook denial, or None for other errors."""
     found = _DENIAL.search(error.message)
     return found[1] if found else None
 
 
 def fields_of(error: ApiError) -> dict[str, str]:
-    """Return path -> what is wrong, as the server's answer names them; "" where it names no field."""
+    """Return field path -> error from the server's response. The path is "" if no field is named."""
     denial = denial_of(error)
     if denial is not None:
         named = _FIELD.match(denial)

@@ -1,4 +1,4 @@
-"""Commands in a running Sandbox: the websocket, the deadline, and that nothing is left running."""
+"""Runs commands in a Sandbox: websocket, deadline and cleanup."""
 
 import asyncio
 import secrets
@@ -44,7 +44,7 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class ExecResult:
-    """How a command ended, and what it printed."""
+    """The exit code and output of a command."""
 
     command: tuple[str, ...]
     exit_code: int
@@ -53,16 +53,16 @@ class ExecResult:
 
     @property
     def stdout(self) -> str:
-        """Return the output as UTF-8 text; what is none is replaced."""
+        """Return the output as UTF-8 text. Invalid bytes are replaced."""
         return self.stdout_bytes.decode("utf-8", "replace")
 
     @property
     def stderr(self) -> str:
-        """Return the error output as UTF-8 text; what is none is replaced."""
+        """Return the error output as UTF-8 text. Invalid bytes are replaced."""
         return self.stderr_bytes.decode("utf-8", "replace")
 
     def check(self) -> Self:
-        """Return this result. Raises CommandFailed where the exit code is not 0."""
+        """Return this result. Raises CommandFailed if the exit code is not 0."""
         if self.exit_code != 0:
             raise CommandFailed(self.command, self.exit_code, self.stdout, self.stderr)
         return self
@@ -73,9 +73,9 @@ class _NoEnvProgram(ExecError):  # noqa: N818 - what is the case
 
 
 class AsyncProcess:
-    """A command that runs in a Sandbox: iterate over it for what it prints, in chunks, then see `exit_code`.
+    """A running command. Iterate over it for chunks of output, then read `exit_code`.
 
-    The output is read as fast as you iterate; a command that prints more waits.
+    Output is read only as fast as you iterate. A command that prints faster blocks.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class AsyncProcess:
         raise StopAsyncIteration
 
     async def wait(self) -> int:
-        """Return the exit code, once the command has ended; what it prints until then is dropped."""
+        """Wait for the command to end and return its exit code. Unread output is discarded."""
         async for _ in self:
             pass
         if self.exit_code is None:
@@ -118,7 +118,7 @@ class AsyncProcess:
         return self.exit_code
 
     async def write(self, data: bytes | str) -> None:
-        """Send input; returns once it is on its way. The command must have been started with `stdin=True`."""
+        """Send input without waiting for it to be read. The command must have been started with `stdin=True`."""
         content = data.encode() if isinstance(data, str) else data
         try:
             async with asyncio.timeout_at(self._deadline):
@@ -135,7 +135,7 @@ class AsyncProcess:
         return self._socket.protocol == channels.V5
 
     async def close_stdin(self) -> None:
-        """Let the command see the end of its input."""
+        """Close the command's input."""
         if not self.can_close_stdin:
             raise ExecError(
                 f"the API server speaks {self._socket.protocol} only, which cannot end the input of a command; "
@@ -168,7 +168,7 @@ class AsyncProcess:
 
     @property
     def is_over(self) -> bool:
-        """Whether it has ended, or the connection to it has."""
+        """Whether the command or its connection has ended."""
         return self._is_over
 
 
@@ -193,7 +193,7 @@ class Executor:
         seconds: float | None,
         max_output_bytes: int,
     ) -> ExecResult:
-        """Return how a command ended, with all that it printed."""
+        """Run a command and return its exit code and output."""
         content = stdin.encode() if isinstance(stdin, str) else stdin
         for _ in range(2):
             process = self._process(
@@ -209,7 +209,7 @@ class Executor:
     async def process(
         self, command: Sequence[str], container: str, *, stdin: bool, env: Mapping[str, str], seconds: float | None
     ) -> AsyncIterator[AsyncProcess]:
-        """Give a command that runs; leaving kills it if it still does."""
+        """Yield a running command. Leaving the block kills it if it still runs."""
         if container not in self._has_env:
             async with self._process(["env"], container, env={}, seconds=_KILL_SECONDS, stdin=False) as probe:
                 try:
@@ -246,12 +246,12 @@ class Executor:
                 raise
             except ExecTimeout as error:
                 killed = mark is not None and await self._kill(mark, container)
-                if error.command is not words:  # another command's, run while this one did
+                if error.command is not words:  # the timeout of another command inside the block
                     raise
                 timeout = ExecTimeout(words, error.seconds, killed=killed)
                 raise timeout from error
             except BaseException as error:
-                # Also where it is cancelled in the middle of the handshake: the command may run by then.
+                # This includes cancellation during the handshake, when the command may already run.
                 may_run = not process.is_over if process is not None else not isinstance(error, Exception)
                 if mark is not None and may_run:
                     await asyncio.shield(self._kill(mark, container))
@@ -266,7 +266,7 @@ class Executor:
     async def _socket(
         self, stack: AsyncExitStack, argv: Sequence[str], container: str, *, stdin: bool, heartbeat: float | None
     ) -> aiohttp.ClientWebSocketResponse:
-        """Open the connection; a server that is too busy to begin is asked again, a lost answer is not."""
+        """Open the websocket. Retry if the server is busy, but not after a lost response."""
         path = f"{pod_path(self._namespace, self._name)}/exec"
         query = channels.query_of(argv, container, stdin=stdin)
         connection = await self._requests.connection()
@@ -287,14 +287,14 @@ class Executor:
             raise Unreachable("GET", path, error) from error
 
     def _refused(self, error: ApiError) -> NoReturn:
-        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:  # without a word, where the node begins no command
+        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:  # the node started no command and gives no reason
             text = "has no running container, or its node does not answer"
             raise SandboxNotRunning(self._namespace, self._name, text, message=error.message) from error
         translated = self._requests.translated(error, "create and get", "pods/exec", self._namespace, self._name)
         raise about_the_pod(translated, self._namespace, self._name) from error
 
     async def _kill(self, mark: str, container: str) -> bool:
-        """Kill what carries the mark; return whether it is known to be gone."""
+        """Kill the marked processes and return whether that is confirmed."""
         unmarked = Executor(self._requests, self._namespace, self._name, {container: False})
         try:
             done = await unmarked.run(
@@ -311,7 +311,7 @@ class Executor:
 
 
 def about_the_pod(error: SandberthError, namespace: str, name: str) -> SandberthError:
-    """Return what an answer about its Pod means for a Sandbox; the same error where it means nothing special."""
+    """Translate an error about a Pod into one about its Sandbox. Return other errors unchanged."""
     if isinstance(error, ApiError) and error.not_found:
         text = f"has no Pod: {error.message}"
         return SandboxNotFound(namespace, name, text, reason="NotFound", message=error.message)
@@ -323,7 +323,7 @@ def about_the_pod(error: SandberthError, namespace: str, name: str) -> Sandberth
 async def _collected(
     running: AbstractAsyncContextManager[AsyncProcess], stdin: bytes | None, max_output_bytes: int
 ) -> ExecResult:
-    """Return how a command ended, with all that it printed, having fed it all of its input meanwhile."""
+    """Send all input while collecting the output, and return the result."""
     printed: dict[str, list[bytes]] = {"stdout": [], "stderr": []}
     left = max_output_bytes
     try:
@@ -345,12 +345,12 @@ async def _collected(
 
 @asynccontextmanager
 async def _fed(process: AsyncProcess, content: bytes | None) -> AsyncIterator[None]:
-    """Feed a process its input for the length of a block; one that ends without reading all of it is fine."""
+    """Send input during the block. The process may end without reading all of it."""
     if content is None:
         yield
         return
     if not process.can_close_stdin:
-        await process.close_stdin()  # says why not
+        await process.close_stdin()  # raises with the reason
     feeding = asyncio.create_task(_feed(process, content))
     try:
         yield

@@ -1,7 +1,7 @@
-"""What a new Sandbox is asked to be: the keyword arguments of `sandbox` and `create`, and the object they make.
+"""Builds a Sandbox object from the keyword arguments of `sandbox` and `create`.
 
-Names follow the CRD (docs/sandboxes.md) in Python's spelling. What a value may be is the API server's to say: here only
-is refused what could not be sent, and names that would never start.
+Names follow the CRD (docs/sandboxes.md) in snake_case. The API server validates values. This module rejects only values
+that cannot be sent and names that could never start.
 """
 
 import secrets
@@ -22,7 +22,7 @@ _SUFFIX_LENGTH = 10
 
 
 class SandboxFields(TypedDict, total=False):
-    """Everything that a Sandbox can be asked to be: either `image` or `template`; what is left out is the default."""
+    """The fields of a new Sandbox. Set either `image` or `template`. Omitted fields use their defaults."""
 
     image: str
     """Container image; with it `cpu` and `memory` are required."""
@@ -46,7 +46,7 @@ class SandboxFields(TypedDict, total=False):
     preferred_node: str
     architecture: str
     shutdown_time: datetime
-    """When it ends, whatever becomes of this program; with a time zone."""
+    """When the Sandbox ends, even if this program has exited. Needs a time zone."""
     shutdown_after: timedelta | float
     """The same as a time from now, in seconds or as a timedelta."""
     ttl_seconds_after_finished: int
@@ -76,7 +76,7 @@ _SPELLING = {  # argument -> (part of the spec, name there)
 }
 _Type = tuple[TypeAdapter[Any], str]
 _TEXT: _Type = TypeAdapter(str), "a text"
-_TYPES: dict[str, _Type] = {  # of the arguments that are no text
+_TYPES: dict[str, _Type] = {  # arguments that are not strings
     argument: (TypeAdapter(cast("Any", kind), config={"defer_build": True}), wanted)
     for arguments, kind, wanted in (
         (("command", "args"), list[str], "a list of words"),
@@ -100,12 +100,12 @@ _TYPES: dict[str, _Type] = {  # of the arguments that are no text
 
 
 def a_name(prefix: str) -> str:
-    """Return a name that nobody else has chosen: the prefix and ten random letters (47 bits)."""
+    """Return a unique name: the prefix and ten random letters (47 bits)."""
     return f"{prefix}-{''.join(secrets.choice(_LETTERS) for _ in range(_SUFFIX_LENGTH))}"
 
 
 def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datetime) -> dict[str, Any]:
-    """Return the object to create. Raises TypeError for an argument that there is not, InvalidSandbox for a bad one."""
+    """Return the object to create. Raises TypeError for an unknown argument, InvalidSandbox for an invalid one."""
     unknown = sorted(fields.keys() - _KNOWN)
     if unknown:
         raise TypeError(f"{unknown[0]} is no field of a Sandbox; there are {', '.join(sorted(_KNOWN))}")
@@ -185,7 +185,7 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
 
 
 def _plain(value: Any) -> Any:
-    """Return what JSON has a form for; a fraction of a CPU is a quantity in text."""
+    """Return a JSON-compatible value. A fractional CPU becomes a quantity string."""
     return f"{value:.3f}" if isinstance(value, float) else value
 
 

@@ -1,9 +1,8 @@
-"""What changes among the Sandboxes of one namespace, for those who wait for some of them.
+"""Watches the Sandboxes of one namespace for waiting callers.
 
-One watch serves all who wait, and there is none while nobody does. While one name is waited for it is of that name
-alone: with a thousand programs that wait for one Sandbox each, the API server tells each change to one of them. It
-begins at the present: whoever waits is told to look first, and again whenever changes may have been missed; so a
-namespace of thousands is never listed.
+All waiters share one watch, which runs only while there are waiters. For a single name the watch selects that name, so
+the API server does not send each change to every client. The watch starts at the current version, so the namespace is
+never listed. Each waiter reads its Sandbox first, and again if changes may have been missed.
 """
 
 import asyncio
@@ -67,7 +66,7 @@ class _LostPlace(Exception):  # noqa: N818 - what happened to the watch
 
 
 class Mailbox:
-    """The newest that is known of one name."""
+    """The newest update for one name."""
 
     def __init__(self) -> None:
         self._news: News | None = None
@@ -75,7 +74,7 @@ class Mailbox:
         self._arrival = asyncio.Event()
 
     async def next(self) -> News:
-        """Return what is newer than the last news. Raises what ended the watch for good."""
+        """Wait for the next update. Raises the error that ended the watch permanently."""
         await self._arrival.wait()
         if self._error is not None:
             raise self._error
@@ -84,13 +83,13 @@ class Mailbox:
         return news
 
     def put(self, news: News) -> None:
-        """Take in news; older ones are dropped. That a look is due stays, whatever comes after it."""
+        """Replace the pending update, unless it is a request to read the Sandbox again."""
         if not isinstance(self._news, LookAgain):
             self._news = news
         self._arrival.set()
 
     def fail(self, error: SandberthError) -> None:
-        """Let whoever waits know that there will be no news."""
+        """Pass a permanent error to the waiter."""
         self._error = error
         self._arrival.set()
 
@@ -105,14 +104,14 @@ class Follower:
         self._mailboxes: dict[str, list[Mailbox]] = {}
         self._task: asyncio.Task[None] | None = None
         self._position: str | None = None  # the resourceVersion that the watch has passed
-        self._only: str | None = None  # the one name that an open watch tells of
+        self._only: str | None = None  # the single name that the open watch selects
         self._narrow = asyncio.Timeout(None)
         self.trouble: str | None = None  # why there is no watch at the moment
         self._rng = Random()
 
     @asynccontextmanager
     async def news_of(self, name: str) -> AsyncIterator[Mailbox]:
-        """Give the news of one name. The first is LOOK_AGAIN, once every later change is sure to arrive."""
+        """Subscribe to one name. The first update is READ_AGAIN, sent once no later change can be missed."""
         mailbox = Mailbox()
         self._mailboxes.setdefault(name, []).append(mailbox)
         if self._task is None or self._task.done():
@@ -121,7 +120,7 @@ class Follower:
         elif self._position is not None:
             if self._only not in {None, name}:
                 self._only = None
-                self._narrow.reschedule(0)  # the next watch goes on where this one ends, and tells of all names
+                self._narrow.reschedule(0)  # the next watch resumes here and covers all names
             mailbox.put(LOOK_AGAIN)
         try:
             yield mailbox
@@ -143,7 +142,7 @@ class Follower:
         return [mailbox for mailboxes in self._mailboxes.values() for mailbox in mailboxes]
 
     async def _run(self) -> None:
-        """Watch until stopped, or until the server says no; then whoever waits is told."""
+        """Watch until stopped or rejected. A rejection is passed to all waiters."""
         try:
             connection = await self._requests.connection()
             failures = 0
@@ -172,7 +171,7 @@ class Follower:
                 mailbox.fail(self._requests.translated(error, "watch", SANDBOXES, self._namespace, ""))
 
     async def _present(self) -> str:
-        """Return the version that is newest now."""
+        """Return the current resourceVersion."""
 
         async def send(connection: Connection) -> bytes:
             return await connection.list(self._path, {"limit": 1}, timeout_seconds=None)
@@ -181,7 +180,7 @@ class Follower:
         return str(msgspec.json.decode(page, type=_Header).metadata.resource_version)
 
     async def _is_widened(self, connection: Connection) -> bool:
-        """Deliver changes until the server ends the watch, or until one of a single name is to tell of others too."""
+        """Deliver changes until the server ends the watch, or a single-name watch must cover more names."""
         if len(self._mailboxes) == 1:
             (self._only,) = self._mailboxes
         try:

@@ -1,4 +1,4 @@
-"""What a Sandbox has printed, and goes on to print."""
+"""Reads and follows a Sandbox's log."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -29,7 +29,7 @@ class Logs:
             self._params["timestamps"] = "true"
 
     async def read(self) -> str:
-        """Return what there is, as UTF-8 text."""
+        """Return the log so far as UTF-8 text."""
 
         async def send(connection: Connection) -> bytes:
             return await connection.list(self._path, self._params, timeout_seconds=None, accept=_TEXT)
@@ -46,7 +46,7 @@ class Logs:
         return content.decode("utf-8", "replace")
 
     async def follow(self) -> AsyncGenerator[str, None]:
-        """Yield the lines without their ends, until the container ends. Raises Unreachable where the stream breaks."""
+        """Yield the lines without their ends, until the container ends. Raises Unreachable if the stream breaks."""
         connection = await self._requests.connection()
         begun = b""
         chunks = connection.stream(self._path, {**self._params, "follow": "true"}, accept=_TEXT)

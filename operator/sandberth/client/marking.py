@@ -1,8 +1,7 @@
-"""How a command that runs in a container is found again, to be killed: by a variable in its environment.
+"""Marks a command with an environment variable, so that it can be found and killed.
 
-Kubernetes has no request that ends a command, and closing the connection does not end it either. So the command is
-started by `env`, which its children inherit, and `sh` looks through /proc. Images without the two can run commands all
-the same; what outlives its time there runs on.
+Kubernetes has no API to stop a command, and closing the connection does not stop it. `env` sets the mark, children
+inherit it, and `sh` searches /proc for it. In images without these programs, commands run but survive their timeout.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,7 +9,7 @@ from typing import Final
 
 VARIABLE: Final = "SANDBERTH_EXEC"
 
-# Builtins of the shell alone: what an image has besides is not known. Once more for what was forked meanwhile.
+# Uses only shell builtins, because the image may have nothing else. Repeats to catch newly forked processes.
 _SCRIPT: Final = """
 marked() { while IFS= read -r line || [ -n "$line" ]; do case "$line" in *"$1"*) return 0;; esac; done; return 1; }
 pass=0
@@ -32,7 +31,7 @@ def marked(command: Sequence[str], mark: str, env: Mapping[str, str]) -> list[st
 
 
 def can_be_marked(command: Sequence[str]) -> bool:
-    """Tell whether `env` would take the first word for a program: with "=" in it, it is a variable to `env`."""
+    """Return whether `env` would run the first word. It treats a word with "=" as a variable."""
     return "=" not in command[0] and not command[0].startswith("-")
 
 

@@ -1,6 +1,6 @@
-"""The client's requests: tried again while that may help, within a deadline, and with errors that name the fix.
+"""The client's requests, with retries, a deadline and errors that name the fix.
 
-A create is tried again too: its field manager tells the object that a lost answer was about from somebody else's.
+Creates are retried too. After a lost response, the field manager shows whether this call created the object.
 """
 
 import asyncio
@@ -34,16 +34,16 @@ from sandberth.kube.retries import client_pause
 T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
-# Requests of one client; watches, logs and commands have connections of their own. More get no more done: they only
-# make each other wait, and the operator (docs/performance.md).
+# Concurrent requests of one client, not counting watches, logs and commands. More add no throughput and delay the
+# operator (docs/performance.md).
 _AT_ONCE = 16
-_LOGIN_SECONDS = 3.0  # refused credentials are rarely a matter of time
+_LOGIN_SECONDS = 3.0  # retries rarely fix rejected credentials
 _PAGE_SIZE = 500
 _INVALID = frozenset({"Invalid", "BadRequest"})
 
 
 class Requests:
-    """One user's requests for Sandboxes at one API server, in one event loop; opened by the first of them."""
+    """One user's Sandbox requests to one API server, in one event loop. Connects on first use."""
 
     def __init__(self, access: ClusterAccess, *, timeout_seconds: float) -> None:
         self.access = access
@@ -57,20 +57,20 @@ class Requests:
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop = loop
-            self._places = asyncio.Semaphore(_AT_ONCE)  # of this loop: the last one may have been another
+            self._places = asyncio.Semaphore(_AT_ONCE)  # the event loop may have changed
             await self._connection.__aenter__()
         elif self._loop is not loop:
             raise RuntimeError("an AsyncClient belongs to the event loop that it was first used in; make one for each")
         return self._connection
 
     async def close(self) -> None:
-        """Close the connections; a later request opens them anew."""
+        """Close the connections; a later request opens them again."""
         if self._loop is not None:
             self._loop = None
             await self._connection.__aexit__(None, None, None)
 
     async def create(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Create a Sandbox; return it as stored, also where an answer to it was lost."""
+        """Create a Sandbox and return it as stored, even if a response was lost."""
         namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
         manager = f"sandberth-python-{secrets.token_hex(8)}"
         params = {"fieldManager": manager, "fieldValidation": "Strict"}
@@ -115,7 +115,7 @@ class Requests:
             except ApiError as error:
                 if not error.gone or not page_params.get("continue"):
                     raise
-                found, page_params["continue"] = [], ""  # it took too long between two pages: from the beginning
+                found, page_params["continue"] = [], ""  # the continue token expired
                 continue
             found += page.get("items") or ()
             page_params["continue"] = page["metadata"].get("continue") or ""
@@ -146,10 +146,10 @@ class Requests:
         name: str = "",
         of_a_node: bool = False,
     ) -> T:
-        """Return the answer to a request, which is sent again while that may help and the time is not up.
+        """Send a request and retry transient failures until the deadline.
 
-        The time begins when it is sent first: how long it waits for its place among a thousand is not the server's
-        fault. One that a node answers takes no place, for a node may not answer at all.
+        The timeout starts at the first send, so it excludes the wait for a concurrency slot. Requests that a node
+        serves use no slot, because the node may never respond.
         """
         connection = await self.connection()
         loop, failures, began_at = asyncio.get_running_loop(), 0, inf
@@ -174,7 +174,7 @@ class Requests:
             await asyncio.sleep(wait)
 
     def translated(self, error: SandberthError, verb: str, resource: str, namespace: str, name: str) -> SandberthError:
-        """Return what an answer means for whoever asked; the same error where there is no better word for it."""
+        """Return the client's specific error for a response, or the same error if there is none."""
         if not isinstance(error, ApiError):
             return error
         is_creation = verb == "create" and resource == SANDBOXES

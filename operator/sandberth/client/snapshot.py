@@ -1,4 +1,4 @@
-"""One Sandbox at one moment, and whether it has come to what somebody waits for. No I/O and no clock."""
+"""One state of a Sandbox, and whether it has reached a milestone. No I/O and no clock."""
 
 from dataclasses import dataclass
 from functools import cached_property
@@ -75,10 +75,10 @@ class Snapshot:
         return next((name for name in known if name == annotations.get(_DEFAULT_CONTAINER)), known[0])
 
     def has_come_to(self, milestone: Milestone) -> bool:
-        """Tell whether it has reached a milestone. One that has ended is never running or ready.
+        """Return whether the Sandbox has reached a milestone. An ended Sandbox is never running or ready.
 
-        Raises SandboxFailed for one that never will, and InvalidSandbox where its spec cannot become a Pod. Only
-        "finished" takes a failure for an end like any other.
+        Raises SandboxFailed if it never will, and InvalidSandbox if its spec cannot become a Pod. Only "finished"
+        accepts a failure.
         """
         status = self.status
         if status.phase is not None and status.phase.is_terminal:
@@ -96,11 +96,11 @@ class Snapshot:
         return milestone == "ready" and _holds(status.condition(names.SandboxCondition.READY))
 
     def is_placed(self) -> bool:
-        """Tell whether it has a node."""
+        """Return whether it has a node."""
         return _holds(self.status.condition(names.SandboxCondition.PLACED))
 
     def lateness(self, milestone: Milestone, seconds: float) -> SandboxTimeout:
-        """Return the error for one that has not reached a milestone in time: why, as its conditions say."""
+        """Return the timeout error for a milestone, with the reason from the conditions."""
         status = self.status
         placed = status.condition(names.SandboxCondition.PLACED)
         if not _holds(placed):
@@ -124,7 +124,7 @@ class Snapshot:
         )
 
     def _is_current(self, condition: Condition) -> bool:
-        """Tell whether a condition was said of the spec as it is now, and not of one that was corrected since."""
+        """Return whether a condition refers to the current generation of the spec."""
         said_of = condition.observed_generation or self.status.observed_generation
         return said_of is None or said_of >= int(self.manifest["metadata"].get("generation") or 0)
 

@@ -1,1 +1,1 @@
-"""The Kubernetes API: names, slim models, client, informer and the making of Pods."""
+"""The Kubernetes API: names, slim models, client, informer and Pod building."""

@@ -1,6 +1,6 @@
-"""From a Sandbox to its Pod: the body that is POSTed.
+"""Builds the Pod for a Sandbox.
 
-A bare image gets the user of `runAs`. In a template only what is absent is filled in, so whoever needs more says so.
+A bare image runs as the user in `runAs`. A template gets defaults only for absent fields, so it can override them.
 """
 
 from collections.abc import Mapping
@@ -52,9 +52,9 @@ def build_pod(
     overcommit_percent: int,
     run_as: RunAs = RunAs.ROOT,
 ) -> dict[str, Any]:
-    """Return the Pod of one attempt on one node; it has the Sandbox's name, so two can never live at once.
+    """Return the Pod for one attempt on one node. It has the Sandbox's name, so two can never exist at once.
 
-    It is bound to the node already, unless it asks for what only kube-scheduler can do: then it is pinned to the node.
+    The Pod is already bound to the node. If it needs a kube-scheduler feature, it is pinned to the node instead.
     """
     pod_spec = base_pod_spec(sandbox.spec, run_as)
     annotations = {names.NODE_UID_ANNOTATION: node_uid}
@@ -77,9 +77,9 @@ def build_pod(
 def build_unplaced_pod(
     sandbox: Sandbox, attempt: int, requirements: Requirements, *, overcommit_percent: int, run_as: RunAs = RunAs.ROOT
 ) -> dict[str, Any]:
-    """Return the Pod of one attempt on whatever node kube-scheduler likes.
+    """Return the Pod for one attempt, leaving the choice of node to kube-scheduler.
 
-    Raises PodSpecError where the template asks for another architecture than the Sandbox.
+    Raises PodSpecError if the template and the Sandbox require different architectures.
     """
     pod_spec = base_pod_spec(sandbox.spec, run_as)
     labels = {
@@ -184,7 +184,7 @@ def _template_pod_spec(template: Mapping[str, Any]) -> dict[str, Any]:
     if pod_spec.get("restartPolicy") is None:  # null is absent, here and below: the server would fill it in
         pod_spec["restartPolicy"] = "Never"
     if _is_windows(pod_spec):
-        return _secured(pod_spec)  # seccomp, capabilities and escalation are refused there
+        return _secured(pod_spec)  # seccomp, capabilities and escalation are rejected there
     for key in ("containers", "initContainers"):
         containers = pod_spec.get(key)
         if isinstance(containers, list):
@@ -203,7 +203,7 @@ def _secured(pod_spec: dict[str, Any]) -> dict[str, Any]:
 
 def _secured_container(container: Any) -> Any:
     if not isinstance(container, Mapping):
-        return container  # the API server says what is wrong with it
+        return container  # the API server reports the error
     context = container.get("securityContext") or {}
     if not isinstance(context, Mapping) or "windowsOptions" in context:
         return container
@@ -220,7 +220,7 @@ def _restricted(context: Mapping[str, Any]) -> dict[str, Any]:
         secured["capabilities"] = {"drop": ["ALL"], **_given(capabilities)}
         given = capabilities.get("add")
         added = {str(name) for name in given} if isinstance(given, list) else set()
-    if not added & _ESCALATING_CAPABILITIES:  # the API server refuses these without escalation
+    if not added & _ESCALATING_CAPABILITIES:  # the API server rejects these without escalation
         secured.setdefault("allowPrivilegeEscalation", False)
     return secured
 

@@ -1,11 +1,9 @@
-"""One user's connection to one API server: requests, and watches as lines.
+"""Client for one API server and one user: requests, watches and websockets.
 
-No retries and no caching: the callers decide what an error means for them. The exceptions are an expired token,
-because a request answered with 401 was not executed, and a GET, PUT or DELETE (never a POST or PATCH) on a connection
-kept alive that turns out to be closed: it is repeated once.
+It does not cache, and callers decide about retries. Two cases are retried once here: a 401 for an expired token,
+because the request was not executed, and a GET, PUT or DELETE (never POST or PATCH) on a closed keep-alive connection.
 
-Requests go over `connections`, which cost the least; what streams, websockets and whatever goes through a proxy are
-aiohttp's.
+Short requests use `connections`, which needs less CPU. Streams, websockets and proxied requests use aiohttp.
 """
 
 import asyncio
@@ -30,26 +28,26 @@ from sandberth.kube.paths import JSON, MERGE_PATCH, resource_of
 
 Params = Mapping[str, str | int]
 Answered = Callable[[str, str, int, float], None]
-"""Hears of each answer: verb as in RBAC rules, path, status (0: none came), seconds until it came or a stream began."""
+"""Called for each response with RBAC verb, path, status (0: none) and seconds until the response or stream start."""
 Pairs = Sequence[tuple[str, str]]
 """A query in which a name may come more than once."""
 
 _CONNECT_SECONDS = 10.0
 _CLOSE_SECONDS = 2.0
-_NO_UPGRADE = "Upgrade request required"  # a kubelet's answer to an exec that asks for no websocket
+_NO_UPGRADE = "Upgrade request required"  # a kubelet's response to an exec that asks for no websocket
 _FIRST_REDIRECT = 300
 
 
 def decoded(content: bytes) -> Any:
-    """Return what a JSON text says. Raises ValueError for what is none, RecursionError for too many levels."""
+    """Decode JSON. Raises ValueError for invalid JSON and RecursionError for too deep nesting."""
     try:
         return orjson.loads(content)
     except orjson.JSONDecodeError:
-        return json.loads(content)  # it takes what orjson does not: more than 1,024 levels
+        return json.loads(content)  # orjson rejects more than 1,024 levels
 
 
 def whole_object(document: Any, method: str, path: str) -> dict[str, Any]:
-    """Return an answer that is one stored object. Raises Unreachable for another: then it is not the API server's."""
+    """Return the response if it is a stored object. Otherwise the API server did not send it: raise Unreachable."""
     metadata = document.get("metadata") if isinstance(document, dict) else None
     if not isinstance(metadata, dict) or not isinstance(metadata.get("resourceVersion"), str):
         raise Unreachable(method, path, ValueError("the answer is no object"))
@@ -57,11 +55,11 @@ def whole_object(document: Any, method: str, path: str) -> dict[str, Any]:
 
 
 class Client:
-    """An open connection pool, of `connections` at most (0: without a limit); use it as an async context manager.
+    """A pool of at most `connections` connections (0: unlimited). Use it as an async context manager.
 
-    Every method raises ApiError when the server said no, and Unreachable when no whole answer came: a write may then
-    have been executed. `before_write` is called when a write has its connection and would go out next, so however long
-    it had to wait: what it raises keeps the write back. `answered` hears of every answer.
+    Methods raise ApiError for an error response. They raise Unreachable without a complete response; a write may then
+    have been executed. `before_write` runs after all waiting, just before a write is sent, and can raise to prevent it.
+    `answered` is called for every response.
     """
 
     def __init__(
@@ -78,12 +76,12 @@ class Client:
         self._before_write = before_write
         self._limit = connections
         self._timeout_seconds = timeout_seconds
-        self._connections: Connections | None = None  # none through a proxy
+        self._connections: Connections | None = None  # None with a proxy
         self._session: aiohttp.ClientSession | None = None
         self._login = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
-        self._login = asyncio.Lock()  # of this event loop
+        self._login = asyncio.Lock()  # a lock belongs to one event loop
         self._connections = None if self.access.proxy else Connections(self.access, self._limit, COMMON_HEADERS)
         self._session = aiohttp.ClientSession(
             connector=_Connector(
@@ -115,7 +113,7 @@ class Client:
         timeout_seconds: float | None = None,
         warnings: list[str] | None = None,
     ) -> dict[str, Any]:
-        """Send one request; return the decoded answer."""
+        """Send one request; return the decoded response."""
         content = await self.send(
             method,
             path,
@@ -143,7 +141,7 @@ class Client:
         accept: str = JSON,
         warnings: list[str] | None = None,
     ) -> bytes:
-        """Send one request; return the bytes of its answer. The server's warnings are appended to `warnings`."""
+        """Send one request; return the bytes of its response. The server's warnings are appended to `warnings`."""
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
         headers = {"Accept": accept} if body is None else {"Accept": accept, "Content-Type": content_type}
         content = b"" if body is None else orjson.dumps(body)
@@ -164,7 +162,7 @@ class Client:
             try:
                 async with asyncio.timeout(seconds):
                     answer = await self._connections.exchange(method, target, headers, content, before=before)
-            except (OSError, ValueError) as error:  # a host or a token that can be none is a ValueError
+            except (OSError, ValueError) as error:  # an invalid host or token raises ValueError
                 self._tell(method, path, params, 0, began)
                 raise Unreachable(method, path, error) from error
             self._tell(method, path, params, answer.status, began)
@@ -182,7 +180,7 @@ class Client:
     async def list(
         self, path: str, params: Params | None = None, *, timeout_seconds: float | None = 60.0, accept: str = JSON
     ) -> bytes:
-        """Return one page of a list as JSON, undecoded: what of it is needed differs from kind to kind."""
+        """Return one page of a list as undecoded JSON, because each kind needs different fields."""
         return await self.send("GET", path, params=params, timeout_seconds=timeout_seconds, accept=accept)
 
     async def post(self, path: str, body: Any, params: Params | None = None) -> dict[str, Any]:
@@ -207,9 +205,9 @@ class Client:
         resource_version: int | None = None,
         propagation: str | None = None,
     ) -> None:
-        """Delete an object, with `uid` only the one of that UID: another gives ApiError with `.conflict`.
+        """Delete an object.
 
-        The same holds for `resource_version`: an object that has changed since then stays.
+        `uid` and `resource_version` are preconditions. A mismatch raises ApiError with `.conflict`.
         """
         options: dict[str, Any] = {"apiVersion": "v1", "kind": "DeleteOptions"}
         preconditions = {} if uid is None else {"uid": uid}
@@ -220,19 +218,19 @@ class Client:
         if propagation is not None:
             options["propagationPolicy"] = propagation
         content = await self.send("DELETE", path, body=options)
-        if not content.startswith(b"{"):  # it holds the whole object, which nobody reads
+        if not content.startswith(b"{"):  # no caller needs the object, so it is not decoded
             raise Unreachable("DELETE", path, ValueError("the answer is no object"))
 
     async def watch_lines(
         self, path: str, params: Params | None = None, *, idle_seconds: float = 90.0
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the documents of a watch, one JSON text each, until the server ends it.
+        """Yield each JSON line of a watch until the server ends it.
 
-        Nothing at all for `idle_seconds` raises Unreachable. A last line without its end is dropped: the stream broke
-        inside it. Wrap the iterator in `contextlib.aclosing`, so that leaving early closes the connection at once.
+        Raises Unreachable after `idle_seconds` without data. An incomplete last line is dropped. Use
+        `contextlib.aclosing` to close the connection immediately on an early exit.
         """
         query: Params = {**(params or {}), "watch": "true"}
-        begun: list[bytes] = []  # the pieces of a line whose end has not come yet
+        begun: list[bytes] = []  # chunks of an incomplete line
         async with aclosing(self.stream(path, query, idle_seconds=idle_seconds)) as chunks:
             async for chunk in chunks:
                 head, *rest = chunk.split(b"\n")
@@ -247,9 +245,9 @@ class Client:
     async def stream(
         self, path: str, params: Params | None = None, *, idle_seconds: float | None = None, accept: str = JSON
     ) -> AsyncGenerator[bytes, None]:
-        """Yield an answer's bytes as they arrive, until the server ends it. `aclosing` as with `watch_lines`.
+        """Yield the response bytes as they arrive. Use `aclosing` as with `watch_lines`.
 
-        Nothing at all for `idle_seconds` raises Unreachable; None waits for as long as it takes.
+        Raises Unreachable after `idle_seconds` without data; None waits forever.
         """
         limits = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS, sock_read=idle_seconds)
         async with self._answer("GET", path, params, limits=limits, headers={"Accept": accept}) as response:
@@ -260,9 +258,9 @@ class Client:
     async def websocket(
         self, path: str, query: Pairs, *, protocols: Sequence[str], heartbeat_seconds: float | None = None
     ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-        """Give an open websocket of the first of `protocols` that the server speaks.
+        """Open a websocket with the first of `protocols` that the server supports.
 
-        With a heartbeat, a peer that no longer answers ends it after 1.5 times that; whoever reads slowly needs none.
+        It closes if the peer is unresponsive for 1.5 heartbeats. Slow readers should not set a heartbeat.
         """
         if self._session is None:
             raise RuntimeError("use the client inside `async with`")
@@ -285,7 +283,7 @@ class Client:
                 if error.status == 401 and not is_renewed and (fresh := await self._renewed(token)) != token:
                     token, is_renewed = fresh, True
                     continue
-                # Not `from error`, whose text is the whole address: a command may hold what is nobody else's to read.
+                # `error` contains the URL with the command, which may hold secrets.
                 raise await self._refusal(path, query, error.status) from None
             except (aiohttp.ClientError, OSError) as error:
                 cause = _told(error)
@@ -294,7 +292,7 @@ class Client:
             yield socket
 
     async def _refusal(self, path: str, query: Pairs, status: int) -> ApiError | Unreachable:
-        """Ask again without an upgrade: aiohttp does not show the text of a refused one."""
+        """Repeat the request without an upgrade, because aiohttp hides the body of a rejected upgrade."""
         asked = f"{path}?{urlencode(query, quote_via=quote)}"
         try:
             await self.send("GET", asked)
@@ -318,7 +316,7 @@ class Client:
         headers: Mapping[str, str],
         content: bytes = b"",
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request by aiohttp and give its answer while it is open; translate every failure."""
+        """Send a request with aiohttp, yield the open response and translate every failure."""
         if self._session is None:
             raise RuntimeError("use the client inside `async with`")
         url = URL(f"{self.access.server}{path}{_query(params)}", encoded=True)
@@ -355,7 +353,7 @@ class Client:
             raise Unreachable(method, path, cause) from cause
 
     async def _token(self) -> str | None:
-        """Return the token to send. A program that gives it runs beside the event loop, once for all who wait."""
+        """Return the token to send. A credential plugin runs in a thread, once for all waiting requests."""
         tokens = self.access.tokens
         if not tokens.takes_long():
             return tokens.token()
@@ -363,13 +361,13 @@ class Client:
             return await asyncio.to_thread(tokens.token)
 
     async def _next_token(self, refusal: ApiError, token: str | None, *, is_renewed: bool) -> str | None:
-        """Return the token to repeat a request with; raise the refusal where another token would change nothing."""
+        """Return the token for a retry. Raise the error if a new token would not help."""
         if refusal.status != 401 or is_renewed or (fresh := await self._renewed(token)) == token:
             raise refusal
         return fresh
 
     async def _renewed(self, refused: str | None) -> str | None:
-        """Return the token in use by now, where another request had it renewed; else a new one."""
+        """Return a new token, unless another request has already renewed it."""
         tokens = self.access.tokens
 
         def renew() -> str | None:
@@ -401,21 +399,21 @@ def _query(params: Params | None) -> str:
 
 
 def _told(error: Exception) -> Exception:
-    """Return what may be shown: aiohttp's errors about an answer hold the whole address, a proxy's password too."""
+    """Return an error that is safe to show. aiohttp's response errors contain the URL and any proxy password."""
     if isinstance(error, aiohttp.ClientResponseError):
         return ConnectionError(f"{type(error).__name__} {error.status} {error.message}")
     return error
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Asks once a write has its connection; aiohttp's own hooks for that moment cost a quarter of a request."""
+    """Calls `before_write` once a write has a connection. aiohttp's own hooks would cost a quarter of a request."""
 
     def __init__(self, before_write: Callable[[], None] | None, **options: Any) -> None:
         super().__init__(**options)
         self._before_write = before_write
 
     async def connect(self, req: aiohttp.ClientRequest, *details: Any, **named: Any) -> Connection:
-        """Return a connection for a request. Raises what keeps a write back."""
+        """Return a connection for a request. Errors from `before_write` propagate."""
         connection = await super().connect(req, *details, **named)
         if self._before_write is not None and req.method != "GET":
             try:

@@ -1,7 +1,7 @@
-"""Short requests over connections that stay open: HTTP/1.1, one request at a time on each.
+"""HTTP/1.1 keep-alive connections for short requests, one request at a time on each.
 
-A request costs a third of the CPU that aiohttp's client takes for it (bench/client_cost.py), and an operator sends
-thousands. What is parsed is httptools' work; how to reach a host that has several addresses, aiohappyeyeballs'.
+A request needs a third of the CPU of aiohttp's client (tests/bench/client_cost.py), and the operator sends thousands.
+httptools parses responses. aiohappyeyeballs connects to hosts with several addresses.
 """
 
 import asyncio
@@ -24,17 +24,17 @@ COMMON_HEADERS: Mapping[str, str] = {
     "User-Agent": f"sandberth/{__version__}",
 }
 _CONNECT_SECONDS = 10.0
-_KEEP_ALIVE_SECONDS = 60.0  # below the 90 s after which an API server closes idle connections
+_KEEP_ALIVE_SECONDS = 60.0  # API server and kubelet close idle connections after 90 s
 _NEXT_ADDRESS_SECONDS = 0.25  # RFC 8305
 _DEFAULT_PORTS = {"http": 80, "https": 443}
-_FIRST_FINAL_STATUS = 200  # below it, the answer is still to come
+_FIRST_FINAL_STATUS = 200  # 1xx responses are interim
 _REPEATABLE = frozenset({"GET", "PUT", "DELETE"})
 _LENGTHS = frozenset({b"content-length", b"transfer-encoding"})
 _CLOSED = "the server closed the connection"
 
 
 class Answer(NamedTuple):
-    """A whole answer, whatever its status."""
+    """A complete response with any status."""
 
     status: int
     content: bytes
@@ -43,14 +43,11 @@ class Answer(NamedTuple):
 
 
 class Unanswered(ConnectionError):  # noqa: N818 - an outcome, like those of `errors`
-    """The connection ended before any of an answer came."""
+    """The connection closed before the first byte of the response."""
 
 
 class Connections:
-    """The connections to one API server; whoever needs one more than `limit` (0: there is none) waits.
-
-    They know no proxy.
-    """
+    """Connection pool for one server, without proxy support. Requests above `limit` wait (0: unlimited)."""
 
     def __init__(
         self, access: ClusterAccess, limit: int, headers: Mapping[str, str], *, max_response_bytes: float = inf
@@ -80,10 +77,10 @@ class Connections:
         *,
         before: Callable[[], None] | None = None,
     ) -> Answer:
-        """Send a request and return its answer. Raises OSError where no whole answer came, ValueError for a bad header.
+        """Send a request. Raises OSError without a complete response, and ValueError for an invalid header.
 
-        A connection may turn out to have been closed by the server just now: a GET, PUT or DELETE goes out once more
-        then, on a new one. `before` is called once there is a connection; what it raises keeps the request back.
+        If the server has just closed a reused connection, a GET, PUT or DELETE is retried once on a new one. `before`
+        runs once a connection is available, and can raise to prevent the request.
         """
         fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         if not fields.count("\r") == fields.count("\n") == len(headers):
@@ -116,14 +113,14 @@ class Connections:
                 connection.abort()
 
     async def close(self) -> None:
-        """End all connections, whatever is under way on them."""
+        """Abort all connections, including those with requests in flight."""
         self._is_closed = True
         for connection in tuple(self._open):
             connection.abort()
         await asyncio.sleep(0)  # for the event loop to close the sockets
 
     def _last_used(self) -> "_Connection | None":
-        """Return the idle connection that was used last; what was idle for too long is closed on the way."""
+        """Return the most recently used idle connection, closing expired ones."""
         oldest = asyncio.get_running_loop().time() - _KEEP_ALIVE_SECONDS
         while self._idle:
             connection = self._idle.pop()
@@ -150,7 +147,7 @@ class Connections:
                 )
                 self._check_open()
             except BaseException:
-                connection.abort()  # before its socket goes: the event loop may still wait for the server's farewell
+                connection.abort()  # first, because the event loop may still wait for the TLS shutdown
                 connected.close()
                 raise
         return connection
@@ -161,7 +158,7 @@ class Connections:
 
 
 class _Connection(asyncio.Protocol):
-    """One connection, with one request at a time. httptools calls the methods `on_...` as an answer comes in."""
+    """One connection, with one request at a time. httptools calls the methods `on_...` as a response comes in."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, open_ones: "set[_Connection]", max_bytes: float) -> None:
         self.idle_since_s = 0.0
@@ -169,7 +166,7 @@ class _Connection(asyncio.Protocol):
         self._open = open_ones
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
-        self._answer: asyncio.Future[Answer] | None = None  # to the request that is under way
+        self._answer: asyncio.Future[Answer] | None = None  # for the request in flight
         self._pieces: list[bytes] = []
         self._retry_after: str | None = None
         self._warnings: list[str] = []
@@ -180,7 +177,7 @@ class _Connection(asyncio.Protocol):
         self._ends_with_connection = False
 
     async def exchange(self, request: bytes) -> Answer:
-        """Send a request, return its answer. Raises OSError."""
+        """Send a request, return its response. Raises OSError."""
         if self._transport is None or self._transport.is_closing():
             raise Unanswered(_CLOSED)
         self._is_clean = self._ends_with_connection = False
@@ -192,7 +189,7 @@ class _Connection(asyncio.Protocol):
 
     @property
     def is_reusable(self) -> bool:
-        """Whether the last answer ended as it should, and the server has not begun to close."""
+        """Whether the last response ended as it should, and the server has not begun to close."""
         return self._is_clean and self._transport is not None and not self._transport.is_closing()
 
     def abort(self) -> None:
@@ -206,7 +203,7 @@ class _Connection(asyncio.Protocol):
         self._open.add(self)
 
     def data_received(self, data: bytes) -> None:
-        if self._answer is None:  # nobody asked
+        if self._answer is None:  # unsolicited data
             self.abort()
             return
         self._received_bytes += len(data)
@@ -223,7 +220,7 @@ class _Connection(asyncio.Protocol):
     def on_message_begin(self) -> None:
         self._pieces, self._retry_after, self._warnings = [], None, []
         self._has_length = self._ends_with_connection = False
-        self._is_clean = False  # where it had ended already, this is more than was asked for
+        self._is_clean = False  # an extra response makes the connection unusable
 
     def on_header(self, name: bytes, value: bytes) -> None:
         name = name.lower()

@@ -1,4 +1,4 @@
-"""What a pod spec demands of a node, read from its JSON form into the core's terms."""
+"""Converts a pod spec's node requirements from JSON to the core's constraints."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -103,7 +103,7 @@ def constraints_of(
     runtime_class: RuntimeClass | None = None,
     volumes: tuple[tuple[Term, ...], ...] = (),
 ) -> Constraints:
-    """Return what this pod spec demands of a node. Raises PodSpecError naming the field."""
+    """Return the node constraints of a pod spec. Raises PodSpecError naming the field."""
     try:
         spec = msgspec.convert(pod_spec, _Spec)
     except msgspec.ValidationError as error:
@@ -131,7 +131,7 @@ def constraints_of(
 
 
 def volume_terms(volume: Mapping[str, Any]) -> tuple[Term, ...] | None:
-    """Return where a PersistentVolume can be mounted, None where it does not say or says it in a way unknown to us."""
+    """Return the node affinity of a PersistentVolume, or None if it is absent or unsupported."""
     try:
         spec = msgspec.convert(volume.get("spec"), _VolumeSpec)
         required = spec.affinity and spec.affinity.required
@@ -143,7 +143,7 @@ def volume_terms(volume: Mapping[str, Any]) -> tuple[Term, ...] | None:
 def merged_selector(
     first: Mapping[str, str], second: Mapping[str, str], first_place: str, second_place: str
 ) -> dict[str, str]:
-    """Return both node selectors as one. Raises PodSpecError where they ask for two values of one label."""
+    """Return both node selectors as one. Raises PodSpecError if they ask for two values of one label."""
     for key in first.keys() & second.keys():
         if first[key] != second[key]:
             raise PodSpecError(

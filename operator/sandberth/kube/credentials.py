@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 
 class Credentials(NamedTuple):
-    """Where the server is and how both sides prove who they are. Certificates and the key are file names."""
+    """The server address and the credentials of both sides. Certificates and the key are file names."""
 
     server: str
     server_name: str | None

@@ -33,7 +33,7 @@ _BLANKS = re.compile(r"\s*")
 
 
 class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """Uses libyaml where it is there: like kubectl's parser, it accepts tabs between words."""
+    """Uses libyaml if available: like kubectl's parser, it accepts tabs between words."""
 
     def resolve(self, kind: type, value: str, implicit: tuple[bool, bool]) -> Any:
         if kind is yaml.ScalarNode and implicit[0] and value != "<<":

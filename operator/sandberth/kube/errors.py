@@ -1,11 +1,11 @@
-"""What a request to the API server can end in, apart from success.
+"""Errors of a request to the API server.
 
     SandberthError
-    +-- ApiError      the server answered, and said no
-    +-- Unreachable   no answer: whether a write was executed is unknown
+    +-- ApiError      an error response
+    +-- Unreachable   no response: a write may have been executed
 
-Nothing here retries: the callers decide, by `status.reason` first and by the HTTP code only where the answer
-carries no reason (a webhook may deny with any code, a proxy may answer for the server).
+Callers decide about retries. They use `status.reason`, and the HTTP code only if there is no reason, because a webhook
+can deny with any code and a proxy can respond for the server.
 """
 
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ import msgspec
 
 from sandberth.core.errors import SandberthError
 
-# A refusal is about the request itself: it was not executed, and the same request would be refused again.
+# These requests were not executed, and would be rejected again.
 _REFUSALS = frozenset(
     {
         "AlreadyExists",
@@ -39,10 +39,10 @@ _TEXT_LIMIT = 500
 
 
 class ApiError(SandberthError):
-    """The server's answer to a request that it did not carry out as asked.
+    """An error response from the server.
 
-    `reason` is `Status.reason`, "" where the answer was no Status or gave none. `retry_after_seconds` is None
-    unless the server asked for a pause.
+    `reason` is `Status.reason`, or "" if the response has none. `retry_after_seconds` is None unless the server
+    requested a delay.
     """
 
     def __init__(
@@ -92,17 +92,17 @@ class ApiError(SandberthError):
 
     @property
     def kind(self) -> str:
-        """The reason where it is one of Kubernetes' own, else the code: webhooks make reasons up without end."""
+        """The reason if Kubernetes defines it, else the code. Webhooks can return arbitrary reasons."""
         return self.reason if self.reason in _REFUSALS | _TRANSIENT else str(self.status)
 
     @property
     def already_exists(self) -> bool:
-        """An object of that name is there; whose it is, only a GET tells."""
+        """An object with that name exists. Only a GET shows its owner."""
         return self.reason == "AlreadyExists"
 
     @property
     def conflict(self) -> bool:
-        """The object changed in between, or (for a delete by UID) is another one by now."""
+        """The object has changed or, for a delete by UID, was replaced."""
         return self.reason == "Conflict" or (self.status == 409 and not self.reason)
 
     @property
@@ -112,10 +112,9 @@ class ApiError(SandberthError):
 
     @property
     def is_absence(self) -> bool:
-        """The server says that the very object asked for does not exist.
+        """The server confirms that the requested object does not exist.
 
-        Unlike `not_found` this does not take a path that is not served, or a 404 by something in between, for that:
-        objects may be alive behind it.
+        Unlike `not_found`, this excludes an unserved path and a proxy's 404, because the object may then still exist.
         """
         return self.reason == "NotFound" and bool(self.details.get("name"))
 
@@ -126,7 +125,7 @@ class ApiError(SandberthError):
 
     @property
     def is_definite_refusal(self) -> bool:
-        """The request was not executed and will not be, as it stands."""
+        """The request was not executed, and would be rejected again."""
         if self.reason in _REFUSALS:
             return True
         if self.reason in _TRANSIENT:
@@ -135,12 +134,12 @@ class ApiError(SandberthError):
 
     @property
     def is_transient(self) -> bool:
-        """The same request may succeed later. After a 5xx a write may have been executed all the same."""
+        """The same request may succeed later. After a 5xx a write may still have been executed."""
         return not self.is_definite_refusal
 
 
 class Unreachable(SandberthError):  # noqa: N818 - it says what is known, which is not that something is wrong
-    """No whole answer came: refused, reset, timed out. The outcome of a write is unknown."""
+    """No complete response: connection refused, reset or timed out. The outcome of a write is unknown."""
 
     def __init__(self, method: str, path: str, cause: BaseException) -> None:
         super().__init__(f"{method} {path}: {type(cause).__name__}: {cause}".rstrip(": "))
@@ -149,7 +148,7 @@ class Unreachable(SandberthError):  # noqa: N818 - it says what is known, which 
 
 
 def _seconds(value: Any) -> float | None:
-    """Return a non-negative number of seconds, or None for what is none (an HTTP date included)."""
+    """Return a positive number of seconds, or None for any other value, including an HTTP date."""
     try:
         seconds = float(value)
     except (TypeError, ValueError):

@@ -1,8 +1,8 @@
-"""Keeps a Store in step with the API server: list, watch, and list again with a diff whenever the watch lost its place.
+"""Keeps a Store in sync with the API server: list, watch, and relist if the watch loses its position.
 
-It never gives up: failures are counted, logged once in a row, and tried again with growing pauses. Unlike kopf it
-reports what vanished during a gap, and survives every error that a server can send. It raises in one case, a server
-that went back in time: all that is known is ordered by versions that are given out a second time from then on.
+Failures are counted, logged once per series and retried with backoff. Unlike kopf, the informer reports objects deleted
+during a gap and survives every server error. It raises only if the server's resourceVersion goes back, because the
+cache is ordered by versions that the server would then reuse.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ LOG = logging.getLogger(__name__)
 _PAGE_SIZE = 500
 _LONGEST_RETRY_AFTER_SECONDS = 30.0
 _SHORT_WATCH_SECONDS = 1.0
-_WORKING_EVENTS = 50  # a busy API server ends watches that do not keep up; one that brought so many is no hot loop
+_WORKING_EVENTS = 50  # a busy server ends slow watches; one with this many events is not a hot loop
 _LIST_SECONDS = 60.0
 _LOOK_BACK_SECONDS = 2.0
 _REPORTED_LIMIT = 1000
@@ -58,7 +58,7 @@ class _Metadata(msgspec.Struct, rename="camel"):
 
 
 class _Header(msgspec.Struct):
-    """What can still be read of an object that cannot be decoded, and all there is to a bookmark."""
+    """The metadata of a bookmark, or of an object that cannot be decoded."""
 
     metadata: _Metadata
 
@@ -69,7 +69,7 @@ _HEADERS = msgspec.json.Decoder(_Header)
 
 
 class BrokenStream(SandberthError):  # noqa: N818 - named for what happened to the watch
-    """A watch sent an error or what cannot be read, so changes may be missing: list again."""
+    """A watch sent an error or unreadable data. Changes may be missing, so a relist is needed."""
 
 
 class WentBack(SandberthError):  # noqa: N818 - what the server did
@@ -77,10 +77,10 @@ class WentBack(SandberthError):  # noqa: N818 - what the server did
 
 
 class Informer(Generic[T]):
-    """One stream of objects of one collection path, fed into a store.
+    """Feeds the objects of one collection path into a store.
 
-    The counters only grow. `decode` turns one object's JSON into what the store keeps; what it cannot decode is
-    counted in `undecodable` and left out, an earlier version stays.
+    The counters only grow. `decode` converts one object's JSON for the store. An object that fails to decode is counted
+    in `undecodable` and skipped; its earlier version stays.
     """
 
     def __init__(
@@ -112,29 +112,29 @@ class Informer(Generic[T]):
         self._failures = 0  # in a row
         self._was_unreachable = False
         self._synced = asyncio.Event()
-        self.obstacle: str | None = None  # why there is no list, None where there is one
-        self._blind_since: float | None = None  # since when there is an obstacle
+        self.obstacle: str | None = None  # why listing fails, or None
+        self._blind_since: float | None = None  # when `obstacle` was first set
         self.is_unserved = False  # the obstacle is that the API server does not know the kind
         self._active_at = clock()
         self._reported: set[str] = set()
 
     @property
     def is_synced(self) -> bool:
-        """Whether one whole list has been taken in."""
+        """Whether one complete list has been applied to the cache."""
         return self._synced.is_set()
 
     async def synced(self) -> None:
-        """Return once one whole list has been taken in."""
+        """Return once one complete list has been applied to the cache."""
         await self._synced.wait()
 
     async def read(self) -> None:
-        """Take in one whole list, and follow nothing. Raises ApiError, Unreachable, BrokenStream or WentBack."""
+        """Apply one complete list without watching. Raises ApiError, Unreachable, BrokenStream or WentBack."""
         await self._list()
 
     async def catch_up(self) -> None:
-        """Return once every change stored before this call has been taken in. Raises ApiError or Unreachable.
+        """Wait until every change stored before this call is in the cache. Raises ApiError or Unreachable.
 
-        A stream without changes says nothing for up to a minute, so it is not waited for for long: a list tells.
+        An idle watch can be silent for a minute, so this falls back to a list after a short wait.
         """
         version = await self._newest_version()
         patience = _CATCH_UP_SECONDS
@@ -146,16 +146,16 @@ class Informer(Generic[T]):
             patience -= _CATCH_UP_LOOK_SECONDS
 
     def seconds_since_activity(self) -> float:
-        """Return how long the server has been silent: no line, no list, not even an error as an answer."""
+        """Return the time since the last watch line, list or error response."""
         return self._clock() - self._active_at
 
     def seconds_blind(self) -> float:
-        """Return for how long the place in the stream has been lost and no list has come, 0 where it is not."""
+        """Return how long the informer has been without a watch position, or 0 if it has one."""
         return 0.0 if self._blind_since is None else self._clock() - self._blind_since
 
     @property
     def is_unanswered(self) -> bool:
-        """Whether the last failure was that no answer came at all."""
+        """Whether the last failed request got no response."""
         return self._was_unreachable
 
     async def run(self) -> None:
@@ -173,9 +173,9 @@ class Informer(Generic[T]):
                 await self._recover(error)
 
     async def _watch_again(self, position: str) -> None:
-        """Watch from where a watch ended, and look meanwhile whether the server is behind that place.
+        """Resume a watch, and concurrently check whether the server is behind its position.
 
-        Not before: a busy server, which ends watches, may take two seconds to tell its newest version.
+        Checking first would be slow: a busy server ends watches and can take two seconds to return its newest version.
         """
         looking = asyncio.create_task(self._look_back())
         watching = asyncio.create_task(self._watch(position))
@@ -190,7 +190,7 @@ class Informer(Generic[T]):
             await asyncio.gather(looking, watching, return_exceptions=True)
 
     async def _recover(self, error: Exception) -> None:
-        """Decide whether the place in the stream is lost, and pause."""
+        """Decide whether the watch position is lost, then back off."""
         self.errors += 1
         self._failures += 1
         retry_after = 0.0
@@ -199,7 +199,7 @@ class Informer(Generic[T]):
             retry_after = min(error.retry_after_seconds or 0.0, _LONGEST_RETRY_AFTER_SECONDS)
         is_unreachable = isinstance(error, Unreachable)
         if self._was_unreachable and not is_unreachable:
-            self._failures = 1  # the server is back, and its first word is often 410: don't wait as long again
+            self._failures = 1  # reset the backoff: a recovered server often responds with 410 first
         self._was_unreachable = is_unreachable
         # The API does not promise bookmarks. Only a list shows whether a silent watch has missed anything.
         is_silent = self.seconds_since_activity() >= self._idle_seconds
@@ -224,7 +224,7 @@ class Informer(Generic[T]):
         await asyncio.sleep(pause)
 
     async def _list(self) -> str:
-        """Take in a consistent list, page by page; return its resourceVersion. An expired page starts it anew."""
+        """Apply a consistent list page by page and return its resourceVersion. Restart if a page expires."""
         items: list[T] = []
         params: dict[str, str | int] = {**self._params, "limit": self._page_size}
         passed = self.store.resource_version
@@ -254,7 +254,7 @@ class Informer(Generic[T]):
             raise BrokenStream(f"no list: {error}") from error
 
     async def _newest_version(self, *, timeout_seconds: float = _LIST_SECONDS) -> int:
-        """Ask for the server's newest version, of whatever kind. Raises WentBack where the stream is past it."""
+        """Ask for the server's newest version, of whatever kind. Raises WentBack if the stream is past it."""
         passed = self.store.resource_version
         page = await self._page({**self._params, "limit": 1}, timeout_seconds=timeout_seconds)
         version = _number(page.metadata.resource_version)
@@ -262,16 +262,16 @@ class Informer(Generic[T]):
         return version
 
     async def _look_back(self) -> None:
-        """Raise WentBack where a watch from our place would say nothing, for as long as the server is behind it."""
+        """Raise WentBack if the server is behind the watch position, which would leave the watch silent."""
         try:
             await self._newest_version(timeout_seconds=_LOOK_BACK_SECONDS)
         except WentBack:
             raise
         except SandberthError as error:
-            LOG.debug("The newest version of %s is not known: %s", self.path, error)  # the watch tells why
+            LOG.debug("The newest version of %s is not known: %s", self.path, error)  # the watch logs the cause
 
     def _compare(self, version: int, passed: int) -> None:
-        """Compare what a consistent list says with what the stream had passed when it was asked for."""
+        """Compare a consistent list's version with the watch position at the time of the request."""
         if version < passed:
             raise WentBack(
                 f"The API server went back from version {passed} to {version} of {self.path}, "
@@ -307,7 +307,7 @@ class Informer(Generic[T]):
             await asyncio.sleep(watch_pause(1, self._rng))
 
     def _take(self, line: bytes) -> None:
-        """Take in one event of the watch and move the position past it."""
+        """Apply one event of the watch and move the position past it."""
         try:
             event = _EVENTS.decode(line)
             content = bytes(event.object)
@@ -329,7 +329,7 @@ class Informer(Generic[T]):
         self._position = header.resource_version
 
     def _decoded_or_known(self, content: bytes) -> T | None:
-        """Return the object, or the version of it that is known where this one cannot be decoded.
+        """Return the decoded object, or its cached version if decoding fails.
 
         The known version keeps a list from reporting the object as deleted.
         """
@@ -352,7 +352,7 @@ class Informer(Generic[T]):
 
 
 def _keeps_place(error: SandberthError) -> bool:
-    """Tell whether the watch may go on where it was: nothing was lost, the server just did not answer well."""
+    """Return whether the watch can resume at its position because no event was lost."""
     if isinstance(error, BrokenStream):
         return False
     return not isinstance(error, ApiError) or (error.is_transient and not error.gone)

@@ -1,4 +1,4 @@
-"""Where the API server is and how to log in, from a kubeconfig or from the pod's service account.
+"""Finds the API server and credentials in a kubeconfig or the pod's service account.
 
 The official client (`credentials.py`) loads the server, certificates, keys and token of a kubeconfig. Three things
 stay here. Several files are merged as by kubectl: the library takes the last current-context, kubectl the first. A
@@ -33,7 +33,7 @@ _UNSUPPORTED = ("auth-provider", "username", "password", "as", "as-groups", "as-
 
 
 class KubeconfigError(SandberthError):
-    """The kubeconfig cannot be used; `source` names the file or the place looked at."""
+    """The kubeconfig cannot be used. `source` names the file or location."""
 
     def __init__(self, source: str, message: str) -> None:
         super().__init__(f"{source}: {message}")
@@ -47,10 +47,10 @@ class TokenSource(Protocol):
         """Return the token to send, None for no token."""
 
     def reread(self) -> str | None:
-        """Return the token as it is now, after the server refused the last one."""
+        """Return the token as it is now, after the server rejected the last one."""
 
     def takes_long(self) -> bool:
-        """Return whether the next `token` asks a program, and not just memory or a small file."""
+        """Return whether the next `token` call runs a program."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class StaticToken:
     value: str | None = None
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}()"  # whoever logs an access logs no token
+        return f"{type(self).__name__}()"  # keeps the token out of logs
 
     def token(self) -> str | None:
         """Return the token."""
@@ -76,7 +76,7 @@ class StaticToken:
 
 
 class TokenFile:
-    """A token that something else renews in a file, such as the kubelet.
+    """A token in a file that another process renews, such as the kubelet.
 
     Read again every ten seconds: a projected token is valid for minutes after its successor was written. While the
     file cannot be read the last token stays.
@@ -117,7 +117,7 @@ class ClusterAccess:
     tls: ssl.SSLContext | None = None
     tokens: TokenSource = StaticToken()
     namespace: str = "default"
-    server_hostname: str | None = None  # what the certificate must be for, where that is not the URL's host
+    server_hostname: str | None = None  # expected certificate name, if not the URL's host
     proxy: str | None = None
 
 
@@ -160,7 +160,7 @@ def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.e
 def from_kubeconfig(*files: Path, context: str | None = None, load: Loader = credentials.load) -> ClusterAccess:
     """Return the cluster of `context`, by default the current one. Raises KubeconfigError.
 
-    Several files are one, as for kubectl: what stands in two of them is taken from the first.
+    Several files are merged as by kubectl: the first definition wins.
     """
     return _Kubeconfig({file: _document(file) for file in files}).access(context, load)
 
@@ -187,7 +187,7 @@ def _document(file: Path) -> Mapping[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """A context, cluster or user, and the file that it stands in: other files are named from there."""
+    """A context, cluster or user, with its file. Relative paths are resolved against that file."""
 
     file: Path
     name: Any
@@ -197,7 +197,7 @@ class _Entry:
         return self.fields.get(field)
 
     def static_fields(self) -> dict[str, Any]:
-        """Return the fields for `kubernetes.config`: none that is empty or changes later, and absolute paths."""
+        """Return the non-empty, unchanging fields for `kubernetes.config`, with absolute paths."""
         given = {key: value for key, value in self.fields.items() if value and key not in {"exec", "tokenFile"}}
         return given | {key: str(self.beside(given[key]).resolve()) for key in _FILE_FIELDS if key in given}
 

@@ -1,16 +1,16 @@
-"""Where a program of a Pod listens: kubelets and scrapes come to the Pod's own address, which may be one of IPv6."""
+"""Listening sockets for probes and scrapes, which may arrive at a Pod's IPv4 or IPv6 address."""
 
 import socket
 from contextlib import suppress
 
 
 def listening_socket(host: str, port: int) -> socket.socket:
-    """Return a socket that listens; port 0 takes any free one. Raises OSError where the port is taken.
+    """Return a listening socket; port 0 selects a free port. Raises OSError if the port is in use.
 
-    "::" is every address, of IPv6 and IPv4; of IPv4 alone where the machine has no IPv6.
+    "::" means all IPv6 and IPv4 addresses, or only IPv4 on a machine without IPv6.
     """
     if host == "::":
-        with suppress(OSError, ValueError):  # a port that is taken is told below
+        with suppress(OSError, ValueError):  # a port in use raises again below
             return socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
         host = "0.0.0.0"  # noqa: S104
     return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)

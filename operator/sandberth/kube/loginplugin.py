@@ -1,6 +1,6 @@
-"""Tokens from a program that the kubeconfig names (`user.exec`), as clouds log in: client-go's credential plug-ins.
+"""Runs client-go credential plugins (`user.exec` in a kubeconfig), which cloud providers use for login.
 
-Left out: certificates that such a program gives out, and programs that must ask a person.
+Client certificates from plugins and interactive plugins are not supported.
 Source: https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins
 """
 
@@ -30,22 +30,22 @@ _TOLD_OF_THE_CLUSTER = (
 
 
 class LoginError(SandberthError):
-    """The program gave no token."""
+    """The plugin returned no token."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoginCommand:
-    """What to run, and what it is told."""
+    """The plugin's command and input."""
 
     argv: tuple[str, ...]
     environment: Mapping[str, str]
     api_version: str
-    cluster: Mapping[str, Any] | None = None  # told to the program where it asks for it
+    cluster: Mapping[str, Any] | None = None  # passed to the plugin if requested
     hint: str = ""
 
     @classmethod
     def from_kubeconfig(cls, spec: Mapping[str, Any], folder: Path, cluster: Mapping[str, Any]) -> "LoginCommand":
-        """Return what `user.exec` asks for. Raises LoginError for what is not supported."""
+        """Return the command in `user.exec`. Raises LoginError for unsupported settings."""
         version = str(spec.get("apiVersion") or "")
         if version not in _VERSIONS:
             raise LoginError(f"exec.apiVersion is {version!r}; {' and '.join(_VERSIONS)} are supported")
@@ -67,7 +67,7 @@ class LoginCommand:
         )
 
     def run(self) -> tuple[str, float | None]:
-        """Return a token, and when it expires in seconds since 1970 if it does. Raises LoginError."""
+        """Return a token and its expiry as Unix time, if any. Raises LoginError."""
         spec = {"interactive": False} | ({} if self.cluster is None else {"cluster": dict(self.cluster)})
         asked = json.dumps({"apiVersion": self.api_version, "kind": "ExecCredential", "spec": spec})
         try:
@@ -102,7 +102,7 @@ class LoginCommand:
 
 
 class LoginToken:
-    """The token of a program, asked for again when it expires or is refused."""
+    """A plugin's token, renewed when it expires or is rejected."""
 
     def __init__(self, command: LoginCommand, clock: Callable[[], float] = time.time) -> None:
         self._command = command
@@ -111,15 +111,15 @@ class LoginToken:
         self._expires_at: float | None = None
 
     def token(self) -> str | None:
-        """Return the token, which is good for a minute at least unless the program gives out shorter ones."""
+        """Return a token that is valid for at least a minute, unless the plugin issues shorter ones."""
         return self.reread() if self.takes_long() else self._token
 
     def takes_long(self) -> bool:
-        """Return whether there is no token, or none that will do."""
+        """Return whether the token is missing or needs renewal."""
         expires_at = self._expires_at
         return self._token is None or (expires_at is not None and self._clock() >= expires_at - _EARLY_SECONDS)
 
     def reread(self) -> str | None:
-        """Return a token that the program gives now."""
+        """Run the plugin and return a new token."""
         self._token, self._expires_at = self._command.run()
         return self._token

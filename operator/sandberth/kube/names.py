@@ -16,7 +16,7 @@ NODECAPACITY_KIND: Final = "NodeCapacity"
 
 NAMESPACE: Final = "sandberth-system"
 FLAGS_CONFIGMAP: Final = "sandberth-flags"
-INVALID_FLAG: Final = "InvalidFlag"  # the reason of the Event about it
+INVALID_FLAG: Final = "InvalidFlag"  # an Event reason
 LOW_OVERCOMMIT: Final = "LowOvercommit"
 OPERATOR_SERVICE_ACCOUNT: Final = "sandberth-operator"
 OPERATOR_LEASE: Final = "sandberth-operator"
@@ -27,14 +27,14 @@ PREFIX: Final = "sandberth.dev/"
 ATTEMPT_LABEL: Final = f"{PREFIX}attempt"
 NOMINAL_CPU_ANNOTATION: Final = f"{PREFIX}nominal-cpu"
 NOMINAL_MEMORY_ANNOTATION: Final = f"{PREFIX}nominal-memory"
-NODE_NAME_ANNOTATION: Final = f"{PREFIX}node-name"  # the chosen node, where kube-scheduler binds
+NODE_NAME_ANNOTATION: Final = f"{PREFIX}node-name"  # the chosen node, if kube-scheduler binds the Pod
 NODE_UID_ANNOTATION: Final = f"{PREFIX}node-uid"
 GENERATION_ANNOTATION: Final = f"{PREFIX}generation"
 HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"  # of the operator's namespace
 
 
 class Phase(StrEnum):
-    """Where a Sandbox is in its life; Succeeded and Failed are final."""
+    """The lifecycle phase of a Sandbox. Succeeded and Failed are final."""
 
     PENDING = "Pending"
     STARTING = "Starting"
@@ -50,7 +50,7 @@ class Phase(StrEnum):
 
 
 class RunAs(StrEnum):
-    """The user of a Sandbox with `image`. The last is a default for a whole installation, and no value of the CRD."""
+    """The user of a Sandbox with `image`. The last value is an installation default that the CRD does not accept."""
 
     ROOT = "Root"
     NON_ROOT = "NonRoot"
@@ -58,10 +58,9 @@ class RunAs(StrEnum):
 
 
 class SandboxCondition(StrEnum):
-    """The conditions of a Sandbox, in the order in which status.conditions lists them.
+    """The conditions of a Sandbox, in the order of status.conditions.
 
-    The column Reason shows the first condition whose reason is not "Placed", so Finished, when it is there,
-    stands before Ready.
+    The Reason column shows the first condition whose reason is not "Placed", so Finished comes before Ready.
     """
 
     PLACED = "Placed"
@@ -122,7 +121,7 @@ class FreshReason(StrEnum):
 
 
 class SchedulableReason(StrEnum):
-    """Whether a node takes Sandboxes, and what keeps it from doing so."""
+    """Why a node is schedulable or not."""
 
     SCHEDULABLE = "Schedulable"
     NO_REPORT = "NoReport"

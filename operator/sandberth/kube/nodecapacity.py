@@ -29,21 +29,21 @@ class NodeCapacitySpec(ApiModel):
 
 
 class Report(ApiModel):
-    """One node's own account of itself, at one instant; totals and list are one snapshot.
+    """A node's report. Totals and list come from one snapshot.
 
-    Ordered by (NodeCapacity UID, epoch, sequence); `reported_at` is for people, no decision reads it.
+    Ordered by (NodeCapacity UID, epoch, sequence). `reported_at` is informational; no decision reads it.
     """
 
     epoch: int = Field(ge=0, strict=True)
     sequence: int = Field(ge=0, strict=True)
     interval_seconds: float = Field(ge=0.1, le=86_400, strict=True)
     complete: bool = Field(True, strict=True)
-    reported_at: Annotated[str, WithJsonSchema({"type": "string", "format": "date-time"})]  # whatever it says
+    reported_at: Annotated[str, WithJsonSchema({"type": "string", "format": "date-time"})]  # not validated
     node_uid: str = Field(alias="nodeUID")
     capacity: Amounts | None = None
     allocated: Amounts  # nominal sizes of sandboxes + effective requests of all other pods
     requested: Amounts | None = None  # effective requests of all pods
-    used: Amounts | None = None  # None: the usage is not known
+    used: Amounts | None = None  # None: the usage is unknown
     pods: int = Field(0, ge=0, strict=True)
     sandboxes: tuple[str, ...] = Field((), max_length=MAX_REPORTED_SANDBOXES)
 
@@ -54,10 +54,10 @@ class Report(ApiModel):
 
 
 class NodeCapacityView(ApiModel):
-    """What the operator believes the node holds."""
+    """The operator's accounting for the node."""
 
     accounted: Amounts
-    in_progress: int = Field(0, ge=0)  # created, not yet answered
+    in_progress: int = Field(0, ge=0)  # creates without a response yet
     unconfirmed: int = Field(0, ge=0)  # created, not in the last report
     sandboxes: int = Field(0, ge=0)
 
@@ -87,10 +87,10 @@ class NodeCapacity(ApiObject):
 
 
 def readable(obj: Mapping[str, Any]) -> tuple[NodeCapacity, str]:
-    """Return what can be read of a NodeCapacity, and in one line what cannot, by field; "" where all can.
+    """Return the readable part of a NodeCapacity, and one line that names the invalid fields ("" if none).
 
-    A report counts as a whole or not at all; the administrator's settings and the operator's own part do without the
-    fields that are wrong. Raises pydantic's ValidationError where the metadata cannot be read.
+    An invalid report is dropped completely. In the spec and the operator's part only invalid fields are dropped. Raises
+    pydantic's ValidationError for invalid metadata.
     """
     try:
         return NodeCapacity.from_object(obj), ""

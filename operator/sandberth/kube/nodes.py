@@ -66,12 +66,12 @@ _NAMED: Final = frozenset({"cpu", "memory", "ephemeral-storage", "pods"})
 
 
 def decode_node(content: bytes) -> Node:
-    """Return a Node in JSON, slim. Raises msgspec.MsgspecError on what is no Node."""
+    """Decode a slim Node from JSON. Raises msgspec.MsgspecError for invalid input."""
     return _NODE_DECODER.decode(content)
 
 
 def convert_node(document: Mapping[str, Any]) -> Node:
-    """Return a Node that is already decoded, slim. Raises msgspec.ValidationError on what is no Node."""
+    """Convert a decoded Node to a slim one. Raises msgspec.ValidationError for invalid input."""
     return msgspec.convert(document, Node)
 
 
@@ -82,7 +82,7 @@ def node_key(node: Node) -> Key:
 
 
 def node_facts(node: Node | Mapping[str, Any] | bytes) -> NodeFacts:
-    """Return what decides a placement on this Node."""
+    """Return the Node's facts that placement uses."""
     if isinstance(node, bytes):
         node = decode_node(node)
     elif not isinstance(node, Node):
@@ -111,7 +111,7 @@ def _allocatable(amounts: Mapping[str, str | int | float]) -> Allocatable:
 
 
 def _known(parse: Callable[[str | float], int], amount: str | float | None) -> int:
-    """Return the amount, 0 where the Node gives none or one that makes no sense: then it is never chosen."""
+    """Return the amount, or 0 if it is absent or invalid, so that the Node is never chosen."""
     if amount is None:
         return 0
     try:

@@ -1,4 +1,4 @@
-"""What the models of both kinds are built from: base class, metadata, quantities, timestamps, conditions.
+"""Shared parts of both CRD models: base class, metadata, quantities, timestamps, conditions.
 
 Models read objects that the API server has stored, so unknown fields are ignored and only the bounds a reader
 relies on are checked again; sizes of strings and maps are left to the CRDs.
@@ -50,7 +50,7 @@ AnyQuantity = Annotated[str, BeforeValidator(quantity_text), WithJsonSchema(INT_
 
 
 def bounded(read: Callable[[str], int], low: int, below: int, message: str) -> Callable[[str], str]:
-    """Return a check that a quantity, counted by `read`, lies in [low, below); `message` is the refusal."""
+    """Return a validator that rejects a quantity outside [low, below) with `message`. `read` parses it."""
 
     def check(text: str) -> str:
         try:
@@ -86,7 +86,7 @@ ConditionStatus = Literal["True", "False", "Unknown"]
 
 
 class Condition(ApiModel):
-    """One claim about an object, in the shape of metav1.Condition."""
+    """A metav1.Condition."""
 
     type: str
     status: ConditionStatus
@@ -106,7 +106,7 @@ def next_condition(
     message: str = "",
     generation: int | None = None,
 ) -> Condition:
-    """Return a condition as it is from now on; its transition time moves only when its value changes."""
+    """Return the updated condition. Its transition time changes only with its value."""
     status: ConditionStatus = "True" if value else "False"
     since = old.last_transition_time if old is not None and old.status == status else now
     return Condition(
@@ -120,7 +120,7 @@ def next_condition(
 
 
 class OwnerReference(ApiModel):
-    """Who an object belongs to; only `uid` identifies the owner, its name may have been reused."""
+    """An object's owner. Only `uid` identifies it, because names can be reused."""
 
     api_version: str
     kind: str
@@ -146,7 +146,7 @@ class ObjectMeta(ApiModel):
 
 
 class ApiObject(ApiModel):
-    """An object with metadata; the parts that everyone asks for are properties."""
+    """An object with metadata; common fields are properties."""
 
     metadata: ObjectMeta
 
@@ -165,7 +165,7 @@ class ApiObject(ApiModel):
 
     @property
     def uid(self) -> str:
-        """Return metadata.uid, the only identity; a name may come back as another object."""
+        """Return metadata.uid. Unlike the name, it is never reused."""
         return self.metadata.uid
 
     @property
@@ -175,7 +175,7 @@ class ApiObject(ApiModel):
 
     @property
     def deletion_timestamp(self) -> datetime | None:
-        """Return when the deletion was asked for, None while nobody did."""
+        """Return when deletion was requested, or None."""
         return self.metadata.deletion_timestamp
 
     def attempt_id(self, attempt: int) -> str:
@@ -193,7 +193,7 @@ def describe(error: ValidationError) -> str:
 
 
 def moment(text: str | None) -> datetime | None:
-    """Return an instant from the API's text; None for none, and for one beyond the years that there are here."""
+    """Parse an API timestamp. Return None if it is absent or out of range."""
     try:
         return datetime.fromisoformat(text) if text else None
     except ValueError:

@@ -1,4 +1,4 @@
-"""The operator's Pods as a command looks for them: which of them leads, and on which port it serves its page."""
+"""Finds the operator's leader Pod and its dashboard port for CLI commands."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -15,7 +15,7 @@ _HOST_NAME_LIMIT = 63  # a kernel's host name is cut to this, the name of a Pod 
 
 
 class NoOperatorPod(SandberthError):  # noqa: N818 - an answer, not a fault
-    """There is no Pod of the operator that could be asked."""
+    """No operator Pod is available."""
 
 
 def leading_pod(pods: Iterable[Object], lease: Object | None) -> Object:
@@ -40,13 +40,13 @@ def leading_pod(pods: Iterable[Object], lease: Object | None) -> Object:
 
 
 def page_port(pod: Object) -> int:
-    """Return the port that a Pod's operator serves its page on, 0 where it is switched off."""
+    """Return the dashboard port of an operator Pod, or 0 if the dashboard is disabled."""
     text = setting_of(pod["spec"], PAGE_OPTION, PAGE_VARIABLE)
     return int(text) if text.isdecimal() else 0
 
 
 def setting_of(pod_spec: Object, option: str, variable: str) -> str:
-    """Return what the operator in a Pod is given for an option, on its command line or by its variable; "" for none."""
+    """Return an option's value from an operator Pod's arguments or environment, or "" if unset."""
     for container in pod_spec["containers"]:
         words = [*(container.get("command") or ()), *(container.get("args") or ())]
         if "operator" in words:

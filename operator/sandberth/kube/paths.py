@@ -12,7 +12,7 @@ JSON_PATCH: Final = "application/json-patch+json"
 
 
 class InvalidNameError(SandberthError, ValueError):
-    """A name that would address something else than one object, such as the whole collection."""
+    """A name that would not address a single object, but for example the whole collection."""
 
 
 def path_of(

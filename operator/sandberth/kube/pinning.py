@@ -1,8 +1,8 @@
-"""Holding a Pod that kube-scheduler binds to the node that was chosen for it.
+"""Pins a Pod that kube-scheduler binds to the chosen node.
 
-Required node affinity by name does it, as for the Pods of a DaemonSet. Topology spread needs care: kube-scheduler
-counts only the nodes that a Pod's own selector and affinity admit (`nodeAffinityPolicy: Honor`), so a pin alone would
-leave one domain to count, and any spread would do.
+The pin is a required node affinity by name, as for DaemonSet Pods. For topology spread, kube-scheduler counts only
+nodes that match the Pod's selector and affinity (`nodeAffinityPolicy: Honor`). A pin alone would therefore leave one
+domain and satisfy any spread.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,10 +16,10 @@ _STRONGEST = 100  # the largest weight of a preference
 
 
 def pin(pod_spec: dict[str, Any], node_name: str, *, selects_nodes: bool) -> None:
-    """Have kube-scheduler bind this Pod to this node or, where that would undo a topology spread, prefer it.
+    """Require this node, or only prefer it if a requirement would disable a topology spread.
 
-    `selects_nodes`: a node selector or required affinity applies to the Pod, its own or its RuntimeClass's. Without
-    one, all nodes count for the spread, which can be said (`Ignore`). With one, that cannot be said beside a pin.
+    `selects_nodes` means that the Pod or its RuntimeClass has a node selector or required affinity. Without one, the
+    policy `Ignore` makes all nodes count for the spread. With one, no policy can ignore only the pin.
     """
     constraints = pod_spec.get("topologySpreadConstraints")
     if not isinstance(constraints, list) or not any(map(_counts_admitted_nodes, constraints)):
@@ -43,7 +43,7 @@ def _counts_admitted_nodes(constraint: Any) -> bool:
 
 
 def _require(pod_spec: dict[str, Any], node_name: str) -> None:
-    """Add the pin to each term: of the terms one must match, within a term everything."""
+    """Add the pin to each term, because terms are ORed and their requirements ANDed."""
     affinity, node_affinity = _affinity_of(pod_spec)
     required = node_affinity.get(_REQUIRED)
     terms: list[Mapping[str, Any]] = [{}] if required is None else _not_empty(required["nodeSelectorTerms"])
@@ -56,14 +56,14 @@ def _require(pod_spec: dict[str, Any], node_name: str) -> None:
 
 
 def _not_empty(terms: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Leave out the terms that say nothing: they match no node, and with a pin in them they would."""
+    """Drop empty terms. They match no node, but would match once pinned."""
     return [term for term in terms if term.get("matchExpressions") or term.get("matchFields")]
 
 
 def _prefer(pod_spec: dict[str, Any], node_name: str) -> None:
     affinity, node_affinity = _affinity_of(pod_spec)
     wishes = node_affinity.get(_PREFERRED) or []
-    if isinstance(wishes, list):  # else the server says what is wrong with it
+    if isinstance(wishes, list):  # otherwise the API server reports the error
         wish = {"weight": _STRONGEST, "preference": {"matchFields": [_named(node_name)]}}
         node_affinity[_PREFERRED] = [*wishes, wish]
     pod_spec["affinity"] = {**affinity, "nodeAffinity": node_affinity}

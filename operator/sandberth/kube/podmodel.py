@@ -1,4 +1,4 @@
-"""The fields of a Pod that are decoded at all: what is not named here is skipped on the wire."""
+"""The Pod fields that are decoded. All others are skipped."""
 
 import msgspec
 
@@ -10,7 +10,7 @@ class _Slim(msgspec.Struct, rename="camel", gc=False):
 
 
 class OwnerReference(_Slim):
-    """Who owns an object; at most one owner is its controller."""
+    """An object's owner. At most one owner is its controller."""
 
     uid: str = ""
     kind: str = ""
@@ -101,7 +101,7 @@ class ContainerState(_Slim):
 
 
 class ContainerStatus(_Slim):
-    """What the kubelet says of one container."""
+    """The status of one container."""
 
     name: str = ""
     restart_count: int = 0

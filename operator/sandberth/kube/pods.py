@@ -1,7 +1,7 @@
-"""Pods, reduced to what Sandberth acts on.
+"""Pods, reduced to the fields that Sandberth uses.
 
-`PodFacts` is what the cache keeps of a pod: no labels, no annotations, no containers. A cluster's pods are the
-hottest stream there is, so this and `sandberth.kube.podmodel` are slim on purpose.
+The cache keeps `PodFacts`, without labels, annotations or containers. Pods produce the most events, so this module and
+`sandberth.kube.podmodel` stay slim.
 """
 
 import sys
@@ -42,7 +42,7 @@ class PodSpecError(SandberthError):
 
 
 class PodFacts(msgspec.Struct, frozen=True):
-    """One version of one pod. Text that is absent is ""; None stands where absence means something.
+    """One version of one pod. Absent text is "", or None if the absence has a meaning.
 
     `attempt_id` and `owner_uid` are None unless a Sandbox controls the pod. `ran` stays true once any container, init
     ones included, has run. Times are the API's own texts.
@@ -52,13 +52,13 @@ class PodFacts(msgspec.Struct, frozen=True):
     name: str
     namespace: str
     resource_version: int
-    # Where it is bound. Before kube-scheduler has bound it: of a Sandbox's Pod the node that was chosen for it, of
-    # others the one on which kube-scheduler preempted Pods to make room for it, or "".
+    # The bound node. Before binding: the chosen node for a Sandbox's Pod; for other Pods the node nominated by
+    # preemption, or "".
     node_name: str
-    node_uid: str  # the Node that the pod was made for, as the operator wrote it; "" where it was bound to another
+    node_uid: str  # of the Node that the operator chose; "" if the pod was bound to another
     attempt_id: str | None
     owner_uid: str | None
-    nominal: Resources  # as the operator wrote it; what it did not write is the effective request's
+    nominal: Resources  # as written by the operator; missing values come from the effective request
     generation: int | None  # of the Sandbox that the pod was made from
     requests: Requests
     phase: str
@@ -68,7 +68,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     ready: bool
     reason: str
     message: str
-    started_at: str | None  # the first container start that is known, of the present incarnations
+    started_at: str | None  # earliest known start among the current container instances
     finished_at: str | None  # the last container's end, in a terminal phase
     restarts: int  # summed over all containers
     waiting_reason: str
@@ -81,11 +81,11 @@ class PodFacts(msgspec.Struct, frozen=True):
     bound: bool = True
     exit_container: str = ""  # whose exit code that is, in a pod with several containers
     ended: str = ""  # which containers have ended in a Pod that has not, and how
-    unschedulable: str | None = None  # what kube-scheduler says of a pod that it tried to bind and could not
+    unschedulable: str | None = None  # kube-scheduler's message if it could not bind the pod
 
     @property
     def terminal(self) -> bool:
-        """Whether the kubelet has given the pod's room back for good."""
+        """Whether the kubelet has permanently freed the pod's capacity."""
         return self.phase in _TERMINAL
 
     def disowned(self) -> "PodFacts":
@@ -100,12 +100,12 @@ _POD_DECODER = msgspec.json.Decoder(Pod)
 
 
 def decode_pod(content: bytes) -> PodFacts:
-    """Return the facts of a pod in JSON. Raises msgspec.MsgspecError or ValueError on what is no pod."""
+    """Return the facts of a pod in JSON. Raises msgspec.MsgspecError or ValueError for invalid input."""
     return pod_facts(_POD_DECODER.decode(content))
 
 
 def convert_pod(document: Mapping[str, Any]) -> PodFacts:
-    """Return the facts of a pod that is already decoded, such as the answer to a create."""
+    """Return the facts of a pod that is already decoded, such as the response to a create."""
     return pod_facts(msgspec.convert(document, Pod))
 
 
@@ -177,7 +177,7 @@ def _unschedulable(scheduled: Condition | None) -> str | None:
 
 
 def _controlling_sandbox(references: Iterable[OwnerReference] | None, name: str) -> str | None:
-    # A Sandbox's Pod has its name; a copy of that Pod under another name is somebody else's.
+    # A Sandbox's Pod has its name, so a copy under another name does not belong to it.
     for reference in references or ():
         if reference.controller:
             group, _, _ = reference.api_version.partition("/")
@@ -187,7 +187,7 @@ def _controlling_sandbox(references: Iterable[OwnerReference] | None, name: str)
 
 
 def _attempt_id(owner_uid: str | None, labels: Mapping[str, str]) -> str | None:
-    # Whoever may write a Pod may write this label: the ID of another Sandbox's attempt is none of this Pod's.
+    # Any Pod author can set this label, so another Sandbox's attempt ID is ignored.
     attempt_id = labels.get(names.ATTEMPT_LABEL)
     return attempt_id if owner_uid and attempt_id and attempt_id.startswith(f"{owner_uid}.") else None
 
@@ -200,7 +200,7 @@ def _nominal(annotations: Mapping[str, str], requested: Resources) -> Resources:
 
 
 def _amount(parse: Callable[[str], int], text: str | None, below: int, otherwise: int) -> int:
-    """Return what an annotation says; one that is absent or makes no sense as a Sandbox's size says nothing."""
+    """Return an annotation's amount. An absent annotation or an invalid Sandbox size is ignored."""
     if text is None:
         return otherwise
     try:
@@ -258,7 +258,7 @@ def _ports(ports: Iterable[ContainerPort]) -> Iterator[Port]:
 
 
 def _waiting(containers: Iterable[ContainerStatus]) -> Waiting | None:
-    """Return the first wait for a cause worth telling, else the first wait."""
+    """Return the first waiting state with an informative reason, else the first waiting state."""
     waits = [item.state.waiting for item in containers if item.state and item.state.waiting]
     telling = (wait for wait in waits if wait.reason not in ORDINARY_WAITS)
     return next(telling, waits[0] if waits else None)

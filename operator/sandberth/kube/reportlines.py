@@ -6,7 +6,7 @@ Standard library only: a reporter writes them, and the process on every node sta
 from typing import Final, NamedTuple
 
 MAX_REPORTED_SANDBOXES: Final = 2000
-MAX_AMOUNT: Final = 2**63 - 1  # where Kubernetes ends, too
+MAX_AMOUNT: Final = 2**63 - 1  # the Kubernetes limit
 _DIGITS: Final = 19
 _SHOWN: Final = 128
 
@@ -20,7 +20,7 @@ class ReportedSandbox(NamedTuple):
 
 
 def parse_line(line: str) -> ReportedSandbox:
-    """Return what `<attempt id> <cpu in m> <memory in bytes>` says.
+    """Parse `<attempt id> <cpu in m> <memory in bytes>`.
 
     Raises ValueError with the line in its text: a list with one bad entry is not a complete list.
     """

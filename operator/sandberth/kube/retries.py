@@ -1,16 +1,16 @@
-"""What is done about a request that failed: one policy for each class of answer, whoever asked, whatever for.
+"""Failure classes and backoff for all requests.
 
-| class | answers | carried out? | what follows |
+| class | responses | executed? | action |
 |---|---|---|---|
-| refused | 400, 403, 404, 413, 422 and other 4xx: quota, policy, rights, schema | no | told in the status, room given back, tried again when the cause changes, and with long pauses |
-| moved on | 409 Conflict: the object has changed, or is another one by now | no | read anew, and decided anew |
-| busy | 401, 408, 429, 5xx, webhooks that do not answer | perhaps | the same request again; Retry-After is honoured |
-| unanswered | no answer, half of one, or one that is no object | perhaps | the same request again |
+| refused | 400, 403, 404, 413, 422, other 4xx: quota, policy, RBAC, schema | no | report in status, free capacity |
+| moved on | 409 Conflict: the object changed or was replaced | no | read and decide again |
+| busy | 401, 408, 429, 5xx, unresponsive webhooks | maybe | repeat the request, honouring Retry-After |
+| unanswered | none, incomplete, or not an object | maybe | repeat the request |
 
-"The same again" is safe because every write names what it is about: a create its name, a delete its UID, a status the
-version. 409 AlreadyExists is no failure but an answer to a create: whose Pod it is, a read tells.
-Pauses double for each failure in a row of one object, with jitter, so no rate grows with the number of failures.
-"""  # noqa: E501 - a table
+A rejected request is retried when its cause changes, and after long delays. Repeating is safe because a create carries
+a name, a delete a UID, and a status write a version. 409 AlreadyExists is not a failure: a read shows the Pod's owner.
+Delays double with each consecutive failure of an object, with jitter, so failures do not raise the request rate.
+"""
 
 from enum import StrEnum
 from random import Random
@@ -19,7 +19,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 
 EQUAL_JITTER = (0.5, 1.0)  # never exceeds the longest delay
-_LONGEST_RETRY_AFTER_SECONDS = 60.0  # whoever asks for more (a proxy, by mistake) would park a Sandbox for ever
+_LONGEST_RETRY_AFTER_SECONDS = 60.0  # a misconfigured proxy must not stall a Sandbox forever
 
 
 class Failure(StrEnum):
@@ -31,7 +31,7 @@ class Failure(StrEnum):
     UNANSWERED = "unanswered"
 
 
-# Class -> the first and the longest pause in seconds. After an outage nobody waits longer than the last two.
+# Class -> first and longest delay in seconds. After an outage the longest retry delay is 8 s (the last two rows).
 _PAUSES = {
     Failure.REFUSED: (1.0, 60.0),
     Failure.MOVED_ON: (0.1, 4.0),
@@ -61,7 +61,7 @@ def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
     asked_for = retry_after_seconds(error)
     if not asked_for:
         return pause
-    # Not all at once: the server has told many the same.
+    # Jitter, because the server sent the same delay for many requests.
     return max(pause, min(asked_for, _LONGEST_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
 
 
@@ -93,12 +93,12 @@ def retry_after_seconds(error: Exception) -> float:
 
 
 class Outcome(StrEnum):
-    """What became of a create."""
+    """The result of a create."""
 
     CREATED = "created"
-    EXISTS = "exists"  # the name is taken: by our own earlier try, or by somebody else
+    EXISTS = "exists"  # created by an earlier try or by another client
     REFUSED = "refused"  # definitely not created
-    UNKNOWN = "unknown"  # perhaps created: only the same create, sent again, tells
+    UNKNOWN = "unknown"  # maybe created; only repeating the create resolves it
 
 
 def outcome_of(error: SandberthError) -> Outcome:

@@ -1,6 +1,6 @@
-"""Sandboxes as the API server stores them; `crds/sandboxes.sandberth.dev.yaml` is the same schema by hand.
+"""Models of stored Sandboxes. `crds/sandboxes.sandberth.dev.yaml` is the same schema, maintained by hand.
 
-What a pod template may hold is not judged here: see `template.py`.
+`template.py` validates pod templates.
 """
 
 import re
@@ -108,7 +108,7 @@ class TemplateMetadata(ApiModel):
 
 
 class PodTemplate(ApiModel):
-    """A whole pod spec, passed on to the Pod; only what Sandberth must decide itself is refused in it."""
+    """A pod spec that is passed on to the Pod. Only fields that Sandberth must decide are rejected."""
 
     metadata: TemplateMetadata = TemplateMetadata()
     spec: dict[str, Any]
@@ -140,7 +140,7 @@ class SandboxResources(ApiModel):
 
 
 class PlacementWishes(ApiModel):
-    """Where the Sandbox may run (selector, architecture) and would like to (preferredNode)."""
+    """Node requirements (selector, architecture) and the preferred node."""
 
     node_selector: dict[str, str] = Field(default_factory=dict)
     preferred_node: str | None = None
@@ -148,7 +148,7 @@ class PlacementWishes(ApiModel):
 
 
 class Lifetime(ApiModel):
-    """When the Sandbox ends and its object goes; the one part that may change after placement."""
+    """When the Sandbox ends and is deleted. Only this part may change after placement."""
 
     shutdown_time: AwareDatetime | None = None
     ttl_seconds_after_finished: int | None = Field(None, ge=0, le=_YEAR_SECONDS)
@@ -189,7 +189,7 @@ class SandboxSpec(ApiModel):
 
     @property
     def fingerprint(self) -> int:
-        """A number that another spec does not share within this process, unless they differ in their lifetime alone."""
+        """A number that identifies this spec within the process, ignoring the lifetime."""
         return hash(self.model_dump_json(exclude={"lifetime"}))
 
     def _has_shorthand(self) -> bool:
@@ -239,7 +239,7 @@ class Decision(ApiModel):
 
 
 def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:
-    """Return a decision, None for what is none: the API server does not check this field."""
+    """Return the decision, or None if invalid. The API server does not validate this field."""
     try:
         decision: Decision | None = read(value)
     except ValidationError:
@@ -248,7 +248,7 @@ def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | N
 
 
 class SandboxStatus(ApiModel):
-    """What the operator knows; `node_name` None means not placed, or waiting for a new place."""
+    """The status that the operator writes. `node_name` is None while the Sandbox waits for a node."""
 
     phase: Phase | None = None
     conditions: tuple[Condition, ...] = ()

@@ -1,7 +1,7 @@
-"""What one stream of objects has shown so far: the newest state of every UID, and who wants to hear of changes.
+"""Cache of one object stream: the newest state of every UID, with change listeners.
 
-Every source enters through `observe` (events, and answers to own writes) or `replace` (lists), in any order and any
-number of times; a state that is not newer than what was seen is dropped. There is no I/O and no `await` here.
+`observe` takes events and write responses, and `replace` takes lists. Any order and repetition is safe, because stale
+states are dropped. The module has no I/O and no `await`.
 """
 
 import logging
@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
-Listener = Callable[[T | None, T | None], object]  # what it returns is not looked at
+Listener = Callable[[T | None, T | None], object]  # the result is ignored
 
 LOG = logging.getLogger(__name__)
-_TOMBSTONES = 8_192  # half a minute of 300 deletions a second: what is stale arrives long before
+_TOMBSTONES = 8_192  # 30 s at 300 deletions a second; stale events arrive much sooner
 
 
 class Key(NamedTuple):
@@ -30,7 +30,7 @@ def attribute_key(item: Any) -> Key:
 
 
 def mapping_key(item: Any) -> Key:
-    """Return the key of a Kubernetes object as decoded from JSON; namespace is "" where it has none."""
+    """Return the key of a Kubernetes object as decoded from JSON; namespace is "" if it has none."""
     metadata = item["metadata"]
     return Key(metadata["uid"], metadata.get("namespace") or "", metadata["name"], int(metadata["resourceVersion"]))
 
@@ -38,8 +38,8 @@ def mapping_key(item: Any) -> Key:
 class Store(Generic[T]):
     """The newest known state of each object, keyed by UID.
 
-    Listeners get (old, new) synchronously and in order: (None, new) for the first sight of a UID, (old, None) when
-    it is gone. A listener that raises is logged and counted; the state and the other listeners go on.
+    Listeners get (old, new) synchronously and in order: (None, new) for a new UID, (old, None) for a deletion. A
+    listener's exception is logged and counted. It affects neither the state nor other listeners.
     """
 
     def __init__(self, key: Callable[[T], Key] = attribute_key, *, tombstones: int = _TOMBSTONES) -> None:
@@ -81,7 +81,7 @@ class Store(Generic[T]):
         return self._key(item)
 
     def has_seen(self, key: Key) -> bool:
-        """Return whether this state, or a later one of the same object (its end included), was taken in."""
+        """Return whether this state, or a later one of the same object (its end included), was applied to the cache."""
         return key.resource_version <= self._seen_version(key.uid)
 
     def subscribe(self, listener: Listener[T]) -> None:
@@ -93,10 +93,10 @@ class Store(Generic[T]):
         self._passed = max(self._passed, resource_version)
 
     def observe(self, item: T, *, deleted: bool = False, in_stream: bool = True) -> None:
-        """Take in one state, whatever its source; stale and repeated ones have no effect.
+        """Apply one state from any source. Stale and repeated states have no effect.
 
-        Pass `in_stream=False` for what did not come in the order of the stream (the answer to an own write): it says
-        nothing about what the stream has passed.
+        Pass `in_stream=False` for a state from outside the stream, such as a write response, so that the stream
+        position does not advance.
         """
         key = self._key(item)
         if deleted:
@@ -107,7 +107,7 @@ class Store(Generic[T]):
             self.bookmark(key.resource_version)
 
     def end(self, key: Key) -> None:
-        """Take in that an object is gone, where its last state is not looked at."""
+        """Record a deletion without reading the object's last state."""
         known = self._versions.get(key.uid)
         if known is None:
             self._add_tombstone(key.uid, key.resource_version)
@@ -115,7 +115,7 @@ class Store(Generic[T]):
             self._remove(key.uid, key.resource_version)
 
     def revise(self, item: T) -> None:
-        """Have the known state of an object read otherwise: for what it means depends on other objects too."""
+        """Replace the cached state of an object whose meaning also depends on other objects."""
         key = self._key(item)
         old = self._items.get(key.uid)
         if old is not None and self._versions[key.uid] == key.resource_version:
@@ -123,9 +123,9 @@ class Store(Generic[T]):
             self._tell(old, item)
 
     def replace(self, items: Iterable[T], resource_version: int) -> None:
-        """Take in a complete list read at `resource_version`.
+        """Apply a complete list read at `resource_version`.
 
-        What the list lacks is gone, unless its known state is newer than the list.
+        Objects missing from the list are removed, unless their cached state is newer than the list.
         """
         states = [(self._key(item), item) for item in items]
         listed = {key.uid for key, _ in states}
@@ -142,7 +142,7 @@ class Store(Generic[T]):
         holder = self._uids.get((key.namespace, key.name))
         if holder is not None and holder != key.uid:
             if key.resource_version < self._versions[holder]:
-                # The name has a younger holder, so this object was gone before it came.
+                # A newer object has the name, so this one is already deleted.
                 self._add_tombstone(key.uid, key.resource_version)
                 return
             self._remove(holder, key.resource_version)

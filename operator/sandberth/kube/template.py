@@ -1,7 +1,7 @@
-"""What a Sandbox may not ask for, what needs kube-scheduler, and which wishes are not scored.
+"""Finds template fields that are forbidden, need kube-scheduler, or are not scored.
 
-The admission policies refuse most of it at apply; this is the second look, for objects that were stored while a
-policy was missing. What the API server's own validation of a Pod finds (typos, bad fields) is left to it.
+The admission policies reject most forbidden fields. This second check covers objects stored while a policy was missing.
+Typos and invalid fields are left to the API server's Pod validation.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -44,7 +44,7 @@ def refusals(spec: SandboxSpec, allowed_host_features: frozenset[str] = frozense
 
 
 def sandbox_refusals(sandbox: Sandbox, allowed_host_features: frozenset[str] = frozenset()) -> list[str]:
-    """Return `refusals` of the spec, and the Sandbox's own labels and annotations that are Sandberth's."""
+    """Return `refusals` of the spec, plus any reserved labels and annotations on the Sandbox."""
     return [
         *refusals(sandbox.spec, allowed_host_features),
         *_reserved_keys("metadata", sandbox.labels, sandbox.annotations),
@@ -89,7 +89,7 @@ def claims_of(spec: SandboxSpec) -> list[str]:
 
 
 def ignored_preferences(spec: SandboxSpec) -> list[str]:
-    """Return the template's wishes that the score does not count, for the message of the condition Placed."""
+    """Return the template's preferences that the score ignores, for the message of the Placed condition."""
     if spec.pod_template is None:
         return []
     pod = spec.pod_template.spec
@@ -108,7 +108,7 @@ def ignored_preferences(spec: SandboxSpec) -> list[str]:
 
 
 def _host_features(pod: Mapping[str, Any]) -> list[str]:
-    # The order of HOST_FEATURES; a field of the wrong type counts as set, the server refuses it anyway.
+    # The order of HOST_FEATURES; a field of the wrong type counts as set, the server rejects it anyway.
     found = [feature for feature in ("hostNetwork", "hostPID", "hostIPC") if pod.get(feature)]
     if any(volume.get("hostPath") is not None for volume in _mappings(pod.get("volumes"))):
         found.append("hostPath")

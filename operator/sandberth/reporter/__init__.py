@@ -1,1 +1,1 @@
-"""The reporters: what each node holds, written to its NodeCapacity."""
+"""Reporters write each node's allocations and usage to its NodeCapacity."""

@@ -16,7 +16,7 @@ from sandberth.reporter.settings import ReporterSettings
 
 
 def run_process(settings: ReporterSettings, *, kubeconfig: Path | None, host: str, port: int) -> NoReturn:
-    """Report until SIGTERM or SIGINT, then leave with exit code 0."""
+    """Report until SIGTERM or SIGINT, then exit with code 0."""
     set_up_logging()
     logging.getLogger("aiohttp").setLevel(logging.WARNING)
     sys.exit(uvloop.run(_run(settings, kubeconfig, host, port)))

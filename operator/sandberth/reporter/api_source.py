@@ -1,7 +1,7 @@
-"""One process that reports many nodes, from the API server's own view of their pods.
+"""Reports many nodes from one process, using the Pods in the API server.
 
-For clusters where nobody may run a DaemonSet, and for test beds without kubelets. It knows what the API knows: a pod
-that a kubelet still runs after a forced deletion is not in these reports.
+It serves clusters that allow no DaemonSet and local clusters without kubelets. Its reports miss force-deleted pods that
+a kubelet still runs.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ from sandberth.reporter.usage import NodeMetrics
 from sandberth.reporter.writing import HttpReportApi, Outcome, Writer
 
 LOG = logging.getLogger(__name__)
-# Reports under way at once: few, so that a create does not queue behind them at the API server, and no fewer than it
-# takes to be through within an interval of 20 s where an answer takes 80 ms.
+# Concurrent reports: few, so that creates do not queue behind them at the API server, but enough to finish within a 20
+# s interval at 80 ms per response.
 _FEWEST_AT_ONCE = 4
 _NODES_TO_EACH = 250
 _LONGEST_REQUEST_SECONDS = 10.0
@@ -59,13 +59,13 @@ class ApiReporter:
         self._client = client
         self._request_seconds = request_seconds
         self._metrics = NodeMetrics(client, request_seconds)
-        self._failing: dict[str, str] = {}  # node -> why its last report did not get through
+        self._failing: dict[str, str] = {}  # node -> why its last report failed
         self._is_held_back = False
         self.capacities.store.subscribe(self._capacity_changed)
         self.nodes.store.subscribe(self._node_changed)
 
     def not_alive(self) -> str | None:
-        """Return why only a restart would help: the stream of pods is silent for too long."""
+        """Return why a restart is needed: the Pod watch has been silent for too long."""
         silence = self.pods.seconds_since_activity()
         return f"the stream of pods has been silent for {silence:.0f} s" if silence > _DEAD_SECONDS else None
 
@@ -83,7 +83,7 @@ class ApiReporter:
         return self.pods.is_synced and self.nodes.is_synced and self.capacities.is_synced
 
     def trigger(self) -> None:
-        """Report all nodes now, and start the interval anew from there."""
+        """Report all nodes now and restart the interval."""
         self.schedule.trigger()
 
     async def run(self) -> None:
@@ -121,7 +121,7 @@ class ApiReporter:
             self.schedule.wake()
 
     def _reportable(self) -> list[tuple[Capacity, Node]]:
-        """Return each NodeCapacity that belongs to the Node that has its name now, and is ours to report."""
+        """Return the NodeCapacities that belong to their current Node and that no other reporter has taken over."""
         found = []
         for capacity in self.capacities.store:
             node = self.nodes.store.by_name("", capacity.name)
@@ -143,7 +143,7 @@ class ApiReporter:
         if not due:
             return
         if self.settings.usage is UsageSource.METRICS and (slots is None or 0 in slots):
-            await self._metrics.refresh()  # once an interval, also where the nodes are spread over it
+            await self._metrics.refresh()  # once per interval, even with staggered reports
         before = dict(self._failing)
         places = asyncio.Semaphore(max(_FEWEST_AT_ONCE, len(due) // _NODES_TO_EACH))
         await _all(self._report(capacity, node, places) for capacity, node in due)
@@ -188,8 +188,8 @@ class ApiReporter:
         )
 
     def _holds_back(self) -> bool:
-        """Return whether the pods known are too old: a report that is late says more than one that is wrong."""
-        # A stream that is refused is not silent, and knows no more than one that is.
+        """Return whether the cached pods are too old to report. A late report is better than a wrong one."""
+        # A rejected watch is not silent, but its cache is just as stale.
         age = max(self.pods.seconds_since_activity(), self.pods.seconds_blind())
         held_back = age > _SILENT_SECONDS
         if held_back and not self._is_held_back:
@@ -200,7 +200,7 @@ class ApiReporter:
         return held_back
 
     def _tell_changes(self, before: dict[str, str]) -> None:
-        """Log which nodes began to fail and which are well again, in one line each."""
+        """Log the newly failing nodes and the recovered nodes, in one line each."""
         fallen = [name for name in self._failing if name not in before]
         risen = [name for name in before if name not in self._failing]
         if fallen:

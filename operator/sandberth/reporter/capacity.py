@@ -1,6 +1,6 @@
-"""NodeCapacities as a reporter needs them: whose they are and how far their reports have come.
+"""NodeCapacities reduced to their owner and report version.
 
-The lists of sandboxes in them are not kept: every own report comes back as an event.
+Sandbox lists are not kept, because every report comes back as a watch event.
 """
 
 import msgspec
@@ -42,7 +42,7 @@ class _NodeCapacity(_Slim):
 
 
 class Capacity(msgspec.Struct, frozen=True, gc=False):
-    """One version of one NodeCapacity; epoch and sequence are 0 where it holds no report."""
+    """One version of one NodeCapacity; epoch and sequence are 0 if it holds no report."""
 
     uid: str
     name: str
@@ -57,7 +57,7 @@ _DECODER = msgspec.json.Decoder(_NodeCapacity)
 
 
 def decode_capacity(content: bytes) -> Capacity:
-    """Return what is kept of a NodeCapacity in JSON. Raises msgspec.MsgspecError or ValueError on what is none."""
+    """Decode a slim NodeCapacity from JSON. Raises msgspec.MsgspecError or ValueError for invalid input."""
     decoded = _DECODER.decode(content)
     metadata = decoded.metadata
     report = decoded.status.report if decoded.status else None

@@ -1,4 +1,4 @@
-"""What one kubelet says of its node: its pods, and what the node uses.
+"""Reads a node's pods and usage from its kubelet.
 
 The kubelet's own endpoints, with fine-grained rights (Kubernetes 1.33): /pods and /runningpods/ need nodes/pods,
 /stats/summary needs nodes/stats. Nothing here needs nodes/proxy, which would also run commands in pods.
@@ -32,7 +32,7 @@ _RIGHTS: Final = {PODS_PATH: "nodes/pods", RUNNING_PATH: "nodes/pods", STATS_PAT
 
 
 class KubeletError(SandberthError):
-    """The kubelet gave no answer that a report can be made from; `cause` is the kind of trouble, the same each time."""
+    """The kubelet returned no usable response. `cause` is a stable category."""
 
     def __init__(self, cause: str, message: str) -> None:
         super().__init__(f"the kubelet: {message}")
@@ -40,7 +40,7 @@ class KubeletError(SandberthError):
 
 
 class KubeletPods(NamedTuple):
-    """The pods of the node at one instant; `unreadable` are those that are not among them."""
+    """A snapshot of the node's pods. `unreadable` describes those that were skipped."""
 
     pods: tuple[PodFacts, ...]
     unreadable: tuple[str, ...]
@@ -96,28 +96,28 @@ _SUMMARY_DECODER = msgspec.json.Decoder(_Summary)
 
 
 class Kubelet:
-    """The kubelet of one node. Every method raises KubeletError where it gave no whole answer."""
+    """The kubelet of one node. Methods raise KubeletError without a complete response."""
 
     def __init__(self, connection: Connection, *, pod_uid: str = "") -> None:
         self._connection = connection
         self._pod_uid = pod_uid
 
     async def pods(self) -> KubeletPods:
-        """Return every pod that the kubelet holds, ended and refused ones included, static ones once.
+        """Return all of the kubelet's pods, including ended and rejected ones. Static pods appear once.
 
-        With a `pod_uid`, the reporter's own, a list without it is an error: a kubelet that has just started answers
-        before it knows its pods.
+        A list without the reporter's own `pod_uid` is an error, because a starting kubelet responds before it knows its
+        pods.
         """
         return read_pods(await self._get(PODS_PATH), self._pod_uid)
 
     async def running(self) -> frozenset[str]:
-        """Return the UIDs of the pods of which containers run, also of those that the kubelet lists no more."""
+        """Return the UIDs of pods with running containers, including pods that the kubelet no longer lists."""
         return read_running(await self._get(RUNNING_PATH))
 
     async def usage(self) -> Resources | None:
-        """Return what the node uses: CPU over the kubelet's last sampling period, memory as its working set.
+        """Return the node's usage: CPU over the kubelet's last sampling period, memory as its working set.
 
-        None where the kubelet has not sampled yet.
+        None if the kubelet has not sampled yet.
         """
         return read_usage(await self._get(STATS_PATH))
 
@@ -139,7 +139,7 @@ class Kubelet:
 
 
 def read_pods(content: bytes, pod_uid: str = "") -> KubeletPods:
-    """Return the pods of an answer to /pods. Raises KubeletError on what is no whole list."""
+    """Parse a /pods response. Raises KubeletError for an invalid or incomplete list."""
     try:
         answer = _LIST_DECODER.decode(content)
     except (msgspec.MsgspecError, ValueError) as error:
@@ -156,14 +156,14 @@ def read_pods(content: bytes, pod_uid: str = "") -> KubeletPods:
             unreadable.append(str(error))
     if pod_uid and all(pod.uid != pod_uid for pod, _ in found):
         raise KubeletError("starting", "it does not list this very pod, so it has not taken in its pods yet")
-    # A static pod and the mirror that shows it in the API have one name and hold one room; kubelets list the former.
+    # A static pod and its mirror pod share a name and count once; kubelets list the static pod.
     originals = {(pod.namespace, pod.name) for pod, is_mirror in found if not is_mirror}
     pods = (pod for pod, is_mirror in found if not is_mirror or (pod.namespace, pod.name) not in originals)
     return KubeletPods(tuple(pods), tuple(unreadable))
 
 
 def read_running(content: bytes) -> frozenset[str]:
-    """Return the UIDs of an answer to /runningpods/. Raises KubeletError on what is none."""
+    """Return the UIDs in a /runningpods/ response. Raises KubeletError for invalid input."""
     try:
         pods = _RUNNING_DECODER.decode(content).items or ()
     except (msgspec.MsgspecError, ValueError) as error:
@@ -172,7 +172,7 @@ def read_running(content: bytes) -> frozenset[str]:
 
 
 def read_usage(content: bytes) -> Resources | None:
-    """Return the node's usage from an answer to /stats/summary, rounded up. Raises KubeletError on what is none."""
+    """Return the node's usage from a /stats/summary response, rounded up. Raises KubeletError for invalid input."""
     try:
         node = _SUMMARY_DECODER.decode(content).node
     except (msgspec.MsgspecError, ValueError) as error:
@@ -185,10 +185,7 @@ def read_usage(content: bytes) -> Resources | None:
 
 
 def kubelet_access(settings: KubeletSettings, tokens: TokenSource) -> ClusterAccess:
-    """Return where the node's kubelet is and what its certificate is verified with.
-
-    Raises KubeletError for an authority that cannot be read.
-    """
+    """Return the kubelet's address and TLS settings. Raises KubeletError if the CA cannot be read."""
     host = f"[{settings.address}]" if ":" in settings.address else settings.address
     return ClusterAccess(
         server=f"https://{host}:{settings.port}",

@@ -1,8 +1,7 @@
-"""The reporter of one node as a process of its own: `python -m sandberth.reporter.kubelet_process SETTINGS`.
+"""The per-node reporter process: `python -m sandberth.reporter.kubelet_process SETTINGS`.
 
-The command line turns into this process when it has read its options, because what reads them (typer with pydantic)
-would stay in memory, 10 MiB on every node. For the same reason no HTTP library and no models of whole objects are
-loaded here.
+The CLI execs this process after parsing its options, because typer and pydantic would use 10 MiB on every node. For the
+same reason it loads neither aiohttp nor the full object models.
 """
 
 import asyncio
@@ -24,18 +23,18 @@ from sandberth.reporter.settings import KubeletSettings
 from sandberth.reporter.writing import HttpReportApi
 
 _LONGEST_REQUEST_SECONDS = 10.0
-_REQUESTS_AN_INTERVAL = 4  # so that one that hangs leaves time for the others
+_REQUESTS_AN_INTERVAL = 4  # a hanging request must leave time for the others
 
 
 def become_process(settings: KubeletSettings) -> NoReturn:
-    """Replace this process, whatever it has loaded, by the reporter; the process ID stays."""
+    """Replace this process with the reporter, keeping the process ID."""
     text = msgspec.json.encode(settings).decode()
-    # -P: a file in the folder of whoever calls us does not take the place of a module.
+    # -P prevents files in the working directory from shadowing modules.
     os.execv(sys.executable, [sys.executable, "-P", "-m", "sandberth.reporter.kubelet_process", text])  # noqa: S606
 
 
 def main() -> NoReturn:
-    """Report until SIGTERM or SIGINT, then leave with exit code 0; with 1 and one line where it cannot begin."""
+    """Report until SIGTERM or SIGINT and exit with 0. If startup fails, print one line and exit with 1."""
     settings = msgspec.json.decode(sys.argv[1], type=KubeletSettings)
     set_up_logging()
     try:

@@ -1,10 +1,10 @@
-"""The reporter of one node: what its kubelet holds, straight from the kubelet.
+"""Reports one node from its kubelet.
 
-It knows what the API does not: a sandbox that was force-deleted counts until it is really gone, static pods are there
-before their mirrors, and a partition between API server and kubelet shows as a report that grows old.
+Unlike with the API source, a force-deleted sandbox counts until it stops, and static pods count before their mirrors
+exist. A partition between API server and kubelet shows as an ageing report.
 
-The UID of the Node comes from the NodeCapacity's owner, which the operator writes, and its allocatable size from the
-pod's own environment: so this needs no right to read Nodes, which would be all of them.
+The Node's UID comes from the NodeCapacity's owner, which the operator writes. Its allocatable size comes from the pod's
+environment. The reporter therefore needs no permission to read Nodes, which would cover all of them.
 """
 
 import asyncio
@@ -36,20 +36,20 @@ _SILENT_SECONDS: Final = 300.0
 
 
 class KubeletApi(Protocol):
-    """What a report needs of the kubelet; all raise KubeletError."""
+    """The kubelet calls that a report needs. All raise KubeletError."""
 
     async def pods(self) -> KubeletPods:
         """Return every pod that the kubelet holds."""
 
     async def running(self) -> frozenset[str]:
-        """Return the UIDs of the pods that run, also of those that it lists no more."""
+        """Return the UIDs of running pods, including those that the kubelet no longer lists."""
 
     async def usage(self) -> Resources | None:
-        """Return what the node uses."""
+        """Return the node's usage."""
 
 
 class NotYetError(SandberthError):
-    """There is nothing to report to; `cause` is the kind of trouble, the same each time."""
+    """No usable NodeCapacity exists. `cause` is a stable category."""
 
     def __init__(self, cause: str, message: str) -> None:
         super().__init__(message)
@@ -91,11 +91,11 @@ class KubeletReporter:
         self._lists = Trouble(LOG, "All pods of the kubelet can be read again.")
 
     def trigger(self) -> None:
-        """Report now, and start the interval anew from there."""
+        """Report now and restart the interval."""
         self.schedule.trigger()
 
     async def run(self) -> None:
-        """Report at once, then on time."""
+        """Report immediately, then on schedule."""
         LOG.info(
             "Reporting node %s every %g s from the kubelet at %s:%d, usage: %s.",
             self.settings.node_name,
@@ -110,7 +110,7 @@ class KubeletReporter:
             self._cancel_retry()
 
     def not_alive(self) -> str | None:
-        """Return why only a restart would help: no try to report, good or bad, has ended for long."""
+        """Return why a restart is needed: no report attempt has finished for too long."""
         silence = self._clock() - self._ticked_at
         if silence <= max(_SILENT_SECONDS, 3 * self.settings.interval_seconds):
             return None
@@ -125,7 +125,7 @@ class KubeletReporter:
         return exposition(written=self.written, failed=self.failed, pods=self._pods)
 
     async def _tick(self, _: frozenset[int] | None) -> None:
-        """Report once; after a failure again before the next interval, later and later."""
+        """Report once. After a failure, retry with backoff before the next interval."""
         self._cancel_retry()
         try:
             await self._report()
@@ -174,7 +174,7 @@ class KubeletReporter:
         raise NotYetError("gone", "its NodeCapacity has been removed or made anew")
 
     async def _find(self) -> Capacity:
-        """Return the NodeCapacity of this node. Raises NotYetError where there is none that can be reported to."""
+        """Return the NodeCapacity of this node. Raises NotYetError if there is none that can be reported to."""
         name = self.settings.node_name
         capacity = await self._api.read(name)
         if capacity is None:
@@ -184,7 +184,7 @@ class KubeletReporter:
         return capacity
 
     async def _usage(self) -> Resources | None:
-        """Return what the node uses; None where that is not wanted or not known."""
+        """Return the node's usage, or None if it is disabled or unknown."""
         if self.settings.usage is not UsageSource.METRICS:
             return None
         try:
@@ -196,7 +196,7 @@ class KubeletReporter:
         return used
 
     async def _snapshot(self) -> Snapshot:
-        """Return what the node holds. A list that could not be read to its end is not complete."""
+        """Return the node's allocations. A partly unreadable list is marked incomplete."""
         pods, unreadable = await self._kubelet.pods()
         pods += await self._left_running({pod.uid for pod in pods})
         self._sandboxes = tuple(pod for pod in pods if pod.attempt_id is not None and not pod.terminal)
@@ -208,7 +208,7 @@ class KubeletReporter:
         return replace(snapshot, complete=False)
 
     async def _left_running(self, listed: Container[str]) -> tuple[PodFacts, ...]:
-        """Return the sandboxes that still run though the kubelet lists them no more: their Pods were force-deleted."""
+        """Return force-deleted sandboxes that still run although the kubelet no longer lists them."""
         vanished = [pod for pod in self._sandboxes if pod.uid not in listed]
         if not vanished:
             return ()
@@ -220,7 +220,7 @@ class KubeletReporter:
         return tuple(pod for pod in vanished if pod.uid in running)
 
     def _fail(self, error: Exception) -> None:
-        """Log a new trouble, and try again in a second, then two, four, at most an interval; all of it jittered."""
+        """Log a new cause and schedule a retry, with jittered backoff from one second up to one interval."""
         self.failed += 1
         self._reports.begin(_cause(error), f"Node {self.settings.node_name} cannot be reported: {error}")
         self._failures += 1

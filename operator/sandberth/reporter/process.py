@@ -1,6 +1,6 @@
-"""A reporter as a process, whatever its source: logging, signals, probes, and a prompt end.
+"""Process setup for both reporters: logging, signals, probes and fast shutdown.
 
-SIGUSR1 reports at once, and the interval starts anew there: an experiment begins on fresh reports.
+SIGUSR1 reports immediately and restarts the interval, so that an experiment can start with fresh reports.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ LOG = logging.getLogger(__name__)
 
 
 class Reporter(Protocol):
-    """What a process needs of a reporter."""
+    """The reporter interface that the process uses."""
 
     def trigger(self) -> None:
         """Report now."""
@@ -24,10 +24,10 @@ class Reporter(Protocol):
         """Report until cancelled."""
 
     def not_alive(self) -> str | None:
-        """Return why only a restart would help, None where nothing is wrong."""
+        """Return why a restart is needed, or None if healthy."""
 
     def not_ready(self) -> str | None:
-        """Return why nothing is reported yet, None where reports are written."""
+        """Return why nothing is reported yet, None if reports are written."""
 
     def metrics(self) -> str:
         """Return the metrics in the text format of Prometheus."""
@@ -39,7 +39,7 @@ def set_up_logging() -> None:
 
 
 async def run_until_stopped(reporter: Reporter, host: str, port: int) -> int:
-    """Report until SIGTERM or SIGINT, then return exit code 0; 1 where the reporter cannot go on."""
+    """Report until SIGTERM or SIGINT and return exit code 0, or 1 if the reporter fails."""
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGUSR1, reporter.trigger)
@@ -63,7 +63,7 @@ async def run_until_stopped(reporter: Reporter, host: str, port: int) -> int:
 
 
 async def _probes(reporter: Reporter, host: str, port: int) -> ProbeServer | None:
-    """Start to answer probes; a port that is taken is no reason not to report, and in a Pod the probe notices."""
+    """Start the probe server. If the port is in use, reporting continues; in a Pod the probe then fails."""
     probes = ProbeServer(
         alive=reporter.not_alive, ready=reporter.not_ready, exposition=lambda: reporter.metrics().encode()
     )

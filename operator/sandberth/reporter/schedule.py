@@ -1,6 +1,6 @@
-"""When to report: one tick an interval for all nodes, or the nodes spread over the interval.
+"""Schedules reports: all nodes in one tick per interval, or staggered over the interval.
 
-Time is a monotonic clock. A tick that takes longer than the interval costs the ticks that it covers; none is queued.
+The clock is monotonic. If a tick overruns, the missed ticks are skipped.
 """
 
 import asyncio
@@ -19,12 +19,12 @@ _SHORTEST_SLOT_SECONDS = 0.1
 
 
 def slot_of(node_name: str, slots: int) -> int:
-    """Return a node's place in the interval; the same in every process."""
+    """Return a node's slot in the interval. It is the same in every process."""
     return zlib.crc32(node_name.encode()) % slots
 
 
 class Schedule:
-    """Calls a tick with the slots that are due; None is all of them, an empty set is newcomers only."""
+    """Calls a tick with the due slots. None means all slots; an empty set means only new nodes."""
 
     def __init__(
         self,
@@ -45,20 +45,19 @@ class Schedule:
         self._is_slow = False
 
     def trigger(self) -> None:
-        """Make all slots due now, or after the tick that is under way; the interval starts anew there."""
+        """Make all slots due now, or after the running tick, and restart the interval."""
         self._is_triggered = True
         self._stirred.set()
 
     def wake(self) -> None:
-        """Call the tick soon, for nodes that were never reported; the interval goes on as it was."""
+        """Tick soon for nodes that were never reported, without restarting the interval."""
         self._has_newcomers = True
         self._stirred.set()
 
     async def run(self, tick: Tick) -> None:
-        """Tick for all at once, then on time, until cancelled.
+        """Tick immediately for all slots, then on schedule until cancelled.
 
-        The second tick comes `early_seconds` before its time, and the later ones an interval apart from there: so
-        processes that were started together do not stay together.
+        The schedule shifts by `early_seconds` from the second tick on, which spreads processes that started together.
         """
         early_seconds = self._early_seconds
         while True:

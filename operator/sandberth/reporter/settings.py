@@ -1,4 +1,4 @@
-"""What the command line decides of a reporter. Standard library and core only: `--help` reads this."""
+"""Reporter settings. `--help` imports this module, so it uses only the standard library and core."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -10,15 +10,15 @@ class UsageSource(StrEnum):
     """Where a report's `used` comes from."""
 
     METRICS = "metrics"  # measured: metrics.k8s.io, or the kubelet's stats
-    REQUESTS = "requests"  # the effective requests: for beds where nothing runs
+    REQUESTS = "requests"  # effective requests, for local clusters that run no containers
     NONE = "none"  # left out
 
 
 class Phase(StrEnum):
-    """How the nodes' reports lie in time."""
+    """The timing of reports across nodes."""
 
     SYNC = "sync"  # all at once
-    STAGGERED = "staggered"  # spread over the interval, each node always at the same place
+    STAGGERED = "staggered"  # spread over the interval, with a fixed slot for each node
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,16 +32,16 @@ class ReporterSettings:
 
 @dataclass(frozen=True, slots=True)
 class KubeletSettings:
-    """What the process of one node's reporter is told, as plain values; "" leaves a thing out."""
+    """Settings of the per-node reporter as plain values. "" means unset."""
 
     node_name: str
     address: str  # of the kubelet
     port: int = 10_250
-    authority: str = ""  # file that its certificate is verified with; "": the authority of the cluster
-    server_name: str = ""  # what the certificate is for; "": the address
+    authority: str = ""  # CA file for the kubelet's certificate; "": the cluster's CA
+    server_name: str = ""  # expected certificate name; "": the address
     insecure_tls: bool = False
-    pod_uid: str = ""  # of the reporter's own pod: a list of pods without it is not whole
-    allocatable: Resources = ZERO  # of the node; zero where it is not known
+    pod_uid: str = ""  # of the reporter's own pod: a list without it is incomplete
+    allocatable: Resources = ZERO  # of the node; zero if it is unknown
     interval_seconds: float = 20.0
     usage: UsageSource = UsageSource.METRICS
     kubeconfig: str = ""

@@ -1,7 +1,6 @@
-"""What one node holds at one instant, and the report that says so.
+"""Builds a snapshot of one node's allocations and its report.
 
-No I/O, no clock and no HTTP client: both sources of pods, the API server's and a kubelet's, share this module. How
-reports are ordered and written is not here.
+Both reporters share this module, so it has no I/O, clock or HTTP client. `writing.py` orders and writes reports.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,10 +19,10 @@ MAX_LINE_LENGTH = 128
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Totals of one node and the lines of the sandboxes in them, taken together.
+    """One node's totals and sandbox lines, from the same instant.
 
-    `allocated` minus the sum of all lines is what others hold; that holds only while `complete`, because a list that
-    is too long is cut and the totals are not.
+    If `complete`, `allocated` minus the sum of the lines is the share of other pods. A list that is too long is
+    truncated, but the totals are not.
     """
 
     allocated: Resources  # nominal sizes of sandboxes + effective requests of all other pods
@@ -34,7 +33,7 @@ class Snapshot:
 
 
 def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
-    """Return what these pods, all of one node, hold; those that have ended hold nothing."""
+    """Return the allocations of one node's pods. Ended pods do not count."""
     allocated_cpu = allocated_memory = requested_cpu = requested_memory = count = 0
     lines: dict[str, str] = {}  # by attempt ID
     for pod in pods:
@@ -46,7 +45,7 @@ def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
         requested_memory += requested.memory_bytes
         line, size = _line(pod)
         if line is not None and lines.setdefault(pod.attempt_id or "", line) is not line:
-            size = requested.size  # a copy of its label: a list with an ID twice would be refused
+            size = requested.size  # a copied label; a duplicate ID would invalidate the list
         allocated_cpu += size.cpu_millicores
         allocated_memory += size.memory_bytes
     return Snapshot(
@@ -59,10 +58,10 @@ def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
 
 
 def _line(pod: PodFacts) -> tuple[str | None, Resources]:
-    """Return the line of a sandbox's pod, None for any other pod, and the size to count.
+    """Return the report line (None unless the pod is a sandbox) and the size to count.
 
-    Labels and annotations are only as good as who may write pods: an empty attempt ID or an absurd size would make
-    the whole report invalid, so such a pod counts as any other.
+    Any Pod author can set labels and annotations. An empty attempt ID or an absurd size would invalidate the whole
+    report, so such a pod counts as an ordinary pod.
     """
     requested = pod.requests.size
     if not pod.attempt_id:
@@ -73,7 +72,7 @@ def _line(pod: PodFacts) -> tuple[str | None, Resources]:
 
 @dataclass(frozen=True, slots=True)
 class NodeDescription:
-    """What a report says of the node besides its pods; `used` is None where the usage is not known."""
+    """The node's part of a report. `used` is None if the usage is unknown."""
 
     uid: str
     capacity: Resources  # allocatable, as the schema defines the field: the score divides by it
@@ -108,10 +107,7 @@ def _amounts(resources: Resources) -> dict[str, str]:
 
 
 class PodsByNode:
-    """The pods of a store that are bound to a node and have not ended, kept by the node's name.
-
-    It follows the store, so that a report looks at the pods of its own node alone.
-    """
+    """Index of a store's bound, unfinished pods by node name, so that a report reads only its node's pods."""
 
     def __init__(self, store: Store[PodFacts]) -> None:
         self._nodes: dict[str, dict[str, PodFacts]] = {}
@@ -120,7 +116,7 @@ class PodsByNode:
         store.subscribe(self._change)
 
     def on(self, node_name: str) -> Iterator[PodFacts]:
-        """Return the pods bound to the node of that name; take them all in before the next `await`."""
+        """Return the pods bound to a node. Consume the result before the next `await`."""
         return iter(self._nodes.get(node_name, {}).values())
 
     def _change(self, old: PodFacts | None, new: PodFacts | None) -> None:

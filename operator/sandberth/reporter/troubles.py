@@ -1,10 +1,10 @@
-"""What may go wrong for long, told in as few lines as there are changes."""
+"""Logs lasting problems only when they change."""
 
 import logging
 
 
 class Trouble:
-    """One thing that can be in trouble: a warning when that begins or gets another cause, a line when it is over."""
+    """Logs a warning when a problem starts or its cause changes, and one line when it ends."""
 
     def __init__(self, log: logging.Logger, over: str) -> None:
         self._log = log
@@ -12,13 +12,13 @@ class Trouble:
         self.cause = ""  # "" while nothing is wrong
 
     def begin(self, cause: str, text: str) -> None:
-        """Log the text, unless this cause is the one already told."""
+        """Log the text, unless the cause is unchanged."""
         if cause != self.cause:
             self._log.warning("%s", text)
         self.cause = cause
 
     def end(self) -> None:
-        """Log that it is over, if anything was wrong."""
+        """Log the recovery if there was a problem."""
         if self.cause:
             self._log.info("%s", self._over)
         self.cause = ""

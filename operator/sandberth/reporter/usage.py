@@ -1,4 +1,4 @@
-"""What nodes use, by the source that --usage names."""
+"""Node usage from the source that --usage selects."""
 
 import logging
 from collections.abc import Mapping
@@ -35,7 +35,7 @@ _DECODER = msgspec.json.Decoder(_List)
 
 
 class NodeMetrics:
-    """The newest answer of metrics.k8s.io; a node that it does not list, or all while it fails, has no usage."""
+    """The latest metrics.k8s.io response. Usage is unknown for unlisted nodes, and for all while the API fails."""
 
     def __init__(self, client: Client, timeout_seconds: float) -> None:
         self._client = client
@@ -44,7 +44,7 @@ class NodeMetrics:
         self._trouble = Trouble(LOG, "metrics.k8s.io answers again; reports hold usage.")
 
     def of(self, node_name: str) -> Resources | None:
-        """Return what the node uses, None where that is not known."""
+        """Return the node's usage, None if that is unknown."""
         return self._usage.get(node_name)
 
     async def refresh(self) -> None:

@@ -1,9 +1,8 @@
-"""Writing reports so that their order can be trusted: epochs taken by compare-and-swap, sequences never used twice.
+"""Writes reports in a reliable order: epochs are claimed by compare-and-swap, and sequences are never reused.
 
-Each NodeCapacity object (by UID) has one history. Its first report here takes the next epoch: a merge patch that
-carries the resourceVersion of the object as read, so of two reporters that start together one is refused. Later ones
-are JSON patches that first test UID and epoch: an object of another UID, or one whose epoch another reporter has
-taken, is never touched.
+Each NodeCapacity UID has one history. The first report claims the next epoch with a merge patch that carries the
+resourceVersion, so only one of two concurrent reporters succeeds. Later reports are JSON patches that test UID and
+epoch. They never change a replaced object or one that another reporter has taken over.
 
 On the status of a custom resource the API server ignores a metadata.uid inside a merge patch, but it does check the
 resourceVersion (which no two objects share), and a JSON patch may test both.
@@ -22,13 +21,13 @@ from sandberth.reporter.capacity import Capacity, decode_capacity
 
 LOG = logging.getLogger(__name__)
 Body = dict[str, Any]
-Make = Callable[[int, int], Body]  # (epoch, sequence) -> status.report, from the newest snapshot there is
-# (method, path, body, content type) -> the answer; raises ApiError and Unreachable
+Make = Callable[[int, int], Body]  # (epoch, sequence) -> status.report from the newest snapshot
+# (method, path, body, content type) -> the response; raises ApiError and Unreachable
 Send = Callable[[str, str, Any, str], Awaitable[bytes]]
 
 _ATTEMPTS = 5
 _SILENT_INTERVALS = 10
-_OPTIONAL = ("capacity", "used")  # a merge patch leaves in place what it does not name
+_OPTIONAL = ("capacity", "used")  # a merge patch keeps omitted fields
 
 
 class ReportApi(Protocol):
@@ -42,20 +41,20 @@ class ReportApi(Protocol):
 
 
 class Outcome(StrEnum):
-    """What became of one report."""
+    """The result of one report."""
 
     WRITTEN = "written"
-    OUTDONE = "outdone"  # another reporter has a higher epoch: this object is not ours to report while that one does
-    GONE = "gone"  # the object is no more, or another one has its name: the stream will tell
+    OUTDONE = "outdone"  # another reporter has a higher epoch and keeps the object while it reports
+    GONE = "gone"  # the object was deleted or replaced; the watch will report it
 
 
 @dataclass(slots=True)
 class History:
-    """Our reports of one NodeCapacity object; epoch 0 is none taken yet."""
+    """This reporter's history for one NodeCapacity. Epoch 0 means that none is claimed yet."""
 
     epoch: int = 0
     sequence: int = 0
-    highest: int = 0  # the highest epoch ever seen, whoever took it
+    highest: int = 0  # the highest epoch seen from any reporter
     other: tuple[int, int] | None = None  # epoch and sequence of the last report of a reporter that has taken over
     other_seen_s: float = 0.0
 
@@ -90,9 +89,9 @@ class Writer:
         self._histories.pop(uid, None)
 
     async def write(self, seen: Capacity, make: Make) -> Outcome:
-        """Report once to this object.
+        """Write one report to this object.
 
-        Raises ApiError and Unreachable where the report did not get through; the next call goes on from there.
+        Raises ApiError or Unreachable on failure. The next call continues the history.
         """
         history = self._histories.setdefault(seen.uid, History())
         history.highest = max(history.highest, seen.epoch)
@@ -110,7 +109,7 @@ class Writer:
             except ApiError as error:
                 if error.not_found:
                     return Outcome.GONE
-                # A failed test and a report that schema or policy refuse are both 422 Invalid: the object tells which.
+                # A failed test and a schema or policy rejection both return 422, so read the object.
                 is_test = bool(history.epoch) and error.status == 422
                 if attempt == _ATTEMPTS or not (is_test or error.conflict):
                     raise
@@ -131,7 +130,7 @@ class Writer:
         history.sequence = 1
 
     async def _continue(self, history: History, current: Capacity, make: Make) -> None:
-        """Send the next report of our epoch; its number is spent even if no answer comes."""
+        """Send the next report of our epoch. Its sequence number is used up even without a response."""
         history.sequence += 1
         tests = (("/metadata/uid", current.uid), ("/status/report/epoch", history.epoch))
         patch = [{"op": "test", "path": path, "value": value} for path, value in tests]
@@ -153,7 +152,7 @@ class Writer:
         return True
 
     def _is_lost(self, history: History, current: Capacity) -> bool:
-        """Return whether the object no longer holds our epoch; a lower one than ours is to be taken anew."""
+        """Return whether the object lost our epoch. If its epoch is lower, a new one must be claimed."""
         history.highest = max(history.highest, current.epoch)
         if current.epoch < history.epoch:
             LOG.warning("The report of node %s has vanished or gone back; taking its epoch anew.", current.name)
@@ -163,7 +162,7 @@ class Writer:
 
 
 class HttpReportApi:
-    """`ReportApi` through whatever sends requests; the answers to writes are not decoded."""
+    """`ReportApi` on top of any request function. Write responses are not decoded."""
 
     def __init__(self, send: Send) -> None:
         self._send = send

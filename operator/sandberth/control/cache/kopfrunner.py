@@ -22,7 +22,7 @@ from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.listing import PAGE_SIZE
 from sandberth.kube.retries import pause_seconds
 
-# A watch that brings nothing for so long is taken for dead. The server sends a bookmark every minute or so.
+# A watch that is silent this long counts as dead. The server sends a bookmark about once a minute.
 IDLE_SECONDS = 70.0
 _ENDING_SECONDS = 1.0
 _ENDING_ROUNDS = 10
@@ -30,7 +30,7 @@ _KOPF_FOLDER = str(Path(kopf.__file__).parent)
 
 
 class _Endless:
-    """Pauses between retries that never run out: kopf leaves the process when they do."""
+    """Endless retry delays, because kopf exits when they run out."""
 
     def __iter__(self) -> Iterator[float]:
         rng = random.Random()
@@ -39,7 +39,7 @@ class _Endless:
 
 
 class _Everything(Collection[Any]):
-    """Every task there is, for kopf to leave alone: at its end it would cancel what others have started meanwhile."""
+    """Matches every task, so that kopf does not cancel other components' tasks when it stops."""
 
     def __contains__(self, _: object) -> bool:
         return True
@@ -84,7 +84,7 @@ class _NoProgress(kopf.ProgressStorage):
 
 
 class _NoMemories(ResourceMemories):
-    """Keeps nothing between two events of an object: kopf would keep it for ever after a missed delete."""
+    """Keeps nothing between two events of an object: kopf would keep it forever after a missed delete."""
 
     async def recall(self, raw_body: kopf.RawBody, **_: Any) -> ResourceMemory:  # noqa: ARG002
         return ResourceMemory()
@@ -112,7 +112,7 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
     )
     result.networking.request_timeout = 30
     result.networking.error_backoffs = _Endless()
-    result.process.ultimate_exiting_timeout = None  # kopf may end and begin again: nobody is to kill the process
+    result.process.ultimate_exiting_timeout = None  # kopf may restart, so it must not kill the process
     return result
 
 
@@ -125,7 +125,7 @@ async def run(
     started: Callable[[], None],
     listed: Callable[[str], None],
 ) -> None:
-    """Serve the streams until cancelled. Where kopf ends, as some answers of the server make it, it may be run again.
+    """Run the watches until cancelled. Some server responses stop kopf; it can then be run again.
 
     `started` is called once kopf has set its signal handlers, which are not wanted here.
     """
@@ -147,7 +147,7 @@ async def run(
         settings=settings_for(settings),
         standalone=True,
         clusterwide=True,
-        # Of no use without peering. Kopf's own would ask for a user name, which a container's UID need not have.
+        # Unused without peering. kopf's default needs a user name, which a container's UID may lack.
         identity="sandberth",  # type: ignore[arg-type]
     )
     started()
@@ -158,7 +158,7 @@ async def run(
 
 
 async def _end_rest() -> None:
-    """End the tasks that kopf has left: the watches that had no part in its end would go on beside the next ones."""
+    """Cancel kopf's leftover tasks, or old watches would keep running after a restart."""
     for _ in range(_ENDING_ROUNDS):
         rest = {task for task in asyncio.all_tasks() if _is_kopfs(task)}
         if not rest:

@@ -1,9 +1,8 @@
-"""Lists beside the streams: the whole first state, and from time to time a look for what a stream missed.
+"""Initial lists, and a periodic resync for changes that kopf missed.
 
-kopf reports neither what vanished while a watch was broken nor that a watch has died. So every minute, and whenever
-kopf has listed anew, the metadata of all Nodes, NodeCapacities and Sandboxes is listed and held
-against the stores: what is gone is dropped, what is newer is read. A stream that misses changes again and again and
-brings nothing at all is dead: see `missed_in_a_row`.
+kopf reports neither deletions during a broken watch nor a dead watch. Every minute and after each kopf relist, the
+resync compares the metadata of all Nodes, NodeCapacities and Sandboxes with the stores. It drops deleted objects and
+reads newer ones. A stream that repeatedly misses changes and delivers no events is dead: see `missed_in_a_row`.
 """
 
 import asyncio
@@ -38,7 +37,7 @@ _REFUSED_INTERVAL_SECONDS = 10.0
 
 
 class NotServed(SandberthError):  # noqa: N818 - what the server says about a whole kind
-    """The API server does not know a kind of ours."""
+    """The API server does not serve one of Sandberth's CRDs."""
 
 
 class _Stream(msgspec.Struct):
@@ -47,14 +46,14 @@ class _Stream(msgspec.Struct):
     store: Store[Any]
     observe: Callable[[Mapping[str, Any]], None]
     path_of: Callable[[Key], str]
-    event_counts: int = 0  # how many events kopf had brought at the last look
+    event_counts: int = 0  # kopf's event count at the last resync
     missed_in_a_row: int = 0
 
 
 class Resync:
-    """The lists of Nodes, NodeCapacities and Sandboxes, and the read of the flags.
+    """Lists Nodes, NodeCapacities and Sandboxes, and reads the flags.
 
-    `obstacle` says why a read that the operator cannot begin without has failed, None once it has succeeded.
+    `obstacle` is the error of a read that startup needs, or None once it has succeeded.
     """
 
     def __init__(self, state: State, flags: FlagSource) -> None:
@@ -64,7 +63,7 @@ class Resync:
         self._something_relisted = asyncio.Event()
         self.access = Access(state.now_s)
         self.obstacle: str | None = None
-        self.unserved: str | None = None  # the obstacle, where it is that a kind is not defined
+        self.unserved: str | None = None  # `obstacle`, if it is a missing CRD
         streams = state.streams
         self._streams = [
             _Stream("nodes", node_path(), streams.nodes, streams.observe_node, lambda key: node_path(key.name)),
@@ -85,33 +84,33 @@ class Resync:
         ]
 
     def missed_in_a_row(self) -> int:
-        """Return how many looks in a row found changes of a stream that brought no event since, the worst stream's."""
+        """Return the most consecutive resyncs that found missed changes in a stream without events."""
         return max(stream.missed_in_a_row for stream in self._streams)
 
     async def read_all(self) -> None:
-        """Take in everything as it is now by consistent reads, Nodes first; retried until it succeeds."""
+        """Fill the cache with consistent reads, Nodes first. Retry until it succeeds."""
         for stream in self._streams:
             await self.until_success(partial(self._list, stream), stream.name)
         await self.until_success(self._read_flags, "the flags")
 
     def listed(self, name: str) -> None:
-        """Hear that kopf has listed a resource anew: what vanished before that, it will not tell."""
+        """Record that kopf has relisted a resource. kopf does not report deletions from before the list."""
         self._relisted.add(name)
         self._something_relisted.set()
 
     async def run(self) -> None:
-        """Look for missed changes for ever."""
+        """Resync until cancelled."""
         next_round_s = self._state.now_s() + self._interval()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, next_round_s - self._state.now_s())):
                     await self._something_relisted.wait()
-                    await asyncio.sleep(_SETTLING_SECONDS)  # the list that was heard of is being taken in
+                    await asyncio.sleep(_SETTLING_SECONDS)  # kopf's list is still being applied
             self._something_relisted.clear()
             wanted, self._relisted = self._relisted, set()
             is_round = self._state.now_s() >= next_round_s
             if is_round or _FLAGS in wanted:
-                # kopf tells of no ConfigMap that vanished while its watch was broken
+                # kopf does not report a ConfigMap deleted while its watch was broken.
                 await self._try_to_read("the flags", self._read_flags)
             if is_round:
                 await self._try_to_read("pods", partial(self._peek, pod_path()))
@@ -140,20 +139,20 @@ class Resync:
         self.access.answered(stream.name)
         if is_round:
             event_counts, stream.event_counts = stream.event_counts, self._state.streams.event_counts[stream.name]
-            is_silent = missed and event_counts == stream.event_counts  # one that is merely late still brings something
+            is_silent = missed and event_counts == stream.event_counts  # a slow stream still has events
             stream.missed_in_a_row = stream.missed_in_a_row + 1 if is_silent else 0
         if missed:
             LOG.warning("The stream of %s had missed %d changes.", stream.name, missed)
             self._state.metrics.healed.labels(stream.name).inc(missed)
 
     async def until_success(self, read: Callable[[], Awaitable[None]], what: str) -> None:
-        """Read until it succeeds; `obstacle` tells meanwhile why it does not. Raises WentBack."""
+        """Retry a read until it succeeds, keeping its error in `obstacle`. Raises WentBack."""
         for failures in itertools.count(1):
             try:
                 await read()
             except WentBack:
                 raise
-            except Exception as error:  # what answers in the place of the server may say anything
+            except Exception as error:  # a proxy can return anything
                 self.obstacle = f"{what} cannot be read: {error if _is_known(error) else repr(error)}"
                 self.access.failed(what, error)
                 self.unserved = self.obstacle if isinstance(error, NotServed) else None
@@ -176,14 +175,14 @@ class Resync:
             self.access.answered(what)
 
     async def _peek(self, path: str) -> None:
-        """Ask for one object: a watch that is open does not notice that its user has lost the right to it.
+        """List one object to check access, because an open watch does not notice revoked permissions.
 
-        Not from the API server's cache (resourceVersion 0): that knows no limit, and answers with all there are.
+        This avoids resourceVersion 0, because the API server's cache ignores the limit and returns all objects.
         """
         await self._state.api.client.list(path, {"limit": 1})
 
     async def _list(self, stream: _Stream) -> None:
-        """Take in a whole list. Only versions that are not known yet are decoded."""
+        """Apply a complete list. Only versions that are not known yet are decoded."""
         present: set[str] = set()
         try:
             async for page in pages(self._state.api.client, stream.path):
@@ -200,7 +199,7 @@ class Resync:
             stream.store.end(key)
 
     async def _look(self, stream: _Stream) -> int:
-        """Hold one list of metadata against the store; return how much the stream had missed."""
+        """Compare a metadata list with the store and return the number of missed changes."""
         store, present, changed = stream.store, set[str](), list[Key]()
         async for page in pages(self._state.api.client, stream.path, accept=_METADATA_LIST):
             keys = [raw_key(raw) for raw in page.items or ()]
@@ -209,7 +208,7 @@ class Resync:
         deleted = _deleted(store, present, int(page.metadata.resource_version))
         if not changed and not deleted:
             return 0
-        await asyncio.sleep(_GRACE_SECONDS)  # what is merely under way has arrived by then
+        await asyncio.sleep(_GRACE_SECONDS)  # lets events in flight arrive
         deleted = [key for key in deleted if key.uid in store]
         for key in deleted:
             store.end(key)
@@ -227,7 +226,7 @@ class Resync:
     async def _read_flags(self) -> None:
         version = self._flags.version
         body = await self._state.api.get(configmap_path(self._state.settings.namespace, names.FLAGS_CONFIGMAP))
-        if body is not None or self._flags.version == version:  # else it was made while we asked
+        if body is not None or self._flags.version == version:  # else it was created during the read
             self._flags.observe(body)
 
 

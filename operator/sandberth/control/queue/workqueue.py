@@ -1,7 +1,6 @@
-"""A coalescing work queue: a key that is added many times is worked on once, and never twice at the same time.
+"""A coalescing work queue: repeated adds of a key are merged, and no key is processed twice at once.
 
-It has lanes with workers of their own, so work of one sort never waits behind another sort's; in a lane, every tenant
-has its turn.
+Each kind of work has its own worker pool, so it never waits behind another kind. A pool serves tenants round-robin.
 """
 
 import asyncio
@@ -23,28 +22,28 @@ _LAST_BACKOFF_SECONDS = 30.0
 
 @dataclass(frozen=True, slots=True)
 class WorkerPool:
-    """How many keys of one sort are worked on at once at most; `gate` may let fewer through."""
+    """The concurrency limit for one kind of work. `gate` can lower it."""
 
     workers: int
     gate: AbstractAsyncContextManager[None] = field(default_factory=nullcontext)
 
 
 class _Waiting(Generic[K]):
-    """The keys that wait in one lane."""
+    """The queued keys of one worker pool."""
 
     def __init__(self, is_closed: bool) -> None:
         self.line: RoundRobinQueue[K] = RoundRobinQueue()
-        self.count = asyncio.Semaphore(int(is_closed))  # wakes one worker a key, not all of them; one more closes
+        self.count = asyncio.Semaphore(int(is_closed))  # wakes one worker per key; an extra count closes
 
 
 class WorkQueue(Generic[K]):
-    """Keys to work on, now or at a later moment of the event loop's clock.
+    """Keys to process now or after a delay on the event loop's clock.
 
-    `sort` tells the lane and the tenant of a key when it is added; without it there is one lane, "". A key that waits
-    and belongs to another lane when it is added again changes over.
+    `sort` returns a key's worker pool and tenant when it is added. The default is one pool, "". Adding a queued key
+    again can move it to another pool.
 
-    A key added while it is worked on is worked on once more afterwards, so no change is lost. Work that raises is
-    logged and tried again with a growing pause: a fault in one object never stops the others.
+    A key added during processing is processed once more, so no change is lost. Exceptions are logged and retried with
+    backoff, so one failing object never stops the others.
     """
 
     def __init__(
@@ -53,7 +52,7 @@ class WorkQueue(Generic[K]):
         self._work = work
         self._sort = sort
         self._lanes: dict[str, _Waiting[K]] = {}
-        # Key -> the lane it waits in, and since when; where another lane shows it too, that is outdated.
+        # Key -> its worker pool and enqueue time. Entries for the key in other pools are stale.
         self._queued: dict[K, tuple[str, float]] = {}
         self._running: set[K] = set()
         self._again: set[K] = set()
@@ -66,7 +65,7 @@ class WorkQueue(Generic[K]):
         return sum(len(lane.line) for lane in self._lanes.values())
 
     def waits(self) -> dict[str, tuple[int, float]]:
-        """Return how many keys wait in each lane that was ever used, and for how long the first of them, in seconds."""
+        """Return the queue length and the first key's wait in seconds, for each worker pool used so far."""
         waits = dict.fromkeys(self._lanes, (0, 0.0))
         now_s = asyncio.get_running_loop().time() if self._queued else 0.0
         for lane, since_s in self._queued.values():
@@ -80,7 +79,7 @@ class WorkQueue(Generic[K]):
         return not len(self) and not self._running
 
     def add(self, key: K) -> None:
-        """Have the key worked on as soon as a worker is free."""
+        """Queue the key for the next free worker."""
         self._cancel_timer(key)
         if key in self._running:
             self._again.add(key)
@@ -94,7 +93,7 @@ class WorkQueue(Generic[K]):
             waiting.count.release()
 
     def add_after(self, key: K, seconds: float) -> None:
-        """Have the key worked on in `seconds`, or earlier where an earlier moment was asked for."""
+        """Queue the key after `seconds`, unless it is already scheduled earlier."""
         if seconds <= 0:
             self.add(key)
             return
@@ -115,7 +114,7 @@ class WorkQueue(Generic[K]):
                     group.create_task(self._worker(name, lane.gate))
 
     def close(self) -> None:
-        """Take up nothing more: `run` returns once what is under way is done."""
+        """Accept no more work. `run` returns when the running work is done."""
         self._is_closed = True
         for lane in self._lanes.values():
             lane.count.release()
@@ -148,7 +147,7 @@ class WorkQueue(Generic[K]):
                 if queued is not None and queued[0] == name:
                     del self._queued[key]
                     await self._work_on(key)
-            await asyncio.sleep(0)  # work that has nothing to wait for, times thousands, would keep all else waiting
+            await asyncio.sleep(0)  # work that never awaits would starve the event loop
 
     async def _work_on(self, key: K) -> None:
         self._running.add(key)
