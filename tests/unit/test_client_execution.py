@@ -247,7 +247,7 @@ async def test_a_server_that_is_busy_for_a_moment_is_asked_again(server: Scripte
 async def test_a_proxy_that_passes_no_websocket_on_is_named(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
     server.answer(NO_WEBSOCKET, status=400).answer(NO_WEBSOCKET, status=400)
 
-    with pytest.raises(Unreachable, match="a proxy, passes no websocket on"):
+    with pytest.raises(Unreachable, match="a proxy does not forward websockets"):
         await sandbox.exec(["true"])
 
 

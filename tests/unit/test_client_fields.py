@@ -92,7 +92,7 @@ def test_what_cannot_be_sent_is_refused_by_its_name(fields: dict[str, Any], fiel
 
 
 def test_an_argument_that_there_is_not_is_named_with_those_there_are() -> None:
-    with pytest.raises(TypeError, match=r"imagee is no field of a Sandbox; there are .*image, "):
+    with pytest.raises(TypeError, match=r"imagee is not a field of a Sandbox; the fields are .*image, "):
         body_of(imagee="x")
 
 
@@ -100,7 +100,7 @@ def test_a_name_that_no_kubelet_could_start_is_refused() -> None:
     longest = MAX_PATH_LENGTH - len("lab")
     sandbox_body("lab", "x" * longest, {}, now=NOW)
 
-    with pytest.raises(InvalidSandbox, match=f"{longest} may be"):
+    with pytest.raises(InvalidSandbox, match=f"the limit is {longest}"):
         sandbox_body("lab", "x" * (longest + 1), {}, now=NOW)
 
 

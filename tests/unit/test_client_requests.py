@@ -102,7 +102,7 @@ async def test_requests_end_at_their_deadline(server: ScriptedServer) -> None:
         with pytest.raises((ApiError, Unreachable), match=r"503|Timeout") as raised:  # the latter on a stalled machine
             await client.create(name="box", **SMALL)
 
-    assert raised.value.__notes__ == ["Whether Sandbox default/box was made is not known."]
+    assert raised.value.__notes__ == ["Whether Sandbox default/box was created is unknown."]
 
 
 async def test_a_server_that_says_nothing_is_unreachable_at_the_deadline(server: ScriptedServer) -> None:
@@ -284,7 +284,7 @@ async def test_other_sandboxes_do_not_wake_a_wait_and_a_successor_of_the_name_en
     )
     sandbox = await client.get("box")
 
-    with pytest.raises(SandboxNotFound, match="another made"):
+    with pytest.raises(SandboxNotFound, match="recreated"):
         await sandbox.wait("ready", timeout=20)
 
 

@@ -92,7 +92,7 @@ def test_without_a_node_the_lateness_counts_why(milestone: Milestone) -> None:
 
 
 def test_before_the_operator_has_looked_the_lateness_says_that() -> None:
-    assert "the operator has said nothing yet" in str(a_snapshot().lateness("placed", 1))
+    assert "the operator has written no status yet" in str(a_snapshot().lateness("placed", 1))
 
 
 def test_on_a_node_the_lateness_tells_what_keeps_it_from_being_ready() -> None:

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from sandberth.kube import connections
-from sandberth.kube.connections import Answer, Connections, Unanswered
+from sandberth.kube.connections import Connections, Response, Unanswered
 from sandberth.kube.kubeconfig import ClusterAccess
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
@@ -56,19 +56,19 @@ async def connected(server: Bytes, *, limit: int = 0, path: str = "") -> AsyncIt
 @pytest.mark.parametrize(
     ("pieces", "answer"),
     [
-        ([OK + b"ab"], Answer(200, b"ab", None)),
-        ([OK[:9], OK[9:], b"a", b"b"], Answer(200, b"ab", None)),
-        ([b"HTTP/1.1 100 Continue\r\n\r\n", OK + b"ab"], Answer(200, b"ab", None)),
-        ([b"HTTP/1.1 204 No Content\r\n\r\n"], Answer(204, b"", None)),
+        ([OK + b"ab"], Response(200, b"ab", None)),
+        ([OK[:9], OK[9:], b"a", b"b"], Response(200, b"ab", None)),
+        ([b"HTTP/1.1 100 Continue\r\n\r\n", OK + b"ab"], Response(200, b"ab", None)),
+        ([b"HTTP/1.1 204 No Content\r\n\r\n"], Response(204, b"", None)),
         (
             [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n", b"1\r\nc\r\n0\r\n\r\n"],
-            Answer(200, b"abc", None),
+            Response(200, b"abc", None),
         ),
-        ([b"HTTP/1.0 200 OK\r\n\r\nab", b"c", CLOSE], Answer(200, b"abc", None)),
-        ([b"HTTP/1.1 429 No\r\nretry-after: 7\r\nContent-Length: 0\r\n\r\n"], Answer(429, b"", "7")),
+        ([b"HTTP/1.0 200 OK\r\n\r\nab", b"c", CLOSE], Response(200, b"abc", None)),
+        ([b"HTTP/1.1 429 No\r\nretry-after: 7\r\nContent-Length: 0\r\n\r\n"], Response(429, b"", "7")),
     ],
 )
-async def test_an_answer_is_whole_however_it_is_delimited_and_arrives(pieces: list[bytes], answer: Answer) -> None:
+async def test_an_answer_is_whole_however_it_is_delimited_and_arrives(pieces: list[bytes], answer: Response) -> None:
     async with connected(Bytes(pieces)) as pool:
         assert await pool.exchange("GET", "/", {}) == answer
 

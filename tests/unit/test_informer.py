@@ -416,7 +416,7 @@ async def test_watches_that_a_busy_server_ends_are_opened_again_without_growing_
 async def test_a_watch_is_opened_again_before_a_busy_server_has_told_its_newest_version(
     server: ScriptedServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sandberth.kube.informer._LOOK_BACK_SECONDS", 2 * DEADLINE_SECONDS)
+    monkeypatch.setattr("sandberth.kube.informer._ROLLBACK_CHECK_SECONDS", 2 * DEADLINE_SECONDS)
 
     async def newest_version(request: web.Request) -> web.StreamResponse:
         await follower.until_passed(200)

@@ -151,7 +151,10 @@ def test_a_missing_program_is_told_with_how_to_get_it(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("spec", "message"),
-    [({"apiVersion": V1}, "command is missing"), ({"apiVersion": V1, "interactiveMode": "Always"}, "nobody to ask")],
+    [
+        ({"apiVersion": V1}, "command is missing"),
+        ({"apiVersion": V1, "interactiveMode": "Always"}, "interactive login is not supported"),
+    ],
 )
 def test_what_cannot_be_run_is_said_at_once(tmp_path: Path, spec: dict[str, Any], message: str) -> None:
     with pytest.raises(LoginError, match=message):

@@ -139,10 +139,10 @@ def test_sandboxes_are_listed_by_attempt_with_their_nominal_size() -> None:
 @pytest.mark.parametrize(
     ("content", "text"),
     [
-        (b"", "no list of pods"),
-        (b"<html>", "no list of pods"),
-        (b'{"kind": "PodList", "items": [{]}', "no list of pods"),
-        (b'{"items": []}', "no list of pods"),
+        (b"", "not a list of pods"),
+        (b"<html>", "not a list of pods"),
+        (b'{"kind": "PodList", "items": [{]}', "not a list of pods"),
+        (b'{"items": []}', "not a list of pods"),
         (b'{"kind": "Status", "code": 500}', "but 'Status'"),
     ],
 )
@@ -165,7 +165,7 @@ def test_a_pod_that_cannot_be_read_is_named_and_the_others_count() -> None:
 def test_a_kubelet_that_does_not_list_the_reporters_own_pod_is_not_believed() -> None:
     content = encoded(a_pod_list(a_pod_document("static", annotations=STATIC)))
 
-    with pytest.raises(KubeletError, match="has not taken in its pods yet") as caught:
+    with pytest.raises(KubeletError, match="has not loaded its pods yet") as caught:
         read_pods(content, "uid-reporter")
 
     assert caught.value.cause == "starting"
@@ -180,7 +180,7 @@ def test_what_runs_is_told_by_its_containers() -> None:
     pods["items"].append({"metadata": {"uid": "b"}, "spec": {"containers": None}})
 
     assert read_running(json.dumps(pods).encode()) == {"a"}
-    with pytest.raises(KubeletError, match="no list of pods"):
+    with pytest.raises(KubeletError, match="not a list of pods"):
         read_running(b"404 page not found")
 
 
@@ -197,7 +197,7 @@ def test_usage_that_is_not_sampled_yet_is_unknown(document: Document) -> None:
 
 @pytest.mark.parametrize("content", [b"", b"{}", b'{"node": {"cpu": {"usageNanoCores": "x"}}}'])
 def test_what_is_no_summary_is_an_error(content: bytes) -> None:
-    with pytest.raises(KubeletError, match="no summary"):
+    with pytest.raises(KubeletError, match="not a summary"):
         read_usage(content)
 
 
@@ -271,7 +271,7 @@ def test_an_authority_that_is_missing_is_named(server: HttpFake) -> None:
     ("status", "text"),
     [
         (401, "401, it does not accept the token"),
-        (403, r"403, this service account lacks the right to get nodes/pods .*Forbidden"),
+        (403, r"403, this service account lacks permission to get nodes/pods .*Forbidden"),
         (500, "500 without a reason: Forbidden"),
     ],
 )

@@ -304,7 +304,7 @@ async def test_a_fault_of_our_own_is_logged_and_the_next_report_comes(caplog: py
     await bench.tick()
     await bench.tick()
 
-    assert "A fault of the reporter" in caplog.text
+    assert "Unexpected error while reporting" in caplog.text
     assert bench.server.accepted == [(1, 1)]
 
 
@@ -335,7 +335,7 @@ async def test_a_node_capacity_that_is_not_there_yet_is_waited_for(caplog: pytes
         await bench.until_written()
 
     assert reporter.not_ready() is None
-    assert caplog.text.count("there is no NodeCapacity node-1 yet; the operator makes one for each Node") == 1
+    assert caplog.text.count("there is no NodeCapacity node-1 yet; the operator creates one for each Node") == 1
 
 
 async def test_one_that_belongs_to_no_node_is_left_alone() -> None:
@@ -412,7 +412,7 @@ async def test_it_lives_while_tries_end_whatever_their_end() -> None:
     bench.now_s += 200
     assert bench.reporter.not_alive() is None
     bench.now_s += 101
-    assert "no try to report has ended for" in (bench.reporter.not_alive() or "")
+    assert "no report attempt has finished for" in (bench.reporter.not_alive() or "")
 
     bench.kubelet.faults = [KubeletError("x", "down")]
     await bench.tick()

@@ -16,7 +16,7 @@ from sandberth.client.changes import Change, Changes
 from sandberth.client.errors import SandboxNotFound
 from sandberth.client.execution import MAX_OUTPUT_BYTES, AsyncProcess, ExecResult, Executor
 from sandberth.client.fields import SandboxFields, a_name, check_wait, sandbox_body
-from sandberth.client.following import Follower, Gone, LookAgain, Mailbox
+from sandberth.client.following import Follower, Gone, Mailbox, ReadAgain
 from sandberth.client.logs import Logs
 from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Milestone, Snapshot
@@ -94,15 +94,15 @@ class AsyncClient:
         `placed_within` are passed to `AsyncSandbox.wait`; `until=None` does not wait. Raises the errors of `create` and
         `wait`.
         """
-        made_up = None if name else a_name(prefix or DEFAULT_PREFIX)
-        check_wait(self.namespace, name or made_up or "", until, timeout=timeout, placed_within=placed_within)
-        return self._sandbox(name, made_up, until, timeout, placed_within, keep=keep, fields=fields)
+        generated = None if name else a_name(prefix or DEFAULT_PREFIX)
+        check_wait(self.namespace, name or generated or "", until, timeout=timeout, placed_within=placed_within)
+        return self._sandbox(name, generated, until, timeout, placed_within, keep=keep, fields=fields)
 
     @asynccontextmanager
     async def _sandbox(
         self,
         name: str | None,
-        made_up: str | None,
+        generated: str | None,
         until: Milestone | None,
         seconds: float,
         placed_within: float | None,
@@ -111,7 +111,7 @@ class AsyncClient:
         fields: SandboxFields,
     ) -> AsyncIterator["AsyncSandbox"]:
         # A cancelled caller still needs the result of the create to delete the Sandbox.
-        creation = asyncio.create_task(self.create(name=name or made_up, **fields))
+        creation = asyncio.create_task(self.create(name=name or generated, **fields))
         try:
             sandbox = await asyncio.shield(creation)
             if until is not None:
@@ -120,29 +120,29 @@ class AsyncClient:
         except BaseException as error:
             if not keep:
                 try:
-                    await self._removed(creation, made_up)
+                    await self._removed(creation, generated)
                 except SandberthError as second:
-                    error.add_note(f"Sandbox {self.namespace}/{name or made_up} could not be deleted: {second}")
+                    error.add_note(f"Sandbox {self.namespace}/{name or generated} could not be deleted: {second}")
             raise
         else:
             if not keep:
-                await self._removed(creation, made_up)
+                await self._removed(creation, generated)
 
-    async def _removed(self, creation: "asyncio.Task[AsyncSandbox]", made_up: str | None) -> None:
+    async def _removed(self, creation: "asyncio.Task[AsyncSandbox]", generated: str | None) -> None:
         """Delete the Sandbox and wait. The delete continues if the caller is cancelled."""
-        removal = asyncio.create_task(self._remove(creation, made_up))
+        removal = asyncio.create_task(self._remove(creation, generated))
         self._removals.add(removal)
         removal.add_done_callback(self._removals.discard)
         await asyncio.shield(removal)
 
-    async def _remove(self, creation: "asyncio.Task[AsyncSandbox]", made_up: str | None) -> None:
+    async def _remove(self, creation: "asyncio.Task[AsyncSandbox]", generated: str | None) -> None:
         """Wait for the create and delete its Sandbox. If the outcome is unknown, delete by the generated name."""
         try:
             sandbox = await creation
         except (SandberthError, TypeError) as error:
             is_unknown = isinstance(error, Unreachable) or (isinstance(error, ApiError) and error.is_transient)
-            if made_up is not None and is_unknown:
-                await self.delete(made_up)
+            if generated is not None and is_unknown:
+                await self.delete(generated)
             return  # the caller already has the create's error
         await sandbox.delete()
 
@@ -205,7 +205,7 @@ AsyncSandboxes = list["AsyncSandbox"]  # inside the class, `list` is a method
 
 
 @dataclass(slots=True)
-class _Patience:
+class _WaitLimits:
     """The time limits of a wait, on the event loop's clock. None means unlimited."""
 
     began_at: float
@@ -281,7 +281,7 @@ class AsyncSandbox:
         self,
         until: Milestone = "ready",
         *,
-        timeout: float | None = START_SECONDS,  # noqa: ASYNC109 - a deadline with an error that tells why
+        timeout: float | None = START_SECONDS,  # noqa: ASYNC109 - the timeout error includes the reason
         placed_within: float | None = None,
     ) -> Self:
         """Wait until the Sandbox is placed, running, ready, or finished (Succeeded or Failed), and return it.
@@ -293,30 +293,30 @@ class AsyncSandbox:
         check_wait(self.namespace, self.name, until, timeout=timeout, placed_within=placed_within)
         until = until or "ready"
         loop_time = asyncio.get_running_loop().time
-        patience = _Patience(loop_time(), timeout, placed_within, unplaced_at=loop_time())
-        async with self._follower.news_of(self.name) as mailbox:
+        limits = _WaitLimits(loop_time(), timeout, placed_within, unplaced_at=loop_time())
+        async with self._follower.subscribe(self.name) as mailbox:
             while True:
                 was_placed = self._snapshot.is_placed()
-                deadline, seconds = patience.deadline(is_placed=was_placed)
+                deadline, seconds = limits.deadline(is_placed=was_placed)
                 try:
                     async with asyncio.timeout_at(deadline):
-                        self._snapshot = await self._news(mailbox)
+                        self._snapshot = await self._next_snapshot(mailbox)
                 except TimeoutError as error:
                     late = self._snapshot.lateness(until, seconds)
                     if self._follower.trouble is not None:
                         late.add_note(f"The API server could not be watched meanwhile: {self._follower.trouble}")
                     raise late from error
                 if was_placed:
-                    patience.unplaced_at = loop_time()
+                    limits.unplaced_at = loop_time()
                 if self._snapshot.has_come_to(until):
                     return self
 
     async def wait_deleted(self, *, timeout: float | None = START_SECONDS) -> None:  # noqa: ASYNC109
         """Wait until the Sandbox is deleted. Raises TimeoutError."""
-        async with asyncio.timeout(timeout), self._follower.news_of(self.name) as mailbox:
+        async with asyncio.timeout(timeout), self._follower.subscribe(self.name) as mailbox:
             try:
                 while True:
-                    await self._news(mailbox)
+                    await self._next_snapshot(mailbox)
             except SandboxNotFound:
                 return
 
@@ -330,7 +330,7 @@ class AsyncSandbox:
         *,
         stdin: bytes | str | None = None,
         env: Mapping[str, str] | None = None,
-        timeout: float | None = EXEC_SECONDS,  # noqa: ASYNC109 - what ends the command too
+        timeout: float | None = EXEC_SECONDS,  # noqa: ASYNC109 - the timeout also kills the command
         check: bool = False,
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
@@ -402,22 +402,22 @@ class AsyncSandbox:
         logs = Logs(self._requests, self.namespace, self.name, name, tail=tail, timestamps=timestamps)
         return logs.follow() if follow else logs.read()
 
-    async def _news(self, mailbox: Mailbox) -> Snapshot:
+    async def _next_snapshot(self, mailbox: Mailbox) -> Snapshot:
         """Return the next newer state. A lagging watch can also report an earlier Sandbox with the same name."""
         while True:
-            news = await mailbox.next()
-            if isinstance(news, LookAgain):
+            update = await mailbox.next()
+            if isinstance(update, ReadAgain):
                 return self._same(await self._requests.get(self.namespace, self.name))
-            if isinstance(news, Gone):
-                if news.version > self._snapshot.version:
+            if isinstance(update, Gone):
+                if update.version > self._snapshot.version:
                     raise SandboxNotFound(self.namespace, self.name, "was deleted", reason="NotFound")
-            elif Snapshot(news).version > self._snapshot.version:
-                return self._same(news)
+            elif Snapshot(update).version > self._snapshot.version:
+                return self._same(update)
 
     def _same(self, body: dict[str, Any]) -> Snapshot:
         snapshot = Snapshot(body)
         if snapshot.uid != self.uid:
-            raise SandboxNotFound(self.namespace, self.name, "was deleted, and another made", reason="NotFound")
+            raise SandboxNotFound(self.namespace, self.name, "was deleted and recreated", reason="NotFound")
         return snapshot
 
 

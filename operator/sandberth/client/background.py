@@ -30,7 +30,7 @@ class _Threads(ThreadPoolExecutor):
                 return
             try:
                 outcome.set_result(fn(*args, **kwargs))
-            except BaseException as error:  # noqa: BLE001 - it is raised where the result is asked for
+            except BaseException as error:  # noqa: BLE001 - re-raised to the caller
                 outcome.set_exception(error)
 
         threading.Thread(target=run, name="sandberth-client-call", daemon=True).start()

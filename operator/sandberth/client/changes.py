@@ -10,30 +10,30 @@ class Changes:
     """FIFO queue of changes. Later changes of a Sandbox are merged into its first."""
 
     def __init__(self) -> None:
-        self._untold: dict[str, tuple[Change, dict[str, Any]]] = {}  # by UID
-        self._news = asyncio.Event()
+        self._pending: dict[str, tuple[Change, dict[str, Any]]] = {}  # by UID
+        self._wakeup = asyncio.Event()
 
     def put(self, old: dict[str, Any] | None, new: dict[str, Any] | None) -> None:
         """Record a change between two states. None means that the Sandbox does not exist."""
         body = new or old or {}
         uid = body["metadata"]["uid"]
-        earlier = self._untold.get(uid)
+        earlier = self._pending.get(uid)
         is_known = old is not None if earlier is None else earlier[0] != "ADDED"  # to the reader
         if new is not None:
-            self._untold[uid] = ("MODIFIED" if is_known else "ADDED", new)
+            self._pending[uid] = ("MODIFIED" if is_known else "ADDED", new)
         elif is_known:
-            self._untold[uid] = ("DELETED", body)
+            self._pending[uid] = ("DELETED", body)
         else:
-            self._untold.pop(uid, None)  # added and deleted before delivery
+            self._pending.pop(uid, None)  # added and deleted before delivery
         self.wake()
 
     def wake(self) -> None:
         """Have `next` return, with or without a change."""
-        self._news.set()
+        self._wakeup.set()
 
     async def next(self) -> tuple[Change, dict[str, Any]] | None:
         """Wait for the oldest change. Return None if woken without one."""
-        if not self._untold:
-            await self._news.wait()
-        self._news.clear()
-        return self._untold.pop(next(iter(self._untold))) if self._untold else None
+        if not self._pending:
+            await self._wakeup.wait()
+        self._wakeup.clear()
+        return self._pending.pop(next(iter(self._pending))) if self._pending else None

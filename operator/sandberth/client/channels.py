@@ -32,7 +32,7 @@ class Channel(IntEnum):
     RESIZE = 4
 
 
-class NotStarted(ExecError):  # noqa: N818 - what happened to the command
+class NotStarted(ExecError):  # noqa: N818 - named for what happened to the command
     """The container runtime could not start the command. `exit_code` follows shell conventions."""
 
     def __init__(self, message: str, exit_code: int) -> None:
@@ -66,7 +66,7 @@ def exit_code_of(content: bytes) -> int:
     try:
         status = msgspec.json.decode(content, type=dict[str, Any])
     except msgspec.MsgspecError as error:
-        raise ExecError(f"the end of the command cannot be read: {content[:200]!r}") from error
+        raise ExecError(f"the exit status of the command cannot be read: {content[:200]!r}") from error
     if status.get("status") == "Success":
         return 0
     causes = (status.get("details") or {}).get("causes") or ()

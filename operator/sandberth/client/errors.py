@@ -116,7 +116,7 @@ class ExecTimeout(ExecError, TimeoutError):  # noqa: N818
     """A command timed out. If `killed` is False, the kill is unconfirmed and the command may still be running."""
 
     def __init__(self, command: tuple[str, ...], seconds: float, *, killed: bool) -> None:
-        fate = "was killed" if killed else "may run on in the Sandbox"
+        fate = "was killed" if killed else "may still be running in the Sandbox"
         super().__init__(f"{command[0]} did not end within {seconds:g} s and {fate}")
         self.command = command
         self.seconds = seconds
@@ -155,7 +155,7 @@ class AlreadyExists(ApiError):  # noqa: N818
         super().__init__(
             error.status,
             error.reason,
-            f"there is a Sandbox {namespace}/{name} already; leave the name out to get one of its own",
+            f"Sandbox {namespace}/{name} already exists; omit the name to generate one",
             details=error.details,
         )
         self.namespace = namespace

@@ -68,7 +68,7 @@ class ExecResult:
         return self
 
 
-class _NoEnvProgram(ExecError):  # noqa: N818 - what is the case
+class _NoEnvProgram(ExecError):  # noqa: N818 - named for the state
     pass
 
 
@@ -114,7 +114,7 @@ class AsyncProcess:
         async for _ in self:
             pass
         if self.exit_code is None:
-            raise ExecInterrupted(f"how {self.command[0]} ended is not known")
+            raise ExecInterrupted(f"the exit code of {self.command[0]} is unknown")
         return self.exit_code
 
     async def write(self, data: bytes | str) -> None:
@@ -149,7 +149,7 @@ class AsyncProcess:
     def _taken(self, message: aiohttp.WSMessage) -> Chunk | None:
         if message.type is not aiohttp.WSMsgType.BINARY:
             self._is_over = True
-            raise ExecInterrupted(f"the connection broke before {self.command[0]} told how it ended")
+            raise ExecInterrupted(f"the connection broke before {self.command[0]} returned an exit code")
         channel, content = message.data[0], message.data[1:]
         if channel == Channel.STDOUT and content:
             return Chunk("stdout", content)
@@ -233,7 +233,7 @@ class Executor:
         words = _words(command)
         has_env = self._has_env.get(container, True) and marking.can_be_marked(words)
         if env and not has_env:
-            raise ExecError("env= needs the program `env` in the image, and a command that it would take for one")
+            raise ExecError("env= needs the program `env` in the image, and a command name without `=`")
         mark = secrets.token_hex(16) if has_env else None
         argv = words if mark is None else marking.marked(words, mark, env)
         async with AsyncExitStack() as stack:
@@ -280,15 +280,15 @@ class Executor:
                         )
                     except ApiError as error:
                         if error.status not in _BUSY_CODES:
-                            self._refused(error)
+                            self._raise_rejection(error)
                         failures += 1
                         await asyncio.sleep(client_pause(error, failures))
         except TimeoutError as error:
             raise Unreachable("GET", path, error) from error
 
-    def _refused(self, error: ApiError) -> NoReturn:
+    def _raise_rejection(self, error: ApiError) -> NoReturn:
         if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:  # the node started no command and gives no reason
-            text = "has no running container, or its node does not answer"
+            text = "has no running container, or its node does not respond"
             raise SandboxNotRunning(self._namespace, self._name, text, message=error.message) from error
         translated = self._requests.translated(error, "create and get", "pods/exec", self._namespace, self._name)
         raise about_the_pod(translated, self._namespace, self._name) from error

@@ -81,12 +81,12 @@ _TYPES: dict[str, _Type] = {  # arguments that are not strings
     for arguments, kind, wanted in (
         (("command", "args"), list[str], "a list of words"),
         (("image_pull_secrets",), list[str], "a list of names"),
-        (("env",), dict[str, str | None] | list[dict[str, Any]], "a dict of texts, or a list of dicts"),
+        (("env",), dict[str, str | None] | list[dict[str, Any]], "a dict of strings, or a list of dicts"),
         (("ports",), list[int | dict[str, Any]], "a list of numbers or dicts"),
         (("template",), dict[str, Any], "a dict of JSON values"),
         (("cpu", "memory", "ephemeral_storage"), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
         (("extended",), dict[str, int | str], "a dict of whole numbers"),
-        (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of texts"),
+        (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of strings"),
         (("shutdown_time",), InstanceOf[datetime], "a datetime"),
         (
             ("shutdown_after",),
@@ -108,13 +108,15 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
     """Return the object to create. Raises TypeError for an unknown argument, InvalidSandbox for an invalid one."""
     unknown = sorted(fields.keys() - _KNOWN)
     if unknown:
-        raise TypeError(f"{unknown[0]} is no field of a Sandbox; there are {', '.join(sorted(_KNOWN))}")
+        raise TypeError(f"{unknown[0]} is not a field of a Sandbox; the fields are {', '.join(sorted(_KNOWN))}")
     if not isinstance(name, str):
-        raise InvalidSandbox(namespace, name, {"name": f"must be a text, not {type(name).__name__}"})
-    room = MAX_PATH_LENGTH - len(namespace)
-    if len(name) > room:
+        raise InvalidSandbox(namespace, name, {"name": f"must be a string, not {type(name).__name__}"})
+    limit = MAX_PATH_LENGTH - len(namespace)
+    if len(name) > limit:
         raise InvalidSandbox(
-            namespace, name, {"metadata.name": f"{len(name)} characters are too many to start on a node; {room} may be"}
+            namespace,
+            name,
+            {"metadata.name": f"{len(name)} characters are too many to start on a node; the limit is {limit}"},
         )
     fields = _checked(namespace, name, fields)
     metadata: dict[str, Any] = {"name": name, "namespace": namespace}
@@ -141,7 +143,7 @@ def _checked(namespace: str, name: str, fields: SandboxFields) -> SandboxFields:
             orjson.dumps(checked[argument], default=timedelta.total_seconds)
         except (ValidationError, TypeError):
             # The value is not shown: it may hold a secret.
-            wrong[field] = f"must be {wanted}" + (", not one text" if isinstance(value, str) else "")
+            wrong[field] = f"must be {wanted}" + (", not one string" if isinstance(value, str) else "")
     if wrong:
         raise InvalidSandbox(namespace, name, wrong)
     return cast("SandboxFields", checked)

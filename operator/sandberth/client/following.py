@@ -46,7 +46,7 @@ _EVENTS = msgspec.json.Decoder(_Event)
 _HEADERS = msgspec.json.Decoder(_Header)
 
 
-class LookAgain:
+class ReadAgain:
     """Changes may have been missed: get the Sandbox."""
 
 
@@ -57,11 +57,11 @@ class Gone:
     version: int
 
 
-LOOK_AGAIN: Final = LookAgain()
-News = LookAgain | Gone | dict[str, Any]
+READ_AGAIN: Final = ReadAgain()
+News = ReadAgain | Gone | dict[str, Any]
 
 
-class _LostPlace(Exception):  # noqa: N818 - what happened to the watch
+class _LostPosition(Exception):  # noqa: N818 - named for what happened to the watch
     pass
 
 
@@ -69,7 +69,7 @@ class Mailbox:
     """The newest update for one name."""
 
     def __init__(self) -> None:
-        self._news: News | None = None
+        self._update: News | None = None
         self._error: SandberthError | None = None
         self._arrival = asyncio.Event()
 
@@ -78,14 +78,14 @@ class Mailbox:
         await self._arrival.wait()
         if self._error is not None:
             raise self._error
-        news, self._news = self._news or LOOK_AGAIN, None
+        update, self._update = self._update or READ_AGAIN, None
         self._arrival.clear()
-        return news
+        return update
 
-    def put(self, news: News) -> None:
+    def put(self, update: News) -> None:
         """Replace the pending update, unless it is a request to read the Sandbox again."""
-        if not isinstance(self._news, LookAgain):
-            self._news = news
+        if not isinstance(self._update, ReadAgain):
+            self._update = update
         self._arrival.set()
 
     def fail(self, error: SandberthError) -> None:
@@ -110,7 +110,7 @@ class Follower:
         self._rng = Random()
 
     @asynccontextmanager
-    async def news_of(self, name: str) -> AsyncIterator[Mailbox]:
+    async def subscribe(self, name: str) -> AsyncIterator[Mailbox]:
         """Subscribe to one name. The first update is READ_AGAIN, sent once no later change can be missed."""
         mailbox = Mailbox()
         self._mailboxes.setdefault(name, []).append(mailbox)
@@ -121,7 +121,7 @@ class Follower:
             if self._only not in {None, name}:
                 self._only = None
                 self._narrow.reschedule(0)  # the next watch resumes here and covers all names
-            mailbox.put(LOOK_AGAIN)
+            mailbox.put(READ_AGAIN)
         try:
             yield mailbox
         finally:
@@ -153,14 +153,14 @@ class Follower:
                     if self._position is None:
                         self._position = await self._present()
                         for mailbox in self._each():
-                            mailbox.put(LOOK_AGAIN)
+                            mailbox.put(READ_AGAIN)
                     self.trouble = None
                     if await self._is_widened(connection):
                         continue
-                except (_LostPlace, Unreachable, ApiError) as error:
+                except (_LostPosition, Unreachable, ApiError) as error:
                     self.trouble = str(error)
                     LOG.debug("The watch of %s broke: %s", self._path, error)
-                    if isinstance(error, _LostPlace) or (isinstance(error, ApiError) and error.gone):
+                    if isinstance(error, _LostPosition) or (isinstance(error, ApiError) and error.gone):
                         self._position = None
                     elif isinstance(error, ApiError) and error.is_definite_refusal:
                         raise
@@ -209,14 +209,14 @@ class Follower:
         try:
             event = _EVENTS.decode(line)
             if event.type == "ERROR":
-                raise _LostPlace(bytes(event.object).decode("utf-8", "replace"))
+                raise _LostPosition(bytes(event.object).decode("utf-8", "replace"))
             header = _HEADERS.decode(bytes(event.object)).metadata
             mailboxes = self._mailboxes.get(header.name, ())
             if event.type != "BOOKMARK" and mailboxes:
                 is_gone = event.type == "DELETED"
-                news = Gone(int(header.resource_version)) if is_gone else msgspec.json.decode(bytes(event.object))
+                update = Gone(int(header.resource_version)) if is_gone else msgspec.json.decode(bytes(event.object))
                 for mailbox in mailboxes:
-                    mailbox.put(news)
+                    mailbox.put(update)
         except (msgspec.MsgspecError, ValueError) as error:
-            raise _LostPlace(str(error)) from error
+            raise _LostPosition(str(error)) from error
         self._position = header.resource_version

@@ -50,14 +50,14 @@ class Requests:
         self.timeout_seconds = timeout_seconds
         self._connection = Connection(access, connections=0, timeout_seconds=timeout_seconds)
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._places = asyncio.Semaphore(_AT_ONCE)
+        self._slots = asyncio.Semaphore(_AT_ONCE)
 
     async def connection(self) -> Connection:
         """Return the open connection. Raises RuntimeError in another event loop than the first."""
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop = loop
-            self._places = asyncio.Semaphore(_AT_ONCE)  # the event loop may have changed
+            self._slots = asyncio.Semaphore(_AT_ONCE)  # the event loop may have changed
             await self._connection.__aenter__()
         elif self._loop is not loop:
             raise RuntimeError("an AsyncClient belongs to the event loop that it was first used in; make one for each")
@@ -83,7 +83,7 @@ class Requests:
             return await self.send("create", SANDBOXES, namespace, send, name=name)
         except (ApiError, Unreachable) as error:
             if isinstance(error, Unreachable) or error.is_transient:
-                error.add_note(f"Whether Sandbox {namespace}/{name} was made is not known.")
+                error.add_note(f"Whether Sandbox {namespace}/{name} was created is unknown.")
             if isinstance(error, Unreachable) or not error.already_exists:
                 raise
             found = await self.get(namespace, name)
@@ -155,7 +155,7 @@ class Requests:
         loop, failures, began_at = asyncio.get_running_loop(), 0, inf
         while True:
             try:
-                async with nullcontext() if of_a_node else self._places:
+                async with nullcontext() if of_a_node else self._slots:
                     began_at = min(began_at, loop.time())
                     deadline = began_at + self.timeout_seconds
                     async with asyncio.timeout_at(deadline):
@@ -186,5 +186,5 @@ class Requests:
             if not error.is_absence:
                 return NotServed(error, self.access.server)
             if not is_creation:
-                return SandboxNotFound(namespace, name, "is not there", reason="NotFound", message=error.message)
+                return SandboxNotFound(namespace, name, "does not exist", reason="NotFound", message=error.message)
         return error

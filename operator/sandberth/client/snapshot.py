@@ -104,7 +104,9 @@ class Snapshot:
         status = self.status
         placed = status.condition(names.SandboxCondition.PLACED)
         if not _holds(placed):
-            reason, message = (placed.reason, placed.message) if placed else ("", "the operator has said nothing yet")
+            reason, message = (
+                (placed.reason, placed.message) if placed else ("", "the operator has written no status yet")
+            )
             rejected = status.placement.rejected if status.placement is not None else {}
             text = f"has no node after {seconds:g} s: {_joined(reason, message)}"
             return SandboxNotPlaced(self.namespace, self.name, text, reason=reason, message=message, rejected=rejected)

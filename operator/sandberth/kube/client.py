@@ -50,7 +50,7 @@ def whole_object(document: Any, method: str, path: str) -> dict[str, Any]:
     """Return the response if it is a stored object. Otherwise the API server did not send it: raise Unreachable."""
     metadata = document.get("metadata") if isinstance(document, dict) else None
     if not isinstance(metadata, dict) or not isinstance(metadata.get("resourceVersion"), str):
-        raise Unreachable(method, path, ValueError("the answer is no object"))
+        raise Unreachable(method, path, ValueError("the response is not an object"))
     return cast("dict[str, Any]", document)
 
 
@@ -147,10 +147,10 @@ class Client:
         content = b"" if body is None else orjson.dumps(body)
         if self._connections is None:
             limits = aiohttp.ClientTimeout(total=seconds, sock_connect=_CONNECT_SECONDS)
-            async with self._answer(method, path, params, limits=limits, headers=headers, content=content) as response:
+            async with self._response(method, path, params, limits=limits, headers=headers, content=content) as proxied:
                 if warnings is not None:
-                    warnings += map(_warning_text, response.headers.getall("Warning", ()))
-                return await response.read()
+                    warnings += map(_warning_text, proxied.headers.getall("Warning", ()))
+                return await proxied.read()
         target = path + _query(params)
         token = await self._token()
         is_renewed = False
@@ -161,17 +161,17 @@ class Client:
             began = time.monotonic()
             try:
                 async with asyncio.timeout(seconds):
-                    answer = await self._connections.exchange(method, target, headers, content, before=before)
+                    response = await self._connections.exchange(method, target, headers, content, before=before)
             except (OSError, ValueError) as error:  # an invalid host or token raises ValueError
-                self._tell(method, path, params, 0, began)
+                self._record_response(method, path, params, 0, began)
                 raise Unreachable(method, path, error) from error
-            self._tell(method, path, params, answer.status, began)
-            if answer.status < _FIRST_REDIRECT:
+            self._record_response(method, path, params, response.status, began)
+            if response.status < _FIRST_REDIRECT:
                 if warnings is not None:
-                    warnings += map(_warning_text, answer.warnings)
-                return answer.content
-            refusal = ApiError.from_response(answer.status, answer.content, answer.retry_after)
-            token, is_renewed = await self._next_token(refusal, token, is_renewed=is_renewed), True
+                    warnings += map(_warning_text, response.warnings)
+                return response.content
+            rejection = ApiError.from_response(response.status, response.content, response.retry_after)
+            token, is_renewed = await self._next_token(rejection, token, is_renewed=is_renewed), True
 
     async def get(self, path: str, params: Params | None = None) -> dict[str, Any]:
         """Return one object. Without a resourceVersion in `params` the read is consistent."""
@@ -219,7 +219,7 @@ class Client:
             options["propagationPolicy"] = propagation
         content = await self.send("DELETE", path, body=options)
         if not content.startswith(b"{"):  # no caller needs the object, so it is not decoded
-            raise Unreachable("DELETE", path, ValueError("the answer is no object"))
+            raise Unreachable("DELETE", path, ValueError("the response is not an object"))
 
     async def watch_lines(
         self, path: str, params: Params | None = None, *, idle_seconds: float = 90.0
@@ -250,7 +250,7 @@ class Client:
         Raises Unreachable after `idle_seconds` without data; None waits forever.
         """
         limits = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS, sock_read=idle_seconds)
-        async with self._answer("GET", path, params, limits=limits, headers={"Accept": accept}) as response:
+        async with self._response("GET", path, params, limits=limits, headers={"Accept": accept}) as response:
             async for chunk in response.content.iter_any():
                 yield chunk
 
@@ -284,14 +284,14 @@ class Client:
                     token, is_renewed = fresh, True
                     continue
                 # `error` contains the URL with the command, which may hold secrets.
-                raise await self._refusal(path, query, error.status) from None
+                raise await self._upgrade_error(path, query, error.status) from None
             except (aiohttp.ClientError, OSError) as error:
-                cause = _told(error)
+                cause = _redacted(error)
                 raise Unreachable("GET", path, cause) from cause
         async with socket:
             yield socket
 
-    async def _refusal(self, path: str, query: Pairs, status: int) -> ApiError | Unreachable:
+    async def _upgrade_error(self, path: str, query: Pairs, status: int) -> ApiError | Unreachable:
         """Repeat the request without an upgrade, because aiohttp hides the body of a rejected upgrade."""
         asked = f"{path}?{urlencode(query, quote_via=quote)}"
         try:
@@ -299,14 +299,14 @@ class Client:
         except ApiError as error:
             if error.status == status:
                 if _NO_UPGRADE in error.message:  # the first request did ask for one
-                    return Unreachable("GET", path, ValueError("something on the way, a proxy, passes no websocket on"))
+                    return Unreachable("GET", path, ValueError("a proxy does not forward websockets"))
                 return error
         except Unreachable as error:
             return Unreachable("GET", path, error.__cause__ or error)
-        return ApiError(status, "", "the answer was no websocket")
+        return ApiError(status, "", "the response was not a websocket upgrade")
 
     @asynccontextmanager
-    async def _answer(
+    async def _response(
         self,
         method: str,
         path: str,
@@ -337,19 +337,19 @@ class Client:
                     server_hostname=self.access.server_hostname,
                 ) as response:
                     is_answered = True
-                    self._tell(method, path, params, response.status, began)
+                    self._record_response(method, path, params, response.status, began)
                     if response.status < _FIRST_REDIRECT:
                         yield response
                         return
-                    refusal = ApiError.from_response(
+                    rejection = ApiError.from_response(
                         response.status, await response.read(), response.headers.get("Retry-After")
                     )
-                token, is_renewed = await self._next_token(refusal, token, is_renewed=is_renewed), True
+                token, is_renewed = await self._next_token(rejection, token, is_renewed=is_renewed), True
                 began, is_answered = time.monotonic(), False
         except (aiohttp.ClientError, OSError) as error:
             if not is_answered:
-                self._tell(method, path, params, 0, began)
-            cause = _told(error)
+                self._record_response(method, path, params, 0, began)
+            cause = _redacted(error)
             raise Unreachable(method, path, cause) from cause
 
     async def _token(self) -> str | None:
@@ -360,24 +360,24 @@ class Client:
         async with self._login:
             return await asyncio.to_thread(tokens.token)
 
-    async def _next_token(self, refusal: ApiError, token: str | None, *, is_renewed: bool) -> str | None:
+    async def _next_token(self, rejection: ApiError, token: str | None, *, is_renewed: bool) -> str | None:
         """Return the token for a retry. Raise the error if a new token would not help."""
-        if refusal.status != 401 or is_renewed or (fresh := await self._renewed(token)) == token:
-            raise refusal
+        if rejection.status != 401 or is_renewed or (fresh := await self._renewed(token)) == token:
+            raise rejection
         return fresh
 
-    async def _renewed(self, refused: str | None) -> str | None:
+    async def _renewed(self, rejected: str | None) -> str | None:
         """Return a new token, unless another request has already renewed it."""
         tokens = self.access.tokens
 
         def renew() -> str | None:
             current = tokens.token()
-            return current if current != refused else tokens.reread()
+            return current if current != rejected else tokens.reread()
 
         async with self._login:
             return await asyncio.to_thread(renew)
 
-    def _tell(self, method: str, path: str, params: Params | None, status: int, began: float) -> None:
+    def _record_response(self, method: str, path: str, params: Params | None, status: int, began: float) -> None:
         if self._answered is not None:
             verb = _VERBS[method]
             if method == "GET":
@@ -398,7 +398,7 @@ def _query(params: Params | None) -> str:
     return f"?{urlencode(params, quote_via=quote)}" if params else ""
 
 
-def _told(error: Exception) -> Exception:
+def _redacted(error: Exception) -> Exception:
     """Return an error that is safe to show. aiohttp's response errors contain the URL and any proxy password."""
     if isinstance(error, aiohttp.ClientResponseError):
         return ConnectionError(f"{type(error).__name__} {error.status} {error.message}")

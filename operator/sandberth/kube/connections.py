@@ -33,7 +33,7 @@ _LENGTHS = frozenset({b"content-length", b"transfer-encoding"})
 _CLOSED = "the server closed the connection"
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """A complete response with any status."""
 
     status: int
@@ -76,7 +76,7 @@ class Connections:
         content: bytes = b"",
         *,
         before: Callable[[], None] | None = None,
-    ) -> Answer:
+    ) -> Response:
         """Send a request. Raises OSError without a complete response, and ValueError for an invalid header.
 
         If the server has just closed a reused connection, a GET, PUT or DELETE is retried once on a new one. `before`
@@ -84,7 +84,7 @@ class Connections:
         """
         fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         if not fields.count("\r") == fields.count("\n") == len(headers):
-            raise ValueError("a header holds a line break")
+            raise ValueError("a header contains a line break")
         head = (
             f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}{fields}Content-Length: {len(content)}\r\n\r\n"
         )
@@ -101,7 +101,7 @@ class Connections:
 
     async def _exchange_on(
         self, connection: "_Connection", request: bytes, before: Callable[[], None] | None
-    ) -> Answer:
+    ) -> Response:
         try:
             if before is not None:
                 before()
@@ -166,7 +166,7 @@ class _Connection(asyncio.Protocol):
         self._open = open_ones
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
-        self._answer: asyncio.Future[Answer] | None = None  # for the request in flight
+        self._response: asyncio.Future[Response] | None = None  # for the request in flight
         self._pieces: list[bytes] = []
         self._retry_after: str | None = None
         self._warnings: list[str] = []
@@ -176,15 +176,15 @@ class _Connection(asyncio.Protocol):
         self._has_length = False
         self._ends_with_connection = False
 
-    async def exchange(self, request: bytes) -> Answer:
+    async def exchange(self, request: bytes) -> Response:
         """Send a request, return its response. Raises OSError."""
         if self._transport is None or self._transport.is_closing():
             raise Unanswered(_CLOSED)
         self._is_clean = self._ends_with_connection = False
         self._received_bytes = 0
-        answer = self._answer = self._loop.create_future()
+        response = self._response = self._loop.create_future()
         self._transport.write(request)
-        result: Answer = await answer
+        result: Response = await response
         return result
 
     @property
@@ -203,7 +203,7 @@ class _Connection(asyncio.Protocol):
         self._open.add(self)
 
     def data_received(self, data: bytes) -> None:
-        if self._answer is None:  # unsolicited data
+        if self._response is None:  # unsolicited data
             self.abort()
             return
         self._received_bytes += len(data)
@@ -214,7 +214,7 @@ class _Connection(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            self._fail(ConnectionError(f"the answer is no HTTP: {error}"))
+            self._fail(ConnectionError(f"the response is not HTTP: {error}"))
             self.abort()
 
     def on_message_begin(self) -> None:
@@ -239,11 +239,11 @@ class _Connection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         status = self._parser.get_status_code()
-        if status >= _FIRST_FINAL_STATUS and self._answer is not None:
+        if status >= _FIRST_FINAL_STATUS and self._response is not None:
             self._is_clean = self._parser.should_keep_alive()
             self.idle_since_s = self._loop.time()
             content, self._pieces = b"".join(self._pieces), []
-            self._take(Answer(status, content, self._retry_after, tuple(self._warnings)))
+            self._take(Response(status, content, self._retry_after, tuple(self._warnings)))
 
     def connection_lost(self, error: Exception | None) -> None:
         self._open.discard(self)
@@ -252,15 +252,15 @@ class _Connection(asyncio.Protocol):
         elif error is None and self._ends_with_connection:
             self.on_message_complete()
         else:
-            self._fail(error or ConnectionError("the server closed the connection within its answer"))
+            self._fail(error or ConnectionError("the server closed the connection during its response"))
 
-    def _take(self, answer: Answer) -> None:
-        waiting, self._answer = self._answer, None
+    def _take(self, response: Response) -> None:
+        waiting, self._response = self._response, None
         if waiting is not None and not waiting.done():
-            waiting.set_result(answer)
+            waiting.set_result(response)
 
     def _fail(self, error: Exception) -> None:
         self._pieces = []  # the reference cycle with the parser would keep them until a garbage collection
-        waiting, self._answer = self._answer, None
+        waiting, self._response = self._response, None
         if waiting is not None and not waiting.done():
             waiting.set_exception(error)

@@ -71,7 +71,7 @@ class ApiError(SandberthError):
         if isinstance(document, dict) and document.get("kind") == "Status":
             return cls.from_status(document, status=status, retry_after=retry_after)
         text = body[:_TEXT_LIMIT].decode("utf-8", "replace").strip()
-        return cls(status, "", text or "empty answer", retry_after_seconds=_seconds(retry_after))
+        return cls(status, "", text or "empty response", retry_after_seconds=_seconds(retry_after))
 
     @classmethod
     def from_status(
@@ -138,7 +138,7 @@ class ApiError(SandberthError):
         return not self.is_definite_refusal
 
 
-class Unreachable(SandberthError):  # noqa: N818 - it says what is known, which is not that something is wrong
+class Unreachable(SandberthError):  # noqa: N818 - an unknown outcome, not necessarily a failure
     """No complete response: connection refused, reset or timed out. The outcome of a write is unknown."""
 
     def __init__(self, method: str, path: str, cause: BaseException) -> None:

@@ -29,10 +29,10 @@ _LONGEST_RETRY_AFTER_SECONDS = 30.0
 _SHORT_WATCH_SECONDS = 1.0
 _WORKING_EVENTS = 50  # a busy server ends slow watches; one with this many events is not a hot loop
 _LIST_SECONDS = 60.0
-_LOOK_BACK_SECONDS = 2.0
+_ROLLBACK_CHECK_SECONDS = 2.0
 _REPORTED_LIMIT = 1000
 _CATCH_UP_SECONDS = 0.5
-_CATCH_UP_LOOK_SECONDS = 0.02
+_CATCH_UP_POLL_SECONDS = 0.02
 
 
 class _ListMetadata(msgspec.Struct, rename="camel"):
@@ -72,7 +72,7 @@ class BrokenStream(SandberthError):  # noqa: N818 - named for what happened to t
     """A watch sent an error or unreadable data. Changes may be missing, so a relist is needed."""
 
 
-class WentBack(SandberthError):  # noqa: N818 - what the server did
+class WentBack(SandberthError):  # noqa: N818 - named for what the server did
     """The server is at an older version than it was, as after etcd was restored from a backup."""
 
 
@@ -142,8 +142,8 @@ class Informer(Generic[T]):
             if patience <= 0:
                 await self._list()
                 return
-            await asyncio.sleep(_CATCH_UP_LOOK_SECONDS)
-            patience -= _CATCH_UP_LOOK_SECONDS
+            await asyncio.sleep(_CATCH_UP_POLL_SECONDS)
+            patience -= _CATCH_UP_POLL_SECONDS
 
     def seconds_since_activity(self) -> float:
         """Return the time since the last watch line, list or error response."""
@@ -169,7 +169,7 @@ class Informer(Generic[T]):
                     await self._watch_again(self._position)
             except WentBack:
                 raise
-            except Exception as error:  # noqa: BLE001 - whatever it is, the stream goes on
+            except Exception as error:  # noqa: BLE001 - the stream must survive any error
                 await self._recover(error)
 
     async def _watch_again(self, position: str) -> None:
@@ -177,17 +177,17 @@ class Informer(Generic[T]):
 
         Checking first would be slow: a busy server ends watches and can take two seconds to return its newest version.
         """
-        looking = asyncio.create_task(self._look_back())
+        checking = asyncio.create_task(self._check_rollback())
         watching = asyncio.create_task(self._watch(position))
         try:
-            await asyncio.wait((looking, watching), return_when=asyncio.FIRST_COMPLETED)
-            if looking.done():
-                await looking
+            await asyncio.wait((checking, watching), return_when=asyncio.FIRST_COMPLETED)
+            if checking.done():
+                await checking
             await watching
         finally:
-            looking.cancel()
+            checking.cancel()
             watching.cancel()
-            await asyncio.gather(looking, watching, return_exceptions=True)
+            await asyncio.gather(checking, watching, return_exceptions=True)
 
     async def _recover(self, error: Exception) -> None:
         """Decide whether the watch position is lost, then back off."""
@@ -203,7 +203,7 @@ class Informer(Generic[T]):
         self._was_unreachable = is_unreachable
         # The API does not promise bookmarks. Only a list shows whether a silent watch has missed anything.
         is_silent = self.seconds_since_activity() >= self._idle_seconds
-        if is_silent or not (isinstance(error, SandberthError) and _keeps_place(error)):
+        if is_silent or not (isinstance(error, SandberthError) and _keeps_position(error)):
             self._position = None
         if self._position is None:
             self.is_unserved = isinstance(error, ApiError) and error.not_found
@@ -261,10 +261,10 @@ class Informer(Generic[T]):
         self._compare(version, passed)
         return version
 
-    async def _look_back(self) -> None:
+    async def _check_rollback(self) -> None:
         """Raise WentBack if the server is behind the watch position, which would leave the watch silent."""
         try:
-            await self._newest_version(timeout_seconds=_LOOK_BACK_SECONDS)
+            await self._newest_version(timeout_seconds=_ROLLBACK_CHECK_SECONDS)
         except WentBack:
             raise
         except SandberthError as error:
@@ -275,7 +275,7 @@ class Informer(Generic[T]):
         if version < passed:
             raise WentBack(
                 f"The API server went back from version {passed} to {version} of {self.path}, "
-                "as after a restore of etcd: what is known of the time before holds no more."
+                "as after a restore of etcd: the cache is no longer valid."
             )
 
     async def _watch(self, position: str) -> None:
@@ -351,7 +351,7 @@ class Informer(Generic[T]):
         return self.store.get(metadata.uid)
 
 
-def _keeps_place(error: SandberthError) -> bool:
+def _keeps_position(error: SandberthError) -> bool:
     """Return whether the watch can resume at its position because no event was lost."""
     if isinstance(error, BrokenStream):
         return False

@@ -144,7 +144,7 @@ def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.e
     """Return the cluster that this pod runs in, as the pod's own service account."""
     host, port = environ.get("KUBERNETES_SERVICE_HOST"), environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
-        raise KubeconfigError("KUBERNETES_SERVICE_HOST", "not set, so this is no pod with a service account")
+        raise KubeconfigError("KUBERNETES_SERVICE_HOST", "not set, so this is not a pod with a service account")
     tokens = TokenFile(folder / "token")
     tokens.reread()
     try:

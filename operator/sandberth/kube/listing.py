@@ -53,7 +53,7 @@ async def pages(client: Client, path: str, params: Params | None = None, accept:
         try:
             page = decode_page(await client.list(path, query, accept=accept))
         except msgspec.MsgspecError as error:
-            raise Unreachable("GET", path, ValueError("the answer is no list")) from error
+            raise Unreachable("GET", path, ValueError("the response is not a list")) from error
         yield page
         if not page.metadata.continue_token:
             return

@@ -50,7 +50,7 @@ class LoginCommand:
         if version not in _VERSIONS:
             raise LoginError(f"exec.apiVersion is {version!r}; {' and '.join(_VERSIONS)} are supported")
         if spec.get("interactiveMode") == "Always":
-            raise LoginError("exec.interactiveMode is Always, and there is nobody to ask")
+            raise LoginError("exec.interactiveMode is Always, but interactive login is not supported")
         command = str(spec.get("command") or "")
         if not command:
             raise LoginError("exec.command is missing")

@@ -14,7 +14,7 @@ PAGE_VARIABLE = "SANDBERTH_DASHBOARD_PORT"
 _HOST_NAME_LIMIT = 63  # a kernel's host name is cut to this, the name of a Pod is not
 
 
-class NoOperatorPod(SandberthError):  # noqa: N818 - an answer, not a fault
+class NoOperatorPod(SandberthError):  # noqa: N818 - a result, not a fault
     """No operator Pod is available."""
 
 
@@ -35,7 +35,9 @@ def leading_pod(pods: Iterable[Object], lease: Object | None) -> Object:
     if not live:
         raise NoOperatorPod(f"no Pod with the label {SELECTOR}")
     if host:
-        raise NoOperatorPod(f"the Lease {names.OPERATOR_LEASE} is held by {host}, which is none of the Pods here")
+        raise NoOperatorPod(
+            f"the Lease {names.OPERATOR_LEASE} is held by {host}, which is not one of the operator's Pods"
+        )
     raise NoOperatorPod("none of the operator's Pods is ready")
 
 

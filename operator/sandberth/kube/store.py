@@ -120,7 +120,7 @@ class Store(Generic[T]):
         old = self._items.get(key.uid)
         if old is not None and self._versions[key.uid] == key.resource_version:
             self._items[key.uid] = item
-            self._tell(old, item)
+            self._notify(old, item)
 
     def replace(self, items: Iterable[T], resource_version: int) -> None:
         """Apply a complete list read at `resource_version`.
@@ -151,7 +151,7 @@ class Store(Generic[T]):
         self._items[key.uid] = item
         self._versions[key.uid] = key.resource_version
         self._uids[key.namespace, key.name] = key.uid
-        self._tell(old, item)
+        self._notify(old, item)
 
     def _remove(self, uid: str, resource_version: int) -> None:
         old = self._items.pop(uid)
@@ -159,7 +159,7 @@ class Store(Generic[T]):
         key = self._key(old)
         del self._uids[key.namespace, key.name]
         self._add_tombstone(uid, resource_version)
-        self._tell(old, None)
+        self._notify(old, None)
 
     def _add_tombstone(self, uid: str, resource_version: int) -> None:
         self._tombstones[uid] = max(resource_version, self._tombstones.pop(uid, 0))
@@ -170,10 +170,10 @@ class Store(Generic[T]):
         known = self._versions.get(uid)
         return self._tombstones.get(uid, 0) if known is None else known
 
-    def _tell(self, old: T | None, new: T | None) -> None:
+    def _notify(self, old: T | None, new: T | None) -> None:
         for listener in tuple(self._listeners):
             try:
                 listener(old, new)
             except Exception:
                 self.listener_errors += 1
-                LOG.exception("A listener failed on a change; the store goes on.")
+                LOG.exception("A listener failed on a change; the store continues.")

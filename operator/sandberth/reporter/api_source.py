@@ -131,7 +131,7 @@ class ApiReporter:
 
     async def _tick(self, slots: frozenset[int] | None) -> None:
         """Report the nodes of these slots (None: of all), and those that were never reported."""
-        if self._holds_back():
+        if self._is_cache_stale():
             return
         due = [
             (capacity, node)
@@ -147,7 +147,7 @@ class ApiReporter:
         before = dict(self._failing)
         places = asyncio.Semaphore(max(_FEWEST_AT_ONCE, len(due) // _NODES_TO_EACH))
         await _all(self._report(capacity, node, places) for capacity, node in due)
-        self._tell_changes(before)
+        self._log_changes(before)
 
     async def _report(self, capacity: Capacity, node: Node, places: asyncio.Semaphore) -> None:
         facts = node_facts(node)
@@ -162,7 +162,7 @@ class ApiReporter:
                 self.failed += 1
                 self._failing[capacity.name] = _cause(error)
             except Exception as error:
-                LOG.exception("A fault of the reporter kept node %s from being reported.", capacity.name)
+                LOG.exception("Unexpected error while reporting node %s.", capacity.name)
                 self.failed += 1
                 self._failing[capacity.name] = repr(error)
             else:
@@ -187,19 +187,19 @@ class ApiReporter:
             now=datetime.now(UTC),
         )
 
-    def _holds_back(self) -> bool:
+    def _is_cache_stale(self) -> bool:
         """Return whether the cached pods are too old to report. A late report is better than a wrong one."""
         # A rejected watch is not silent, but its cache is just as stale.
         age = max(self.pods.seconds_since_activity(), self.pods.seconds_blind())
         held_back = age > _SILENT_SECONDS
         if held_back and not self._is_held_back:
-            LOG.warning("No reports: the stream of pods has told nothing for %.0f s.", age)
+            LOG.warning("No reports: the stream of pods has been silent for %.0f s.", age)
         elif self._is_held_back and not held_back:
-            LOG.info("The stream of pods is back; reporting goes on.")
+            LOG.info("The stream of pods is back; reporting continues.")
         self._is_held_back = held_back
         return held_back
 
-    def _tell_changes(self, before: dict[str, str]) -> None:
+    def _log_changes(self, before: dict[str, str]) -> None:
         """Log the newly failing nodes and the recovered nodes, in one line each."""
         fallen = [name for name in self._failing if name not in before]
         risen = [name for name in before if name not in self._failing]
@@ -218,7 +218,7 @@ async def _all(jobs: Iterable[Coroutine[Any, Any, None]]) -> None:
 def _cause(error: SandberthError) -> str:
     if isinstance(error, ApiError):
         return str(error)
-    return f"no answer ({error})" if isinstance(error, Unreachable) else repr(error)
+    return f"no response ({error})" if isinstance(error, Unreachable) else repr(error)
 
 
 def _names(nodes: list[str]) -> str:

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.connections import COMMON_HEADERS, Answer, Connections
+from sandberth.kube.connections import COMMON_HEADERS, Connections, Response
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.paths import JSON
@@ -35,7 +35,7 @@ class Connection:
         headers = {"Accept": JSON} if body is None else {"Accept": JSON, "Content-Type": content_type}
         content = b"" if body is None else msgspec.json.encode(body)
 
-        async def send(token: str | None) -> Answer:
+        async def send(token: str | None) -> Response:
             login = {} if token is None else {"Authorization": f"Bearer {token}"}
             try:
                 async with asyncio.timeout(self._timeout_seconds):

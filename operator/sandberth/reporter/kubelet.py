@@ -129,13 +129,13 @@ class Kubelet:
         except Unreachable as error:
             cause = error.__cause__
             if isinstance(cause, ssl.SSLCertVerificationError):
-                hint = "--kubelet-ca names the authority that it is to be verified with"
+                hint = "--kubelet-ca sets the CA that verifies it"
                 if getattr(cause, "verify_code", None) == _EXPIRED:
                     hint = (
                         "renew it: approve the node's certificate request, or replace the file and restart the kubelet"
                     )
                 raise KubeletError("certificate", f"its certificate does not verify: {cause}; {hint}") from error
-            raise KubeletError(type(cause).__name__, f"no answer ({error})") from error
+            raise KubeletError(type(cause).__name__, f"no response ({error})") from error
 
 
 def read_pods(content: bytes, pod_uid: str = "") -> KubeletPods:
@@ -143,9 +143,9 @@ def read_pods(content: bytes, pod_uid: str = "") -> KubeletPods:
     try:
         answer = _LIST_DECODER.decode(content)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise KubeletError("list", f"{PODS_PATH} is no list of pods: {error}") from error
+        raise KubeletError("list", f"{PODS_PATH} is not a list of pods: {error}") from error
     if answer.kind != "PodList":
-        raise KubeletError("list", f"{PODS_PATH} is no list of pods but {answer.kind!r:.80}")
+        raise KubeletError("list", f"{PODS_PATH} is not a list of pods but {answer.kind!r:.80}")
     found: list[tuple[PodFacts, bool]] = []  # and whether it is a mirror
     unreadable = []
     for item in answer.items or ():
@@ -155,7 +155,7 @@ def read_pods(content: bytes, pod_uid: str = "") -> KubeletPods:
         except (msgspec.MsgspecError, ValueError) as error:
             unreadable.append(str(error))
     if pod_uid and all(pod.uid != pod_uid for pod, _ in found):
-        raise KubeletError("starting", "it does not list this very pod, so it has not taken in its pods yet")
+        raise KubeletError("starting", "it does not list the reporter's pod, so it has not loaded its pods yet")
     # A static pod and its mirror pod share a name and count once; kubelets list the static pod.
     originals = {(pod.namespace, pod.name) for pod, is_mirror in found if not is_mirror}
     pods = (pod for pod, is_mirror in found if not is_mirror or (pod.namespace, pod.name) not in originals)
@@ -167,7 +167,7 @@ def read_running(content: bytes) -> frozenset[str]:
     try:
         pods = _RUNNING_DECODER.decode(content).items or ()
     except (msgspec.MsgspecError, ValueError) as error:
-        raise KubeletError("running", f"{RUNNING_PATH} is no list of pods: {error}") from error
+        raise KubeletError("running", f"{RUNNING_PATH} is not a list of pods: {error}") from error
     return frozenset(pod.metadata.uid for pod in pods if pod.spec.containers)
 
 
@@ -176,7 +176,7 @@ def read_usage(content: bytes) -> Resources | None:
     try:
         node = _SUMMARY_DECODER.decode(content).node
     except (msgspec.MsgspecError, ValueError) as error:
-        raise KubeletError("summary", f"/stats/summary is no summary: {error}") from error
+        raise KubeletError("summary", f"/stats/summary is not a summary: {error}") from error
     cpu = node.cpu.usage_nano_cores if node.cpu else None
     memory = node.memory.working_set_bytes if node.memory else None
     if cpu is None or memory is None:
@@ -215,5 +215,5 @@ def _refusal(path: str, error: ApiError) -> str:
     if error.status == 401:
         return f"401, it does not accept the token of this service account ({error.message})"
     if error.status == 403:
-        return f"403, this service account lacks the right to get {_RIGHTS[path]} ({error.message})"
+        return f"403, this service account lacks permission to get {_RIGHTS[path]} ({error.message})"
     return str(error)

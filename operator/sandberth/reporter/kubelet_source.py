@@ -87,7 +87,7 @@ class KubeletReporter:
         self._retry: asyncio.TimerHandle | None = None
         self._ticked_at = clock()
         self._reports = Trouble(LOG, f"Node {settings.node_name} is reported.")
-        self._stats = Trouble(LOG, "The kubelet's stats are back; reports hold usage.")
+        self._stats = Trouble(LOG, "The kubelet's stats are back; reports include usage.")
         self._lists = Trouble(LOG, "All pods of the kubelet can be read again.")
 
     def trigger(self) -> None:
@@ -114,7 +114,7 @@ class KubeletReporter:
         silence = self._clock() - self._ticked_at
         if silence <= max(_SILENT_SECONDS, 3 * self.settings.interval_seconds):
             return None
-        return f"no try to report has ended for {silence:.0f} s"
+        return f"no report attempt has finished for {silence:.0f} s"
 
     def not_ready(self) -> str | None:
         """Return why the node is not reported from here."""
@@ -132,7 +132,7 @@ class KubeletReporter:
         except SandberthError as error:
             self._fail(error)
         except Exception as error:
-            LOG.exception("A fault of the reporter kept node %s from being reported.", self.settings.node_name)
+            LOG.exception("Unexpected error while reporting node %s.", self.settings.node_name)
             self._fail(error)
         else:
             self._failures = 0
@@ -171,16 +171,16 @@ class KubeletReporter:
             self._unready = "another reporter has taken over this node"
             return
         self.writer.forget(capacity.uid)
-        raise NotYetError("gone", "its NodeCapacity has been removed or made anew")
+        raise NotYetError("gone", "its NodeCapacity was deleted or recreated")
 
     async def _find(self) -> Capacity:
         """Return the NodeCapacity of this node. Raises NotYetError if there is none that can be reported to."""
         name = self.settings.node_name
         capacity = await self._api.read(name)
         if capacity is None:
-            raise NotYetError("absent", f"there is no NodeCapacity {name} yet; the operator makes one for each Node")
+            raise NotYetError("absent", f"there is no NodeCapacity {name} yet; the operator creates one for each Node")
         if capacity.node_uid is None:
-            raise NotYetError("unowned", f"NodeCapacity {name} belongs to no Node; the operator makes it anew")
+            raise NotYetError("unowned", f"NodeCapacity {name} belongs to no Node; the operator will recreate it")
         return capacity
 
     async def _usage(self) -> Resources | None:

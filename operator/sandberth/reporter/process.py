@@ -51,7 +51,7 @@ async def run_until_stopped(reporter: Reporter, host: str, port: int) -> int:
     await asyncio.wait({running, stopping}, return_when=asyncio.FIRST_COMPLETED)
     code = 0
     if not stopped.is_set():
-        LOG.critical("The reporter cannot go on and leaves; it is to be started again.", exc_info=_error(running))
+        LOG.critical("The reporter failed and is exiting; it must be restarted.", exc_info=_error(running))
         code = 1
     for task in (running, stopping):
         task.cancel()
@@ -70,7 +70,7 @@ async def _probes(reporter: Reporter, host: str, port: int) -> ProbeServer | Non
     try:
         await probes.start(host, port)
     except OSError as error:
-        LOG.warning("Neither probes nor metrics: %s", error)
+        LOG.warning("Cannot serve probes and metrics: %s", error)
         return None
     LOG.info("Probes and metrics on port %d.", probes.port)
     return probes

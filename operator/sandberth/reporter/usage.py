@@ -41,7 +41,7 @@ class NodeMetrics:
         self._client = client
         self._timeout_seconds = timeout_seconds
         self._usage: Mapping[str, Resources] = {}
-        self._trouble = Trouble(LOG, "metrics.k8s.io answers again; reports hold usage.")
+        self._trouble = Trouble(LOG, "metrics.k8s.io responds again; reports include usage.")
 
     def of(self, node_name: str) -> Resources | None:
         """Return the node's usage, None if that is unknown."""

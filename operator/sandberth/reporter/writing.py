@@ -155,7 +155,7 @@ class Writer:
         """Return whether the object lost our epoch. If its epoch is lower, a new one must be claimed."""
         history.highest = max(history.highest, current.epoch)
         if current.epoch < history.epoch:
-            LOG.warning("The report of node %s has vanished or gone back; taking its epoch anew.", current.name)
+            LOG.warning("The report of node %s has vanished or gone back; claiming a new epoch.", current.name)
             history.epoch = 0
             return True
         return current.epoch > history.epoch

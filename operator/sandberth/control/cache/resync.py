@@ -36,7 +36,7 @@ _FLAGS = "configmaps"
 _REFUSED_INTERVAL_SECONDS = 10.0
 
 
-class NotServed(SandberthError):  # noqa: N818 - what the server says about a whole kind
+class NotServed(SandberthError):  # noqa: N818 - named for the state
     """The API server does not serve one of Sandberth's CRDs."""
 
 
@@ -113,10 +113,10 @@ class Resync:
                 # kopf does not report a ConfigMap deleted while its watch was broken.
                 await self._try_to_read("the flags", self._read_flags)
             if is_round:
-                await self._try_to_read("pods", partial(self._peek, pod_path()))
+                await self._try_to_read("pods", partial(self._check_access, pod_path()))
             for stream in self._streams:
                 if is_round or stream.name in wanted:
-                    await self._look_at(stream, is_round=is_round)
+                    await self._resync(stream, is_round=is_round)
             if is_round:
                 next_round_s = self._state.now_s() + self._interval()
 
@@ -126,15 +126,15 @@ class Resync:
             interval = min(interval, _REFUSED_INTERVAL_SECONDS)
         return interval * self._state.rng.uniform(0.9, 1.1)
 
-    async def _look_at(self, stream: _Stream, *, is_round: bool) -> None:
+    async def _resync(self, stream: _Stream, *, is_round: bool) -> None:
         try:
-            missed = await self._look(stream)
+            missed = await self._find_missed(stream)
         except SandberthError as error:
-            LOG.info("The look for missed %s failed: %s", stream.name, error)
+            LOG.info("The resync of %s failed: %s", stream.name, error)
             self.access.failed(stream.name, error)
             return
         except Exception:
-            LOG.exception("The look for missed %s failed; it is a net, and the streams go on.", stream.name)
+            LOG.exception("The resync of %s failed; the watches continue.", stream.name)
             return
         self.access.answered(stream.name)
         if is_round:
@@ -167,14 +167,14 @@ class Resync:
         try:
             await read()
         except SandberthError as error:
-            LOG.info("A look at %s failed: %s", what, error)
+            LOG.info("A check of %s failed: %s", what, error)
             self.access.failed(what, error)
         except Exception:
-            LOG.exception("A look at %s failed; there will be others.", what)
+            LOG.exception("A check of %s failed; it will be repeated.", what)
         else:
             self.access.answered(what)
 
-    async def _peek(self, path: str) -> None:
+    async def _check_access(self, path: str) -> None:
         """List one object to check access, because an open watch does not notice revoked permissions.
 
         This avoids resourceVersion 0, because the API server's cache ignores the limit and returns all objects.
@@ -198,7 +198,7 @@ class Resync:
         for key in _deleted(stream.store, present, int(page.metadata.resource_version)):
             stream.store.end(key)
 
-    async def _look(self, stream: _Stream) -> int:
+    async def _find_missed(self, stream: _Stream) -> int:
         """Compare a metadata list with the store and return the number of missed changes."""
         store, present, changed = stream.store, set[str](), list[Key]()
         async for page in pages(self._state.api.client, stream.path, accept=_METADATA_LIST):

@@ -62,15 +62,15 @@ class WorkQueue(Generic[K]):
         self.failures = 0
 
     def __len__(self) -> int:
-        return sum(len(lane.line) for lane in self._lanes.values())
+        return sum(len(pool.line) for pool in self._lanes.values())
 
     def waits(self) -> dict[str, tuple[int, float]]:
         """Return the queue length and the first key's wait in seconds, for each worker pool used so far."""
         waits = dict.fromkeys(self._lanes, (0, 0.0))
         now_s = asyncio.get_running_loop().time() if self._queued else 0.0
-        for lane, since_s in self._queued.values():
-            count, longest = waits[lane]
-            waits[lane] = count + 1, max(longest, now_s - since_s)
+        for pool, since_s in self._queued.values():
+            count, longest = waits[pool]
+            waits[pool] = count + 1, max(longest, now_s - since_s)
         return waits
 
     @property
@@ -84,11 +84,11 @@ class WorkQueue(Generic[K]):
         if key in self._running:
             self._again.add(key)
             return
-        lane, tenant = self._sort(key)
+        pool, tenant = self._sort(key)
         queued = self._queued.get(key)
-        if queued is None or queued[0] != lane:
-            self._queued[key] = lane, asyncio.get_running_loop().time()
-            waiting = self._lane(lane)
+        if queued is None or queued[0] != pool:
+            self._queued[key] = pool, asyncio.get_running_loop().time()
+            waiting = self._pool(pool)
             waiting.line.push(key, tenant)
             waiting.count.release()
 
@@ -106,24 +106,24 @@ class WorkQueue(Generic[K]):
             timer.cancel()
         self._timers[key] = loop.call_at(moment, self._ring, key)
 
-    async def run(self, lanes: Mapping[str, WorkerPool]) -> None:
+    async def run(self, pools: Mapping[str, WorkerPool]) -> None:
         """Work until cancelled, or closed."""
         async with asyncio.TaskGroup() as group:
-            for name, lane in lanes.items():
-                for _ in range(lane.workers):
-                    group.create_task(self._worker(name, lane.gate))
+            for name, pool in pools.items():
+                for _ in range(pool.workers):
+                    group.create_task(self._worker(name, pool.gate))
 
     def close(self) -> None:
         """Accept no more work. `run` returns when the running work is done."""
         self._is_closed = True
-        for lane in self._lanes.values():
-            lane.count.release()
+        for pool in self._lanes.values():
+            pool.count.release()
 
-    def _lane(self, name: str) -> _Waiting[K]:
-        lane = self._lanes.get(name)
-        if lane is None:
-            lane = self._lanes[name] = _Waiting(self._is_closed)
-        return lane
+    def _pool(self, name: str) -> _Waiting[K]:
+        pool = self._lanes.get(name)
+        if pool is None:
+            pool = self._lanes[name] = _Waiting(self._is_closed)
+        return pool
 
     def _ring(self, key: K) -> None:
         self._timers.pop(key, None)
@@ -135,14 +135,14 @@ class WorkQueue(Generic[K]):
             timer.cancel()
 
     async def _worker(self, name: str, gate: AbstractAsyncContextManager[None]) -> None:
-        lane = self._lane(name)
+        pool = self._pool(name)
         while True:
-            await lane.count.acquire()
+            await pool.count.acquire()
             async with gate:
                 if self._is_closed:
-                    lane.count.release()  # for the next worker
+                    pool.count.release()  # for the next worker
                     return
-                key = lane.line.pop()
+                key = pool.line.pop()
                 queued = self._queued.get(key)
                 if queued is not None and queued[0] == name:
                     del self._queued[key]
@@ -155,7 +155,7 @@ class WorkQueue(Generic[K]):
             await self._work(key)
             self._failures.pop(key, None)
         except Exception:
-            LOG.exception("Work on %s failed; it is tried again.", key)
+            LOG.exception("Work on %s failed; it will be retried.", key)
             self._retry(key)
         finally:
             self._running.discard(key)
