@@ -186,7 +186,7 @@ def test_a_cluster_that_does_not_answer_is_one_line_and_exit_code_1(
         code, _, errors = run("--kubeconfig", str(kubeconfig), "--output-dir", str(tmp_path))
 
     assert code == 1
-    assert "does not answer" in errors
+    assert "does not respond" in errors
     assert len(errors.splitlines()) == 1
 
 

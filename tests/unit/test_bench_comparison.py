@@ -45,4 +45,4 @@ def test_the_table_has_a_column_a_target_and_no_row_that_nobody_fills() -> None:
     assert (title, targets) == ("under load", ["a", "b"])
     values = {row[0]: row[1:] for row in rows}
     assert values["created to placed, p99 ms"] == ["100.0", "1,200.0"]
-    assert "writes for each, whole life" not in values
+    assert "writes per object, whole life" not in values

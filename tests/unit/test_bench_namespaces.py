@@ -88,9 +88,9 @@ def test_who_may_not_make_the_missing_namespace_is_told() -> None:
 @pytest.mark.parametrize(
     ("pods", "sandboxes", "complaint"),
     [
-        ([{}], [], "holds pods of others"),
-        ([OWNED], [], "holds pods of others"),
-        ([], [{}], "holds sandboxes of others"),
+        ([{}], [], "contains other pods"),
+        ([OWNED], [], "contains other pods"),
+        ([], [{}], "contains other sandboxes"),
         ([OWNED], [OURS], "holds 1 objects of another benchmark"),
         ([OURS], [], "holds 1 objects of another benchmark"),
     ],
@@ -108,7 +108,7 @@ def test_pods_that_follow_an_object_that_is_gone_are_no_obstacle() -> None:
 def test_a_new_namespace_goes_again_when_no_pod_can_be_made_in_it(
     trouble: BaseException | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(namespaces, "_PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(namespaces, "_TIMEOUT_SECONDS", 0)
     new, old = FakeClient(None), FakeClient(THERE)
     for client in (new, old):
         client.answers[ACCOUNT] = [trouble]

@@ -44,5 +44,5 @@ def test_none_asks_no_status() -> None:
     "text", ["", "Ready", "condition:", "status", "status.x", "status=1", "status..x=1", "spec.x=1"]
 )
 def test_what_is_no_rule_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="none of auto"):
+    with pytest.raises(ValueError, match="not one of auto"):
         parse_readiness(text)

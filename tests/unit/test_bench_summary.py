@@ -32,7 +32,7 @@ def test_a_watch_that_is_ahead_of_the_answer_is_a_negative_latency_and_stays_one
         ({"ready": None}, "1 of 2 did not run before the deadline"),
         ({"running": None, "ready": None}, "1 of 2 did not run"),
         ({"created": None, "error": "422 Invalid: x"}, "1 of 2 were not created: 422 Invalid: x"),
-        ({"created": None, "running": None}, "1 of 2 had no answer to their create"),
+        ({"created": None, "running": None}, "1 of 2 had no response to their create"),
         ({"doubled": True}, "1 had two Pods at once"),
     ],
 )

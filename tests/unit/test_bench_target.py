@@ -146,7 +146,7 @@ def test_the_servers_refusal_names_the_field(tmp_path: Path) -> None:
     client = FakeClient(refusal=ApiError(422, "Invalid", "long text", details=details))
 
     with pytest.raises(
-        BenchError, match=r"box\.yaml: the API server refuses it \(Invalid\): spec\.size: Required value"
+        BenchError, match=r"box\.yaml: the API server rejects it \(Invalid\): spec\.size: Required value"
     ):
         asyncio.run(check_accepted(cast("Client", client), target, "here", "1"))
     assert client.posted[0][2] == {"dryRun": "All", "fieldValidation": "Strict"}

@@ -171,7 +171,7 @@ def test_a_server_that_is_not_there_is_one_line_that_names_it(tmp_path: Path) ->
 
     assert result.returncode == 1
     assert len(result.stderr.splitlines()) == 1
-    assert "no answer from the API server http://127.0.0.1:1" in result.stderr
+    assert "no response from the API server http://127.0.0.1:1" in result.stderr
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("0", 0.0), ("0s", 0.0), ("15", 15.0), ("15s", 15.0), ("1m", 60.0)])

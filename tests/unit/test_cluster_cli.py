@@ -45,14 +45,14 @@ def test_bad_usage_is_exit_code_2(cli: CliRunner, arguments: list[str]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["env", "--name", "x"], "sandberth: there is no bed x; start it with: sandberth cluster up --name x\n"),
+        (["env", "--name", "x"], "sandberth: there is no cluster x; start it with: sandberth cluster up --name x\n"),
         (
             ["env", "--name", "x", "--provider", "kind"],
-            "sandberth: there is no bed x; start it with: sandberth cluster up --provider kind --name x\n",
+            "sandberth: there is no cluster x; start it with: sandberth cluster up --provider kind --name x\n",
         ),
         (
             ["load", "image", "--name", "x"],
-            "sandberth: there is no kind bed x; start it with: sandberth cluster up --provider kind --name x\n",
+            "sandberth: there is no kind cluster x; start it with: sandberth cluster up --provider kind --name x\n",
         ),
     ],
 )
@@ -62,17 +62,17 @@ def test_a_failure_is_one_line_on_stderr_and_exit_code_1(cli: CliRunner, argumen
     assert (answer.exit_code, answer.stdout, answer.stderr) == (1, "", message)
 
 
-def test_the_status_of_no_bed_is_down_and_exit_code_1(cli: CliRunner) -> None:
+def test_the_status_of_no_cluster_is_down_and_exit_code_1(cli: CliRunner) -> None:
     answer = cli.invoke(app, ["status", "--output", "json"])
 
     assert answer.exit_code == 1
     assert '"state": "down"' in answer.stdout
 
 
-def test_taking_down_no_bed_is_fine(cli: CliRunner) -> None:
+def test_taking_down_no_cluster_is_fine(cli: CliRunner) -> None:
     answer = cli.invoke(app, ["down"])
 
-    assert (answer.exit_code, answer.stdout) == (0, "there is no bed default\n")
+    assert (answer.exit_code, answer.stdout) == (0, "there is no cluster default\n")
 
 
 def test_the_commands_load_nothing_slow_before_they_run() -> None:
@@ -119,12 +119,12 @@ def a_bed(cache: Path, name: str, state_file: str) -> None:
     (folder / state_file).write_text("{}")
 
 
-def test_a_bed_of_the_other_provider_is_left_alone(cli: CliRunner, tmp_path: Path) -> None:
+def test_a_cluster_of_the_other_provider_is_left_alone(cli: CliRunner, tmp_path: Path) -> None:
     a_bed(tmp_path, "real", "kind.json")
 
     asked = cli.invoke(app, ["down", "--name", "real", "--provider", "local"])
     started = cli.invoke(app, ["up", "--name", "real"])
 
-    assert asked.stderr == "sandberth: bed real is a kind bed, not local\n"
-    assert started.stderr == "sandberth: real is a kind bed; take it down first, or choose another name\n"
+    assert asked.stderr == "sandberth: cluster real is a kind cluster, not local\n"
+    assert started.stderr == "sandberth: real is a kind cluster; take it down first, or choose another name\n"
     assert (tmp_path / "sandberth/clusters/real/kind.json").exists()

@@ -1,4 +1,4 @@
-"""The kind bed as far as no Docker is needed: what it asks Docker for, what it writes, what it puts back."""
+"""The kind cluster as far as no Docker is needed: what it asks Docker for, what it writes, what it puts back."""
 
 import hashlib
 import json
@@ -17,7 +17,7 @@ from sandberth.cluster.kind.cluster import KindCluster
 from sandberth.cluster.kind.docker import Docker, DockerError, find_docker
 from sandberth.cluster.kind.image import wheel_platforms
 from sandberth.cluster.kind.loading import full_name, holds
-from sandberth.cluster.kind.network import BedNetwork
+from sandberth.cluster.kind.network import ClusterNetwork
 from sandberth.cluster.kind.privileges import kind_environment
 from sandberth.cluster.kind.state import KindState
 from sandberth.cluster.progress import PlainProgress
@@ -48,7 +48,7 @@ def test_a_failure_is_dockers_last_word_and_not_its_pointer_to_help(tmp_path: Pa
 def test_a_docker_that_hangs_is_given_up(tmp_path: Path) -> None:
     docker = a_docker(tmp_path, "exec sleep 60")
 
-    with pytest.raises(DockerError, match="docker version gave no answer within 0 s"):
+    with pytest.raises(DockerError, match="docker version did not respond within 0 s"):
         docker.run("version", timeout_seconds=0.2)
 
 
@@ -295,8 +295,8 @@ def test_what_kubelets_would_run_out_of_is_raised_said_and_put_back(
     note, docker, progress = tmp_path / "note.json", a_docker(tmp_path, "exit 1"), PlainProgress(sys.stdout)
     hostsettings.remember(note, system, tmp_path)
 
-    hostsettings.make_room(docker, "image", progress, system)
-    hostsettings.make_room(docker, "image", progress, system)  # a second bed
+    hostsettings.raise_limits(docker, "image", progress, system)
+    hostsettings.raise_limits(docker, "image", progress, system)  # a second bed
 
     said = capsys.readouterr().out
     assert said.count("fs.inotify.max_user_instances=1024 (it was 128)") == 1
@@ -308,7 +308,7 @@ def test_what_kubelets_would_run_out_of_is_raised_said_and_put_back(
 def test_what_is_high_enough_is_left_alone(tmp_path: Path, system: Path) -> None:
     (system / "fs/inotify/max_user_instances").write_text("8192\n")
 
-    hostsettings.make_room(a_docker(tmp_path, "exit 1"), "image", PlainProgress(sys.stdout), system)
+    hostsettings.raise_limits(a_docker(tmp_path, "exit 1"), "image", PlainProgress(sys.stdout), system)
 
     assert settings(system) == [*BEFORE[:-1], "8192"]
 
@@ -334,9 +334,9 @@ def test_folders_that_were_there_before_stay(tmp_path: Path, system: Path) -> No
     assert modules.exists()
 
 
-def test_each_beds_bridge_has_a_name_that_an_interface_can_have(tmp_path: Path) -> None:
+def test_each_clusters_bridge_has_a_name_that_an_interface_can_have(tmp_path: Path) -> None:
     docker = Docker(tmp_path / "docker")
-    bridges = {BedNetwork(docker, f"sandberth-{name}").bridge for name in ("a", "b", "c" * 39)}
+    bridges = {ClusterNetwork(docker, f"sandberth-{name}").bridge for name in ("a", "b", "c" * 39)}
 
     assert len(bridges) == 3
     assert all(len(bridge) <= 15 for bridge in bridges)
@@ -355,22 +355,22 @@ def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_a_name_too_long_for_a_host_is_refused(cache: Path) -> None:
-    with pytest.raises(ClusterError, match="too long for a kind bed: 39 characters at the most"):
+    with pytest.raises(ClusterError, match="too long for a kind cluster: 39 characters at the most"):
         KindCluster.up("a" * 40)
 
 
-def test_a_local_bed_of_this_name_is_left_alone(cache: Path) -> None:
+def test_a_local_cluster_of_this_name_is_left_alone(cache: Path) -> None:
     folder = cache / "clusters" / "mine"
     folder.mkdir(parents=True)
     (folder / "state.json").write_text("{}")
 
-    with pytest.raises(ClusterError, match="mine is a local bed"):
+    with pytest.raises(ClusterError, match="mine is a local cluster"):
         KindCluster.up("mine")
 
     assert (folder / "state.json").exists()
 
 
-def test_a_bed_whose_containers_are_gone_is_degraded(cache: Path) -> None:
+def test_a_cluster_whose_containers_are_gone_is_degraded(cache: Path) -> None:
     folder = cache / "clusters" / "mine"
     folder.mkdir(parents=True)
     KindState(2, "image", "/programs", complete=True).write(folder / "kind.json")

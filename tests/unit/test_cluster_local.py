@@ -8,16 +8,16 @@ from typing import NoReturn
 import pytest
 import yaml
 
-from sandberth.bench.bed import BedPlan, raised
+from sandberth.bench.localcluster import ClusterPlan, raised
 from sandberth.cluster import local
 from sandberth.cluster.display import QuietDisplay
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.kubeconfig import write_kubeconfig
 from sandberth.cluster.local import LocalCluster
 from sandberth.cluster.nodes import NodeSize, is_usable, node_object
-from sandberth.cluster.places import cache_directory, is_bed_name, is_locked, locked
+from sandberth.cluster.places import cache_directory, is_cluster_name, is_locked, locked
 from sandberth.cluster.processes import Process
-from sandberth.cluster.state import BedOptions, BedState
+from sandberth.cluster.state import ClusterOptions, ClusterState
 from sandberth.demo.parameters import Parameters
 from sandberth.demo.story import tell
 
@@ -69,30 +69,30 @@ def test_a_relative_cache_folder_is_ignored(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("name", ["a", "default", "test-1-b", "x" * 40])
-def test_an_ordinary_name_is_a_bed_name(name: str) -> None:
-    assert is_bed_name(name)
+def test_an_ordinary_name_is_a_cluster_name(name: str) -> None:
+    assert is_cluster_name(name)
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b", "-a", "a-", "A", "a b", "a\n", "x" * 41, ".hidden"])
 def test_a_name_that_could_leave_the_folder_or_break_a_shell_is_none(name: str) -> None:
-    assert not is_bed_name(name)
+    assert not is_cluster_name(name)
     with pytest.raises(ClusterError):
         LocalCluster(name)
 
 
-def test_a_bed_that_was_never_made_is_down(cache: Path) -> None:
+def test_a_cluster_that_was_never_made_is_down(cache: Path) -> None:
     bed = LocalCluster("default")
 
     assert LocalCluster.find("default") is None
     assert not bed.healthy()
     assert bed.status() == {"name": "default", "state": "down"}
     bed.down()
-    with pytest.raises(ClusterError, match="there is no bed default; start it with"):
+    with pytest.raises(ClusterError, match="there is no cluster default; start it with"):
         bed.start_program("etcd")
     assert list(cache.iterdir()) == []
 
 
-def test_a_bed_that_is_made_while_another_command_wants_the_name_is_not_taken_down(
+def test_a_cluster_that_is_made_while_another_command_wants_the_name_is_not_taken_down(
     cache: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = cache / "sandberth/clusters/mine/state.json"
@@ -100,42 +100,44 @@ def test_a_bed_that_is_made_while_another_command_wants_the_name_is_not_taken_do
     @contextmanager
     def locked_after_another(_path: Path) -> Iterator[None]:
         state.parent.mkdir(parents=True)
-        BedState(BedOptions(), "/programs", complete=True).write(state)
+        ClusterState(ClusterOptions(), "/programs", complete=True).write(state)
         yield
 
     monkeypatch.setattr(local, "locked", locked_after_another)
     monkeypatch.setattr(local, "ensure_programs", nothing_is_built)
 
-    with pytest.raises(ClusterError, match="there is a bed mine already"), raised(BedPlan("mine"), QuietDisplay()):
+    with pytest.raises(ClusterError, match="cluster mine already exists"), raised(ClusterPlan("mine"), QuietDisplay()):
         pass
 
     assert state.exists()
 
 
-def test_what_makes_a_bed_for_itself_leaves_a_kind_bed_alone(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_makes_a_cluster_for_itself_leaves_a_kind_cluster_alone(
+    cache: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(local, "ensure_programs", nothing_is_built)
     folder = cache / "sandberth/clusters/real"
     folder.mkdir(parents=True)
     (folder / "kind.json").write_text("{}")
 
-    with pytest.raises(ClusterError, match="real is a kind bed"):
+    with pytest.raises(ClusterError, match="real is a kind cluster"):
         LocalCluster("real").down()
-    with pytest.raises(ClusterError, match="real is a kind bed"):
+    with pytest.raises(ClusterError, match="real is a kind cluster"):
         tell(Parameters(bed="real"), QuietDisplay(), lambda _outcome: None)
-    with pytest.raises(ClusterError, match="real is a kind bed"), raised(BedPlan("real"), QuietDisplay()):
+    with pytest.raises(ClusterError, match="real is a kind cluster"), raised(ClusterPlan("real"), QuietDisplay()):
         pass
 
     assert (folder / "kind.json").exists()
 
 
 def test_the_state_reads_back_as_it_was_written(tmp_path: Path) -> None:
-    state = BedState(
-        BedOptions(nodes=7, scheduler=True), "/programs", True, {"etcd": 20_001}, {"etcd": Process(17, "boot:5")}
+    state = ClusterState(
+        ClusterOptions(nodes=7, scheduler=True), "/programs", True, {"etcd": 20_001}, {"etcd": Process(17, "boot:5")}
     )
 
     state.write(tmp_path / "state.json")
 
-    assert BedState.read(tmp_path / "state.json") == state
+    assert ClusterState.read(tmp_path / "state.json") == state
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "{}", '{"options": {"unheard": 1}, "processes": {}}'])
@@ -143,13 +145,13 @@ def test_a_state_file_that_makes_no_sense_is_no_state(tmp_path: Path, content: s
     file = tmp_path / "state.json"
     file.write_text(content)
 
-    assert BedState.read(file) is None
+    assert ClusterState.read(file) is None
 
 
 def test_options_name_what_differs() -> None:
-    mine = BedOptions(nodes=3, node_cpu="4")
+    mine = ClusterOptions(nodes=3, node_cpu="4")
 
-    assert mine.differences(BedOptions(nodes=3, node_cpu="8")) == ["node_cpu is 4, not 8"]
+    assert mine.differences(ClusterOptions(nodes=3, node_cpu="8")) == ["node_cpu is 4, not 8"]
     assert mine.differences(mine) == []
 
 

@@ -11,7 +11,7 @@ from sandberth.cluster import processes, services
 from sandberth.cluster.assets import LOCAL_OVERLAY, assets_directory
 from sandberth.cluster.errors import ClusterError, ProgramFailedError
 from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.state import BedOptions, BedState, Service
+from sandberth.cluster.state import ClusterOptions, ClusterState, Service
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def bed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalCluster:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     bed = LocalCluster("default")
     (bed.directory / "logs").mkdir(parents=True)
-    BedState(BedOptions(), "/programs").write(bed.directory / "state.json")
+    ClusterState(ClusterOptions(), "/programs").write(bed.directory / "state.json")
     return bed
 
 
@@ -32,7 +32,7 @@ def sleeper(tmp_path: Path) -> Iterator[processes.Process]:
 
 
 def remember(bed: LocalCluster, name: str, process: processes.Process, port: int = 21_000) -> None:
-    state = BedState(BedOptions(), "/programs", services={name: Service(process, port, ["--usage", "none"])})
+    state = ClusterState(ClusterOptions(), "/programs", services={name: Service(process, port, ["--usage", "none"])})
     state.write(bed.directory / "state.json")
 
 
@@ -53,7 +53,7 @@ def test_a_folder_with_only_one_of_the_two_is_passed_over(tmp_path: Path) -> Non
 def test_the_state_file_gives_back_what_was_stored(bed: LocalCluster, sleeper: processes.Process) -> None:
     remember(bed, services.REPORTER, sleeper)
 
-    state = BedState.read(bed.directory / "state.json")
+    state = ClusterState.read(bed.directory / "state.json")
 
     assert state is not None
     assert state.services == {"reporter": Service(sleeper, 21_000, ["--usage", "none"])}
@@ -66,13 +66,13 @@ def test_a_state_file_from_before_there_were_services_is_read(bed: LocalCluster)
     del stored["services"]
     path.write_text(json.dumps(stored))
 
-    state = BedState.read(path)
+    state = ClusterState.read(path)
 
     assert state is not None
     assert state.services == {}
 
 
-def test_a_dead_service_is_shown_as_stopped_and_makes_the_bed_degraded(
+def test_a_dead_service_is_shown_as_stopped_and_makes_the_cluster_degraded(
     bed: LocalCluster, sleeper: processes.Process
 ) -> None:
     remember(bed, services.OPERATOR, sleeper)
@@ -86,13 +86,13 @@ def test_a_dead_service_is_shown_as_stopped_and_makes_the_bed_degraded(
     assert services.running(bed) == set()
 
 
-def test_the_page_of_a_bed_is_told_while_its_operator_runs(bed: LocalCluster, sleeper: processes.Process) -> None:
+def test_the_page_of_a_cluster_is_told_while_its_operator_runs(bed: LocalCluster, sleeper: processes.Process) -> None:
     service = Service(sleeper, 21_000, [], page_port=21_001)
-    state = BedState(BedOptions(), "/programs", services={services.OPERATOR: service})
+    state = ClusterState(ClusterOptions(), "/programs", services={services.OPERATOR: service})
     state.write(bed.directory / "state.json")
 
     assert bed.status()["page"] == services.page_url(bed) == "http://127.0.0.1:21001/"
-    stored = BedState.read(bed.directory / "state.json")
+    stored = ClusterState.read(bed.directory / "state.json")
     assert stored is not None
     assert stored.used_ports == {21_000, 21_001}
     processes.kill(sleeper)
@@ -106,7 +106,7 @@ def test_an_operator_from_before_there_was_a_page_is_told_as_that(
 ) -> None:
     remember(bed, services.OPERATOR, sleeper)
 
-    with pytest.raises(ClusterError, match="started by an older version; take the bed down and up"):
+    with pytest.raises(ClusterError, match="started by an older version; take the cluster down and up"):
         services.page_url(bed)
 
 
@@ -122,7 +122,7 @@ def test_down_stops_the_services(bed: LocalCluster, sleeper: processes.Process) 
 def test_a_report_cannot_be_asked_of_a_reporter_that_is_not_there(
     bed: LocalCluster, sleeper: processes.Process
 ) -> None:
-    with pytest.raises(ClusterError, match="bed default has no reporter; start it with: sandberth cluster up"):
+    with pytest.raises(ClusterError, match="cluster default has no reporter; start it with: sandberth cluster up"):
         services.report_now(bed)
 
     remember(bed, services.REPORTER, sleeper)
@@ -132,9 +132,9 @@ def test_a_report_cannot_be_asked_of_a_reporter_that_is_not_there(
 
 
 def test_metrics_of_a_service_that_does_not_answer_are_an_error(bed: LocalCluster, sleeper: processes.Process) -> None:
-    remember(bed, services.OPERATOR, sleeper, port=1)  # no bed has that one
+    remember(bed, services.OPERATOR, sleeper, port=1)  # no cluster has that one
 
-    with pytest.raises(ProgramFailedError, match="operator does not answer"):
+    with pytest.raises(ProgramFailedError, match="operator does not respond"):
         services.metrics(bed)
 
 

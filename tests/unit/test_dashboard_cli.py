@@ -83,7 +83,7 @@ def becomes(claim: Callable[[], bool]) -> None:
 def test_the_port_of_the_pod_that_leads_is_forwarded_until_it_is_interrupted(cluster: Cluster) -> None:
     process = cluster.start("--port", "45678", "--context", "prod", "-n", "berths")
     assert process.stdout is not None
-    assert process.stdout.readline() == "The page is at http://127.0.0.1:45678/\n"
+    assert process.stdout.readline() == "The dashboard is at http://127.0.0.1:45678/\n"
     assert "Pod a;" in process.stdout.readline()
 
     process.send_signal(signal.SIGINT)
@@ -112,7 +112,7 @@ def test_a_page_that_is_off_comes_with_the_command_that_switches_it_on(cluster: 
 
     error = fails(cluster.start())
 
-    assert "the page is switched off" in error
+    assert "the dashboard is switched off" in error
     command = "kubectl --namespace sandberth-system set env deployment/sandberth-operator SANDBERTH_DASHBOARD_PORT=8090"
     assert command in error
 
@@ -132,9 +132,9 @@ def test_a_cluster_without_an_operator_is_told_with_the_namespace(cluster: Clust
 
     error = fails(cluster.start("--namespace", "elsewhere"))
 
-    assert "no operator to ask in namespace elsewhere" in error
-    assert "--name a local bed" in error or "--namespace" in error
+    assert "no operator found in namespace elsewhere" in error
+    assert "--name for a local cluster" in error or "--namespace" in error
 
 
-def test_a_bed_that_is_not_there_comes_with_how_to_start_it(cluster: Cluster) -> None:
+def test_a_cluster_that_is_not_there_comes_with_how_to_start_it(cluster: Cluster) -> None:
     assert "sandberth cluster up --name nowhere" in fails(cluster.start("--name", "nowhere"))

@@ -24,7 +24,7 @@ def told(monkeypatch: pytest.MonkeyPatch) -> list[Parameters]:
         asked.append(parameters)
         for outcome in GOOD:
             show(outcome)
-        return GOOD, ["off: no herd"] if parameters.seed == 13 else []
+        return GOOD, ["off: no overloaded nodes"] if parameters.seed == 13 else []
 
     monkeypatch.setattr(story, "tell", tell)
     return asked
@@ -50,7 +50,7 @@ def test_a_good_run_prints_each_setting_and_saves_numbers_and_picture(told: list
 def test_a_run_that_shows_no_herd_says_so_and_exits_with_1(told: list[Parameters], tmp_path: Path) -> None:
     code, _, errors = run("--output-dir", str(tmp_path), "--seed", "13", "--count", "200", "--rate", "8")
 
-    assert (code, errors) == (1, "sandberth: off: no herd\n")
+    assert (code, errors) == (1, "sandberth: off: no overloaded nodes\n")
     assert (tmp_path / "demo.json").exists()
 
 
@@ -61,7 +61,7 @@ def test_a_machine_that_did_not_keep_the_pace_is_named_as_a_cause(
 
     _, _, errors = run("--output-dir", str(tmp_path), "--seed", "13", "--count", "200", "--rate", "8")
 
-    assert "note: this machine did not keep the pace: off took 74 s instead of 25 s" in errors
+    assert "note: this machine was too slow: off took 74 s instead of 25 s" in errors
 
 
 def test_without_matplotlib_the_run_succeeds_and_says_how_to_get_the_picture(

@@ -1,7 +1,7 @@
 import pytest
 
 from sandberth.core.evenness import coefficient_of_variation
-from sandberth.demo.statistics import Outcome, failures, kept_pace
+from sandberth.demo.statistics import Outcome, failures, was_on_schedule
 
 
 def an_outcome(setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 50, 50), **changes: object) -> Outcome:
@@ -49,7 +49,7 @@ def test_a_herd_and_its_cures_pass() -> None:
 @pytest.mark.parametrize(
     ("outcome", "failure"),
     [
-        (an_outcome("off"), "off: no herd, the CV of the counts is 0.000, not 0.4 or more"),
+        (an_outcome("off"), "off: no overloaded nodes, the CV of the counts is 0.000, not 0.4 or more"),
         (
             an_outcome("optimistic", (45, 55, 45, 55), allocated_fractions=(0.25, 0.25)),
             "optimistic: the CV of the counts is 0.1000, above 0.05",
@@ -76,4 +76,4 @@ def test_the_bounds_themselves_still_pass() -> None:
 
 @pytest.mark.parametrize(("seconds", "kept"), [(25.2, True), (31.9, True), (32.1, False), (74.0, False)])
 def test_a_burst_that_took_much_longer_than_its_schedule_did_not_keep_the_pace(seconds: float, kept: bool) -> None:
-    assert kept_pace(an_outcome(counts=(250, 250), seconds=seconds), rate=20) is kept
+    assert was_on_schedule(an_outcome(counts=(250, 250), seconds=seconds), rate=20) is kept

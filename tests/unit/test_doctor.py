@@ -130,7 +130,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
             {"definitions": without(DEFINITIONS, BOXES, OLD_SCHEMA)},
             "warning",
             "crds",
-            "not the one",
+            "does not match",
             "crds",
         ),
         (
@@ -144,7 +144,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
             {"policies": without(POLICIES, REPORTS, OTHER_RULE)},
             "warning",
             "admission",
-            "not the one",
+            "does not match",
             "apply",
         ),
         ({"bindings": without(BINDINGS, REPORTS, ABSENT)}, "error", "admission", "not bound", "apply"),
@@ -153,7 +153,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ({"rights": FORBIDDEN}, "skipped", "rights", "eve may not", "sandberth-inspector"),
         ({"operator": a_workload(ready=0)}, "error", "operator", "none of 2 replicas is ready", "logs"),
         ({"operator": a_workload(ready=1)}, "warning", "operator", "1 of 2 replicas", "logs"),
-        ({"operator": a_workload("sandberth:0.0.9")}, "warning", "operator", "says version 0.0.9", "upgrade"),
+        ({"operator": a_workload("sandberth:0.0.9")}, "warning", "operator", "has version 0.0.9", "upgrade"),
         ({"operator": ABSENT, "lease": ABSENT}, "warning", "operator", "neither a Deployment nor a Lease", "apply"),
         ({"lease": ABSENT}, "error", "leader", "no operator leads", "logs"),
         ({"lease": a_lease(holder="")}, "error", "leader", "nobody holds", "logs"),
@@ -167,9 +167,9 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ({"reporter": ABSENT}, "warning", "reporter", "there is no reporter", "apply"),
         ({"reporter": a_workload(wanted=3)}, "warning", "reporter", "ready on 2 of 3 nodes", "docs/reporter.md"),
         ({"flags": {"data": {"best-of-k-alpha": "x"}}}, "error", "flags", "must be a whole number", "flags set best"),
-        ({"flags": {"data": {"bar": "x"}}}, "warning", "flags", "bar is no flag", "flags unset bar"),
+        ({"flags": {"data": {"bar": "x"}}}, "warning", "flags", "bar is not a known flag", "flags unset bar"),
         ({"nodes": [a_node(n) for n in "abc"]}, "error", "nodes", "1 node without a NodeCapacity: c", "operator"),
-        ({"nodes": [a_node("a")]}, "warning", "nodes", "1 NodeCapacity of no node: b", "kubectl delete"),
+        ({"nodes": [a_node("a")]}, "warning", "nodes", "1 NodeCapacity without a node: b", "kubectl delete"),
         (
             {"capacities": [a_capacity("a"), a_capacity("b", "Stale")]},
             "warning",
@@ -194,7 +194,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ),
         (
             {"capacities": [a_capacity("a", sandboxes=["uid-gone.1 1000 1024"]), a_capacity("b")]},
-            *("warning", "left running", "1 program of Sandboxes that are no more, on a (1)", "force-deleted"),
+            *("warning", "left running", "1 orphaned sandbox on a (1)", "force-deleted"),
         ),
         (
             {
@@ -204,7 +204,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
                 ],
                 "sandboxes": [{**a_waiting_sandbox(), "status": {"phase": "Running", "placement": {"attempt": 2}}}],
             },
-            *("warning", "left running", "1 program of Sandboxes that are no more, on a (1)", "force-deleted"),
+            *("warning", "left running", "1 orphaned sandbox on a (1)", "force-deleted"),
         ),
         (
             {"sandboxes": [a_waiting_sandbox()]},
@@ -222,7 +222,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ),
         (
             {"sandboxes": [{**a_waiting_sandbox(), "status": {}}]},
-            *("error", "sandboxes", "1 Sandbox without any status", "no operator works"),
+            *("error", "sandboxes", "1 Sandbox without any status", "no operator is active"),
         ),
         ({"sandboxes": FORBIDDEN}, "skipped", "sandboxes", "eve may not", "sandberth-inspector"),
     ],
@@ -260,7 +260,7 @@ def test_a_policy_that_was_narrowed_is_not_the_one_of_this_version(kind: str, ch
 
     (found,) = findings(**{kind: without(objects, BOXES, {"spec": {**spec, **merged}})})
 
-    assert found.message == f"policy {BOXES} is not the one of this version"
+    assert found.message == f"policy {BOXES} does not match this version"
 
 
 def test_what_the_server_adds_to_a_policy_narrows_nothing() -> None:

@@ -12,9 +12,9 @@ from sandberth.core.placement import Parameters, choose, evaluate_all
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.views import View
 from sandberth.inspection.forecast import forecast
+from sandberth.inspection.manifest import InvalidManifest, manifest_of, sandbox_of, sized
 from sandberth.inspection.nodes import natural
 from sandberth.inspection.obstacles import Obstacle, obstacles
-from sandberth.inspection.wish import BadWish, manifest_of, sandbox_of, sized
 from sandberth.inspection.wording import in_words
 from sandberth.kube.names import FinishedReason, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.objects import Condition
@@ -155,8 +155,8 @@ def test_the_node_that_lacks_least_comes_first_with_what_it_lacks() -> None:
 def test_more_than_a_whole_node_is_said_to_be_that() -> None:
     obstacle = in_the_way(a_fleet(), cpu_millicores=9000)
 
-    assert obstacle.lacking.endswith("and all of it would not do")
-    assert obstacle.remedy.startswith("ask for less")
+    assert obstacle.lacking.endswith("and even the total is too small")
+    assert obstacle.remedy.startswith("request less")
 
 
 def test_a_node_that_would_do_when_empty_comes_before_one_that_never_will() -> None:
@@ -167,7 +167,7 @@ def test_a_node_that_would_do_when_empty_comes_before_one_that_never_will() -> N
 
     assert obstacle.nodes == ("full", "small")
     assert obstacle.lacking == "full lacks 4100m of CPU at 100 %: 8 of 8 are taken"
-    assert not obstacle.remedy.startswith("ask for less")
+    assert not obstacle.remedy.startswith("request less")
 
 
 def test_what_the_kubelet_counts_is_told_apart_from_what_sandberth_counts() -> None:
@@ -247,7 +247,7 @@ def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> No
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("a: [", "no YAML"),
+        ("a: [", "invalid YAML"),
         ("kind: Pod", "one Sandbox of sandberth.dev/v1alpha1, not 0"),
         (MANIFEST.replace("sandberth.dev/v1alpha1", "agents.x-k8s.io/v1alpha1"), "v1alpha1, not 0"),
         (MANIFEST + "---" + MANIFEST, "v1alpha1, not 2"),
@@ -262,7 +262,7 @@ def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> No
     ],
 )
 def test_a_manifest_that_is_no_sandbox_is_refused_with_the_field(text: str, complaint: str) -> None:
-    with pytest.raises(BadWish, match=complaint):
+    with pytest.raises(InvalidManifest, match=complaint):
         manifest_of(text, "")
 
 
@@ -270,7 +270,7 @@ def test_dates_in_a_manifest_are_the_text_that_they_are() -> None:
     dated = MANIFEST.replace("image: busybox,", "image: busybox, env: [{name: SINCE, value: 2026-12-17}],")
 
     assert sandbox_of(manifest_of(dated, "")).spec.env[0].value == "2026-12-17"
-    with pytest.raises(BadWish, match=r"lifetime\.shutdownTime"):
+    with pytest.raises(InvalidManifest, match=r"lifetime\.shutdownTime"):
         manifest_of(dated.replace("1Gi}", "1Gi}, lifetime: {shutdownTime: 2027-02-29T00:00:00Z}"), "")
 
 

@@ -13,10 +13,10 @@ from sandberth.control.sandboxes.requirements import requirements_of
 from sandberth.core.constraints import Rejection
 from sandberth.core.report import Freshness
 from sandberth.flags import Flags, read
-from sandberth.inspection.look import Look
+from sandberth.inspection.estimate import estimate
+from sandberth.inspection.manifest import manifest_of, sandbox_of, sized
 from sandberth.inspection.nodes import NodeRow, evenness_of, rows_of
-from sandberth.inspection.prospect import prospect
-from sandberth.inspection.wish import manifest_of, sandbox_of, sized
+from sandberth.inspection.snapshot import ClusterSnapshot
 from tests.builders import a_pod, a_size
 
 NOW_S, WALL_S = 5_000.0, datetime(2026, 11, 30, tzinfo=UTC).timestamp()
@@ -24,14 +24,16 @@ SANDBOX = sized("1", "1Gi", {}, "team")
 
 
 @pytest.fixture
-def look() -> Look:
+def look() -> ClusterSnapshot:
     client: Any = None
-    made = Look(client)
+    made = ClusterSnapshot(client)
     made.state.now_s, made.state.wall_s, made.now_s = lambda: NOW_S, lambda: WALL_S, NOW_S
     return made
 
 
-def node(look: Look, name: str, *, cpu: str = "4", labels: dict[str, str] | None = None, **spec: Any) -> None:
+def node(
+    look: ClusterSnapshot, name: str, *, cpu: str = "4", labels: dict[str, str] | None = None, **spec: Any
+) -> None:
     look.state.streams.observe_node(
         {
             "metadata": {"name": name, "uid": f"uid-{name}", "resourceVersion": "1", "labels": labels or {}},
@@ -44,7 +46,9 @@ def node(look: Look, name: str, *, cpu: str = "4", labels: dict[str, str] | None
     )
 
 
-def report(look: Look, name: str, cpu: str, *, seconds_ago: float = 5, sandboxes: tuple[str, ...] = ()) -> None:
+def report(
+    look: ClusterSnapshot, name: str, cpu: str, *, seconds_ago: float = 5, sandboxes: tuple[str, ...] = ()
+) -> None:
     written = datetime.fromtimestamp(WALL_S - seconds_ago, UTC).isoformat()
     said = {
         "epoch": 1,
@@ -62,15 +66,15 @@ def report(look: Look, name: str, cpu: str, *, seconds_ago: float = 5, sandboxes
     look.state.streams.observe_capacity({"metadata": metadata, "status": {"report": said, "view": view}})
 
 
-def rows(look: Look) -> dict[str, NodeRow]:
+def rows(look: ClusterSnapshot) -> dict[str, NodeRow]:
     return {row.name: row for row in rows_of(look, requirements_of(SANDBOX.spec))}
 
 
-def lines(look: Look, *, sort: Sorting = Sorting.NAME, labels: dict[str, str] | None = None) -> list[str]:
+def lines(look: ClusterSnapshot, *, sort: Sorting = Sorting.NAME, labels: dict[str, str] | None = None) -> list[str]:
     return View(SANDBOX, labels or {}, sort, Bars.SANDBOXES, Output.TABLE).lines(look)
 
 
-def test_a_report_is_as_old_as_it_says(look: Look) -> None:
+def test_a_report_is_as_old_as_it_says(look: ClusterSnapshot) -> None:
     for name, seconds in (("new", 5.0), ("old", 100.0), ("ancient", 1000.0), ("ahead", -50.0)):
         report(look, name, "1", seconds_ago=seconds)
         node(look, name)  # whichever of the two comes first
@@ -87,7 +91,7 @@ def test_a_report_is_as_old_as_it_says(look: Look) -> None:
     }
 
 
-def test_a_row_tells_reported_unconfirmed_and_in_progress_apart(look: Look) -> None:
+def test_a_row_tells_reported_unconfirmed_and_in_progress_apart(look: ClusterSnapshot) -> None:
     node(look, "a")
     report(look, "a", "2", sandboxes=("known.1 1000 1024",))
     look.state.ledger.pod_observed(a_pod("known.1", node_name="a", pod_uid="1"))
@@ -102,7 +106,7 @@ def test_a_row_tells_reported_unconfirmed_and_in_progress_apart(look: Look) -> N
     assert row.score == (100 * (1000 + 2000) + 50 * 400) / (400 * 4000), "the metrics view"
 
 
-def test_a_node_that_takes_nothing_has_a_reason_instead_of_a_score(look: Look) -> None:
+def test_a_node_that_takes_nothing_has_a_reason_instead_of_a_score(look: ClusterSnapshot) -> None:
     node(look, "off", unschedulable=True)
     node(look, "tiny", cpu="100m")
 
@@ -111,7 +115,7 @@ def test_a_node_that_takes_nothing_has_a_reason_instead_of_a_score(look: Look) -
     assert found == {"off": (None, Rejection.CORDONED), "tiny": (None, Rejection.OVERCOMMIT)}
 
 
-def test_what_takes_nothing_and_has_nothing_does_not_make_a_fleet_uneven(look: Look) -> None:
+def test_what_takes_nothing_and_has_nothing_does_not_make_a_fleet_uneven(look: ClusterSnapshot) -> None:
     for name in ("a", "b"):
         node(look, name)
         look.state.ledger.pod_observed(a_pod(f"{name}.1", node_name=name, pod_uid=name))
@@ -122,7 +126,7 @@ def test_what_takes_nothing_and_has_nothing_does_not_make_a_fleet_uneven(look: L
     assert (even.cv_count, even.max_over_mean) == (0.0, 1.0)
 
 
-def test_the_table_is_sorted_and_ends_in_a_summary(look: Look) -> None:
+def test_the_table_is_sorted_and_ends_in_a_summary(look: ClusterSnapshot) -> None:
     for number, sandboxes in ((2, 1), (10, 3), (1, 0)):
         node(look, f"n{number}", labels={"zone": "a"})
         for index in range(sandboxes):
@@ -136,10 +140,10 @@ def test_the_table_is_sorted_and_ends_in_a_summary(look: Look) -> None:
     assert [line.split()[0] for line in by_sandboxes[1:4]] == ["n10", "n2", "n1"]
     assert by_sandboxes[1].endswith("#" * 20)
     assert by_sandboxes[-2].startswith("3 nodes, 3 schedulable; 4 Sandboxes, at most 3 on a node, CV 0.935;")
-    assert by_sandboxes[-1] == "metrics view, K=3 (uniform), R=400%, alpha=50%"
+    assert by_sandboxes[-1] == "metrics mode, K=3 (uniform), R=400%, alpha=50%"
 
 
-def test_a_flag_that_is_wrong_is_told_and_the_others_count(look: Look) -> None:
+def test_a_flag_that_is_wrong_is_told_and_the_others_count(look: ClusterSnapshot) -> None:
     look.reading = read({"best-of-k-sample-size": "0", "best-of-k-max-overcommit": "200"}, Flags())
 
     (problem,) = look.flag_problems
@@ -149,7 +153,7 @@ def test_a_flag_that_is_wrong_is_told_and_the_others_count(look: Look) -> None:
 
 
 @pytest.fixture
-def nothing(look: Look, monkeypatch: pytest.MonkeyPatch) -> None:
+def nothing(look: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever is asked for is not there."""
 
     async def no_objects(_: str) -> list[Any]:
@@ -158,13 +162,13 @@ def nothing(look: Look, monkeypatch: pytest.MonkeyPatch) -> None:
     async def no_object(_: str) -> None:
         return None
 
-    monkeypatch.setattr(Look, "own_namespace", "home")
+    monkeypatch.setattr(ClusterSnapshot, "own_namespace", "home")
     monkeypatch.setattr(look, "list", no_objects)
     monkeypatch.setattr(look.state.api, "get", no_object)
 
 
 @pytest.mark.usefixtures("nothing")
-async def test_flags_that_are_not_there_are_told_with_where_to_look(look: Look) -> None:
+async def test_flags_that_are_not_there_are_told_with_where_to_look(look: ClusterSnapshot) -> None:
     await look.refresh()
 
     (problem,) = look.flag_problems
@@ -173,10 +177,10 @@ async def test_flags_that_are_not_there_are_told_with_where_to_look(look: Look) 
 
 
 @pytest.mark.usefixtures("nothing")
-async def test_a_namespace_that_is_not_there_is_told(look: Look) -> None:
+async def test_a_namespace_that_is_not_there_is_told(look: ClusterSnapshot) -> None:
     node(look, "n1")
 
-    answer = await prospect(look, SANDBOX, 2)
+    answer = await estimate(look, SANDBOX, 2)
 
     assert answer.forecast.fit == 2
     assert answer.notes == ("There is no namespace team.",)
@@ -184,7 +188,7 @@ async def test_a_namespace_that_is_not_there_is_told(look: Look) -> None:
 
 @pytest.mark.usefixtures("nothing")
 async def test_nothing_in_a_manifest_writes_to_the_terminal(
-    look: Look, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
+    look: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     node(look, "n1", labels={"a": "\x1b]0;title\x07"})
     manifest = tmp_path / "sandbox.yaml"
@@ -192,15 +196,15 @@ async def test_nothing_in_a_manifest_writes_to_the_terminal(
         "apiVersion: sandberth.dev/v1alpha1\nkind: Sandbox\nspec: {image: x, resources: {cpu: 1, memory: 1Gi},"
         ' placement: {nodeSelector: {a: "\\e]0;title\\a"}}}'
     )
-    answer = await prospect(look, sandbox_of(manifest_of(manifest.read_text(), "team")), 1)
-    monkeypatch.setattr(what_if, "look_at", lambda *_, **__: (look, answer))
+    answer = await estimate(look, sandbox_of(manifest_of(manifest.read_text(), "team")), 1)
+    monkeypatch.setattr(what_if, "query_snapshot", lambda *_, **__: (look, answer))
 
     what_if.show_forecast(file=manifest)
 
     assert ", a=\\x1b]0;title\\x07;" in capsys.readouterr().out
 
 
-def test_sandboxes_without_a_pod_are_counted_unless_they_have_ended_or_go(look: Look) -> None:
+def test_sandboxes_without_a_pod_are_counted_unless_they_have_ended_or_go(look: ClusterSnapshot) -> None:
     for number, (phase, gone) in enumerate([("", False), ("Pending", False), ("Failed", False), ("Pending", True)]):
         metadata = {"name": f"b{number}", "uid": f"u{number}", "namespace": "team", "resourceVersion": "1"}
         metadata |= {"deletionTimestamp": "2026-01-01T00:00:00Z"} if gone else {}

@@ -1,1 +1,1 @@
-"""A load generator for any cluster, and the judge of what came of the load."""
+"""Generates load on any cluster and measures the result."""

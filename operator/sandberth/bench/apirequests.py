@@ -1,6 +1,6 @@
 """What the API server counted (`apiserver_request_total`), as requests for each object. Pure.
 
-The server does not say who asked: what the benchmark sent itself is known and taken off, what kubelets wrote is not.
+The metric does not identify clients. The benchmark's own requests are subtracted, but those of kubelets are not.
 """
 
 import re
@@ -12,7 +12,7 @@ WRITES = frozenset({"POST", "PUT", "PATCH", "APPLY", "DELETE", "DELETECOLLECTION
 
 Requests = Counter[tuple[str, str]]  # (verb, resource or resource/subresource) -> how many
 
-# Written once for each node, or by the clock, whatever the load: stated, but no part of the cost of an object.
+# Per-node or periodic writes do not depend on the load, so they are listed but not counted per object.
 _OF_NODES = frozenset({"leases", "nodes", "nodes/status", "nodecapacities", "nodecapacities/status"})
 _PREFIX = "apiserver_request_total{"
 _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
@@ -34,7 +34,7 @@ def request_counts(exposition: str) -> Requests:
 
 
 def gauge(exposition: str, name: str) -> float | None:
-    """Return the value of a metric without labels, None where there is none."""
+    """Return the value of a metric without labels, None if there is none."""
     prefix = f"{name} "
     line = next((line for line in exposition.splitlines() if line.startswith(prefix)), None)
     return None if line is None else float(line.removeprefix(prefix).split()[0])
@@ -43,7 +43,7 @@ def gauge(exposition: str, name: str) -> float | None:
 def per_object(before: Requests, after: Requests, own: Mapping[tuple[str, str], int], objects: int) -> dict[str, Any]:
     """Return the requests between two readings for each object, without our own.
 
-    `writes` sums what changes something and is no upkeep of nodes; `by` has every verb and resource, upkeep included.
+    `writes` sums the mutating requests except node upkeep; `by` has every verb and resource, upkeep included.
     """
     difference = Counter(after)
     difference.subtract(before)

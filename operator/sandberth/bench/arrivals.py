@@ -1,4 +1,4 @@
-"""When each object of a run is due. Pure: chance comes in."""
+"""When each object of a run is due. Pure: the random generator is an argument."""
 
 from random import Random
 

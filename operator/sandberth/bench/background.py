@@ -1,4 +1,4 @@
-"""Load that no request shows, on a bed's nodes: measured usage, played to whoever asks metrics.k8s.io.
+"""Simulates node usage that no request accounts for, and serves it as metrics.k8s.io.
 
 The group is served by a CustomResourceDefinition, so the reporter, its role and the benchmark read it as anywhere.
 """
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from random import Random
 from typing import Any
 
-from sandberth.cluster.kubectl import KubectlBed, run_kubectl
+from sandberth.cluster.kubectl import KubectlCluster, run_kubectl
 from sandberth.core.quantity import format_cpu
 
 _API_VERSION = "metrics.k8s.io/v1beta1"
@@ -17,7 +17,7 @@ _DEFINITION: dict[str, Any] = {
     "kind": "CustomResourceDefinition",
     "metadata": {
         "name": "nodes.metrics.k8s.io",
-        "annotations": {"api-approved.kubernetes.io": "unapproved, a test bed plays what a metrics server says"},
+        "annotations": {"api-approved.kubernetes.io": "unapproved, a test cluster simulates a metrics server"},
     },
     "spec": {
         "group": "metrics.k8s.io",
@@ -36,16 +36,16 @@ _DEFINITION: dict[str, Any] = {
 
 
 def background_millicores(nodes: int, least: float, most: float, seed: int) -> dict[str, int]:
-    """Return what each of a bed's nodes uses, in millicores, between these numbers of cores."""
+    """Return what each of a cluster's nodes uses, in millicores, between these numbers of cores."""
     rng = Random(f"{seed}/background")
     return {f"node-{number}": round(1000 * rng.uniform(least, most)) for number in range(nodes)}
 
 
-def play_background(bed: KubectlBed, usage: Mapping[str, int]) -> None:
+def simulate_background(cluster: KubectlCluster, usage: Mapping[str, int]) -> None:
     """Have metrics.k8s.io say that the nodes use this much. Raises ClusterError."""
-    run_kubectl(bed, "apply", "-f", "-", text=json.dumps(_DEFINITION))
+    run_kubectl(cluster, "apply", "-f", "-", text=json.dumps(_DEFINITION))
     definition = f"customresourcedefinition/{_DEFINITION['metadata']['name']}"
-    run_kubectl(bed, "wait", "--for=condition=Established", "--timeout=30s", definition)
+    run_kubectl(cluster, "wait", "--for=condition=Established", "--timeout=30s", definition)
     items = [
         {
             "apiVersion": _API_VERSION,
@@ -57,5 +57,5 @@ def play_background(bed: KubectlBed, usage: Mapping[str, int]) -> None:
         }
         for name, millicores in usage.items()
     ]
-    # create: apply reads each object first, and looks the group up in a discovery that may be older than it.
-    run_kubectl(bed, "create", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+    # apply would first read each object, using discovery data that may not have the group yet.
+    run_kubectl(cluster, "create", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))

@@ -20,9 +20,9 @@ _METRICS = path_of("metrics.k8s.io", "v1beta1", "nodes")
 
 
 async def take_census(client: Client, labels: Mapping[str, str]) -> tuple[Census | None, list[str]]:
-    """Return the nodes open to any Pod with this selector and what they hold, and what the user should know about it.
+    """Return the nodes open to any Pod with this selector and what they hold, and notes for the user.
 
-    None where nodes may not be listed: figures of nodes are then left out.
+    None if nodes may not be listed: figures of nodes are then left out.
     """
     notes: list[str] = []
     try:
@@ -42,7 +42,7 @@ async def take_census(client: Client, labels: Mapping[str, str]) -> tuple[Census
             if pod.bound and not pod.terminal:
                 others[pod.node_name] += pod.nominal.cpu_millicores
     except ApiError as error:
-        notes.append(f"what other Pods ask for counts as nothing: {error.message}")
+        notes.append(f"the requests of other Pods are not counted: {error.message}")
     return Census(usable, {name: others[name] for name in usable}, await _usage(client)), notes
 
 

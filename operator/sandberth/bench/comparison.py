@@ -1,4 +1,4 @@
-"""Several runs of several targets side by side: medians, and how one target stands to another. Pure."""
+"""Compares targets by the medians of their runs. Pure."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -11,7 +11,7 @@ _LABELS = ("target", "kind", "repeat")
 def interleaved(targets: Sequence[str], repeat: int) -> list[tuple[int, str]]:
     """Return (repeat, target) in the order to run them: every other repeat backwards.
 
-    What drifts while the runs go on (a cache that fills, a machine that warms up) then meets each target alike.
+    Drift, such as a filling cache or a warming machine, then affects all targets equally.
     """
     order = []
     for number in range(repeat):
@@ -32,7 +32,7 @@ def by_kind(runs: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
 
 
 def _numbers(runs: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Return the runs without what tells them apart, and without the counts of single nodes: no median means these.
+    """Return the runs without identifiers and per-node counts, which have no meaningful median.
 
     A kind of request that one run lacks was made 0 times in it.
     """

@@ -1,4 +1,4 @@
-"""What a watch shows, decoded no further than milestones need: the load generator must not become the load."""
+"""Decodes only the fields that milestones need, to keep the load generator's CPU use low."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -75,7 +75,7 @@ _CREATED = msgspec.json.Decoder(_Created)
 
 
 def decode_pod(content: bytes) -> SeenPod:
-    """Return what milestones need of a Pod in JSON. Raises msgspec.MsgspecError on what is none."""
+    """Return what milestones need of a Pod in JSON. Raises msgspec.MsgspecError for invalid input."""
     pod = _PODS.decode(content)
     metadata, status = pod.metadata, pod.status
     return SeenPod(
@@ -92,14 +92,14 @@ def decode_pod(content: bytes) -> SeenPod:
 
 
 def decode_object(content: bytes) -> SeenObject:
-    """Return what milestones need of another object in JSON. Raises msgspec.MsgspecError on what is none."""
+    """Return what milestones need of another object in JSON. Raises msgspec.MsgspecError for invalid input."""
     seen = _OBJECTS.decode(content)
     metadata = seen.metadata
     return SeenObject(metadata.uid, metadata.namespace, metadata.name, int(metadata.resource_version), seen.status)
 
 
 def created_uid(content: bytes) -> str:
-    """Return the UID in the answer to a create."""
+    """Return the UID in the response to a create."""
     return _CREATED.decode(content).metadata.uid
 
 

@@ -1,4 +1,4 @@
-"""A benchmark from its cluster to its files: what the command does, apart from reading options and printing."""
+"""Runs a benchmark and writes its files. Option parsing and printing are in the CLI."""
 
 import asyncio
 import signal
@@ -9,7 +9,7 @@ from typing import Any
 import uvloop
 
 from sandberth.bench import results
-from sandberth.bench.bed import BedPlan, kubeconfig_of, programs_of_bed, raised
+from sandberth.bench.localcluster import ClusterPlan, kubeconfig_of, programs_of_cluster, raised
 from sandberth.bench.parameters import Parameters
 from sandberth.bench.processes import find_processes
 from sandberth.bench.session import Show, Surroundings, run_benchmark
@@ -22,7 +22,7 @@ from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
 
 def measure(
     parameters: Parameters,
-    plan: BedPlan | None,
+    plan: ClusterPlan | None,
     kubeconfig: Path | None,
     display: Display,
     directory: Path,
@@ -31,8 +31,8 @@ def measure(
 ) -> tuple[dict[str, Any], list[Run]]:
     """Return what bench.json holds, and the runs; bench.json and bench.jsonl are written by then.
 
-    With a plan a bed is made and taken down again. Raises BenchError, ClusterError, or an error of the API; after an
-    interrupt KeyboardInterrupt. What had been created is deleted then, too.
+    With a plan a cluster is made and taken down again. Raises BenchError, ClusterError, or an error of the API; after
+    an interrupt KeyboardInterrupt. Created objects are deleted in all cases.
     """
     runs: list[Run] = []
     figures: list[dict[str, Any]] = []
@@ -40,7 +40,7 @@ def measure(
         if plan is not None:
             kubeconfig = kubeconfig_of(plan, stack.enter_context(raised(plan, display)))
         access = cluster_access(kubeconfig)
-        pids = find_processes(parameters.processes, programs_of_bed(access.server))
+        pids = find_processes(parameters.processes, programs_of_cluster(access.server))
         lines = stack.enter_context((directory / "bench.jsonl").open("w"))
 
         def show(run: Run) -> None:
@@ -59,7 +59,7 @@ def measure(
 def _run(
     parameters: Parameters, access: ClusterAccess, display: Display, show: Show, pids: dict[str, int], *, clean: bool
 ) -> Surroundings:
-    """Run the benchmark on an event loop whose first interrupt ends it in good order."""
+    """Run the benchmark on an event loop whose first interrupt ends it gracefully."""
 
     async def main() -> Surroundings:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""What a run costs: CPU and memory of processes, requests that the API server counted, and our own punctuality."""
+"""Measures process CPU and memory, API server requests, and the load generator's event loop lag."""
 
 import asyncio
 import os
@@ -16,14 +16,14 @@ from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
 
 API_SERVER = "kube-apiserver"
-_LOOK_SECONDS = 0.05
-_LOOKS_A_SAMPLE = 10
+_POLL_SECONDS = 0.05
+_POLLS_PER_SAMPLE = 10
 
 
 class Meters:
-    """The meters of one run; memory and punctuality are sampled while the context lasts.
+    """The meters of one run. Memory and event loop lag are sampled within the context.
 
-    `pids` are processes of this machine. Where the API server is none of them, its own metrics stand in for it.
+    `pids` are local processes. If the API server is not among them, its own metrics are used.
     """
 
     def __init__(self, client: Client, pids: Mapping[str, int], *, scrape: bool) -> None:
@@ -46,29 +46,29 @@ class Meters:
             await asyncio.gather(self._sampler, return_exceptions=True)
 
     def cpu(self) -> Reading:
-        """Return CPU times alone."""
+        """Return only the CPU times."""
         return Reading(processes.cpu_seconds(self._pids))
 
     async def begin(self, sent: Counter[tuple[str, str]]) -> Reading:
-        """Return a reading whose CPU times are taken last: what it costs the API server is before them."""
+        """Return a reading whose CPU times are taken last, to exclude the cost of the scrape."""
         requests, cpu = await self._requests()
         return Reading({**processes.cpu_seconds(self._pids), **cpu}, requests, Requests(sent))
 
     async def end(self, sent: Counter[tuple[str, str]]) -> Reading:
-        """Return a reading whose CPU times are taken first: what it costs the API server is after them."""
+        """Return a reading whose CPU times are taken first, to exclude the cost of the scrape."""
         local = processes.cpu_seconds(self._pids)
         requests, cpu = await self._requests()
         return Reading({**local, **cpu}, requests, Requests(sent))
 
     def lateness(self) -> dict[str, float]:
-        """Return by how many seconds this process woke later than it asked to: its clock is no better than that."""
+        """Return the event loop lag in seconds, which limits the timing accuracy."""
         if not self._late:
             return {}
         ordered = sorted(self._late)
         return {"loop_late_p99": percentile(ordered, 0.99), "loop_late_max": ordered[-1]}
 
     async def _requests(self) -> tuple[Requests | None, dict[str, float]]:
-        """Return the API server's counters and, where it is no process of ours, its CPU time as it says itself."""
+        """Return the API server's counters and, if it is not a local process, the CPU time that it reports."""
         if not self._scrape:
             return None, {}
         text = (await self._client.send("GET", "/metrics", accept="text/plain")).decode()
@@ -79,17 +79,17 @@ class Meters:
     async def _sample(self) -> None:
         looks = 0
         while True:
-            if looks % _LOOKS_A_SAMPLE == 0:
+            if looks % _POLLS_PER_SAMPLE == 0:
                 for name, size in processes.resident_bytes(self._pids).items():
                     self.rss_bytes[name] = max(size, self.rss_bytes.get(name, 0))
             looks += 1
-            due = time.monotonic() + _LOOK_SECONDS
-            await asyncio.sleep(_LOOK_SECONDS)
+            due = time.monotonic() + _POLL_SECONDS
+            await asyncio.sleep(_POLL_SECONDS)
             self._late.append(max(0.0, time.monotonic() - due))
 
 
 async def may_scrape(client: Client) -> str:
-    """Return why the API server's metrics cannot be had, "" where they can."""
+    """Return why the API server's metrics are unavailable, or ""."""
     try:
         await client.send("GET", "/metrics", accept="text/plain")
     except ApiError as error:

@@ -1,4 +1,4 @@
-"""The namespace of a benchmark: made if missing, refused if others live in it, emptied whatever happens."""
+"""Creates the benchmark's namespace if needed, rejects one with other workloads, and always empties it."""
 
 import asyncio
 import time
@@ -19,7 +19,7 @@ from sandberth.kube.listing import list_all
 from sandberth.kube.paths import namespace_path, path_of
 
 GONE_SECONDS = 120.0
-_PATIENCE_SECONDS = 30.0
+_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.2
 
 
@@ -38,26 +38,25 @@ _ITEMS = msgspec.json.Decoder(_Item)
 
 
 async def prepare(client: Client, namespace: str, targets: Sequence[Target], *, clean: bool) -> bool:
-    """Return whether the namespace was made here; in any case it is empty of what matters and Pods can be made in it.
+    """Ensure that the namespace is empty and ready for Pods. Return whether this call created it.
 
-    Raises BenchError where others have Pods or objects of a target there and, without `clean`, where an earlier
-    benchmark has.
+    Raises BenchError if it has other Pods or target objects, or, without `clean`, objects of an earlier benchmark.
     """
     made = await _ensure(client, namespace)
     if not made:
-        await _refuse_or_clean(client, namespace, _resources(targets), clean=clean)
+        await _reject_or_clean(client, namespace, _resources(targets), clean=clean)
     try:
         await _wait_for_account(client, namespace)
     except BaseException:  # Ctrl-C too
         if made:
-            with suppress(SandberthError):  # the first error says more
+            with suppress(SandberthError):  # the first error is more useful
                 await remove(client, namespace)
         raise
     return made
 
 
 async def empty(client: Client, namespace: str, targets: Sequence[Target], concurrency: int) -> int:
-    """Delete all of ours in the namespace and wait for it; return how many are left when patience ends."""
+    """Delete our objects in the namespace and wait for it; return how many are left at the timeout."""
     deadline = time.monotonic() + GONE_SECONDS
     places = asyncio.Semaphore(concurrency)
     resources = _resources(targets)
@@ -69,7 +68,7 @@ async def empty(client: Client, namespace: str, targets: Sequence[Target], concu
     asked: set[tuple[Resource, str]] = set()
     while True:
         left = [(each, item) for each in resources for item in await _listed(client, each.path(namespace))]
-        # A Pod with an owner goes with it; deleted first it would be made again.
+        # An owned Pod is deleted with its owner, which would otherwise recreate it.
         mine = {(each, item.name) for each, item in left if _is_ours(item) and not item.owner_references} - asked
         await asyncio.gather(*(delete(*each) for each in mine))
         asked |= mine
@@ -84,10 +83,10 @@ async def remove(client: Client, namespace: str) -> None:
 
 
 async def _ensure(client: Client, namespace: str) -> bool:
-    """Return whether the namespace was made here, waiting for the end of one that is on its way out."""
-    deadline = time.monotonic() + _PATIENCE_SECONDS
+    """Create the namespace if needed, waiting for a terminating one. Return whether this call created it."""
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     while True:
-        try:  # read first: who may use a namespace need not be allowed to create any
+        try:  # read first: the user may lack permission to create namespaces
             found = await client.get(namespace_path(namespace))
         except ApiError as error:
             if not error.not_found:
@@ -103,7 +102,7 @@ async def _ensure(client: Client, namespace: str) -> bool:
 
 
 async def _is_created(client: Client, namespace: str) -> bool:
-    """Create the namespace; return False where somebody else was quicker."""
+    """Create the namespace; return False if it already exists."""
     metadata = {"name": namespace, "labels": {LABEL: LABEL_VALUE}}
     try:
         await client.post("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
@@ -114,16 +113,16 @@ async def _is_created(client: Client, namespace: str) -> bool:
     return True
 
 
-async def _refuse_or_clean(client: Client, namespace: str, resources: Iterable[Resource], *, clean: bool) -> None:
+async def _reject_or_clean(client: Client, namespace: str, resources: Iterable[Resource], *, clean: bool) -> None:
     found = [(resource, item) for resource in resources for item in await _listed(client, resource.path(namespace))]
     left_over = sum(_is_ours(item) for _, item in found)
     for resource, item in found:
-        # What has an owner may belong to an object of ours that is there, or follow one that was.
+        # An owned object may belong to one of our current or deleted objects.
         follows = item.owner_references and (left_over or item.deletion_timestamp)
         if not _is_ours(item) and not follows:
             raise BenchError(
-                f"namespace {namespace} holds {resource.plural} of others, {item.name} among them; "
-                "name one that is empty with --namespace"
+                f"namespace {namespace} contains other {resource.plural}, such as {item.name}; choose an empty one "
+                "with --namespace"
             )
     if left_over and not clean:
         raise BenchError(
@@ -133,8 +132,8 @@ async def _refuse_or_clean(client: Client, namespace: str, resources: Iterable[R
 
 
 async def _wait_for_account(client: Client, namespace: str) -> None:
-    """Return once the account that Pods run as is there. Raises BenchError in the end."""
-    deadline = time.monotonic() + _PATIENCE_SECONDS
+    """Return once the account that Pods run as exists. Raises BenchError on timeout."""
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     path = path_of("", "v1", "serviceaccounts", namespace=namespace, name="default")
     while True:
         try:
@@ -145,7 +144,7 @@ async def _wait_for_account(client: Client, namespace: str) -> None:
         else:
             return
         if time.monotonic() > deadline:
-            raise BenchError(f"namespace {namespace} has no service account default, so no Pod can be made in it")
+            raise BenchError(f"namespace {namespace} has no service account default, so no Pod can be created in it")
         await asyncio.sleep(_POLL_SECONDS)
 
 

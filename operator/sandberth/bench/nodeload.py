@@ -14,7 +14,7 @@ class Census:
     """What the nodes held right before a run, by name, in millicores.
 
     `nodes` are those that the run may use, with what they can allocate. `others` is what other Pods there are allowed
-    or ask for. `used` is what each node really uses, measured; None where nobody measures it.
+    or ask for. `used` is what each node really uses, measured; None if unavailable.
     """
 
     nodes: Mapping[str, int]
@@ -27,7 +27,7 @@ def node_figures(census: Census | None, records: Iterable[Milestones], *, at_onc
 
     Real load is what a node used before plus the sizes of what the run put there, as a share of what it can allocate:
     the load once every object uses its size. Shares mean something only if all objects existed at once. Without a
-    census there are counts alone, of the nodes that got something.
+    census only the counts of the used nodes are returned.
     """
     placed = [record for record in records if record.node]
     counts = Counter(record.node for record in placed)

@@ -1,4 +1,4 @@
-"""What a benchmark is made of. Standard library only: `--help` reads this."""
+"""Benchmark parameters. Standard library only, because `--help` imports this."""
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
@@ -22,9 +22,9 @@ class Parameters:
 
     targets: tuple[str, ...] = (SANDBOX_TARGET,)
     count: int = 100  # objects of each run; 0 leaves the runs out, for `singles` alone
-    rate: float | None = None  # a second, whether or not earlier ones have been answered; None = all at once
+    rate: float | None = None  # per second, without waiting for earlier responses; None = all at once
     arrivals: Arrivals = Arrivals.EVEN
-    concurrency: int = 50  # creates, and deletes, under way at once
+    concurrency: int = 50  # concurrent creates, and deletes
     lifetime: str = "0"  # from an object's readiness to its deletion; 0 = all stay until the last is ready
     namespace: str = "sandberth-bench"
     node_labels: Mapping[str, str] = field(default_factory=dict)  # of the nodes to use
@@ -33,12 +33,12 @@ class Parameters:
     image: str = "registry.k8s.io/pause:3.10"
     repeat: int = 1
     singles: int = 0  # objects one after another, for each target, once the runs are over
-    probes: int = 0  # objects one after another in a namespace of their own, while a run is under way
+    probes: int = 0  # objects one after another in a namespace of their own, while a run is in progress
     ready_when: str = "auto"
     deadline_seconds: float = 300.0  # of one run, from its first create
     seed: int = 0
     processes: tuple[str, ...] = ()
 
     def as_json(self) -> dict[str, Any]:
-        """Return what the results say of it."""
+        """Return the parameters for bench.json."""
         return asdict(self)

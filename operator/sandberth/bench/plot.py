@@ -1,4 +1,4 @@
-"""The picture of a benchmark: how fast, how late, how even. Needs matplotlib, the extra `plot`."""
+"""Plots a benchmark's throughput, latency and spread. Needs matplotlib, the extra `plot`."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -7,14 +7,14 @@ from typing import Any
 
 from sandberth.bench.summary import Run
 
-# Okabe and Ito's colours, told apart by every kind of colour vision.
+# The Okabe-Ito palette is colour-blind safe.
 _COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00")
-_LEAST_MS = 0.1  # a logarithmic axis has no room for what the watch showed before the answer came
+_LEAST_MS = 0.1  # a logarithmic axis cannot show watch events that precede the response
 _INK, _FAINT = "#222222", "#777777"
 
 
 def save_plot(runs: Sequence[Run], directory: Path, stem: str = "bench") -> list[Path]:
-    """Write the picture as PNG and SVG and return their paths. Raises ImportError without matplotlib."""
+    """Write the plot as PNG and SVG and return their paths. Raises ImportError without matplotlib."""
     from matplotlib import rc_context  # noqa: PLC0415
     from matplotlib.figure import Figure  # noqa: PLC0415
 
@@ -32,7 +32,7 @@ def save_plot(runs: Sequence[Run], directory: Path, stem: str = "bench") -> list
                 _draw_nodes(nodes, run, colours[run.target])
         _dress(speed, "Placed over time", "seconds since the first create", "placed")
         latency.set_xscale("log")
-        _dress(latency, "From the create's answer to the node", _latency_axis(runs), "share of objects")
+        _dress(latency, "From create response to placement", _latency_axis(runs), "share of objects")
         _dress(nodes, "Spread", "nodes, the fullest first", "objects on the node")
         nodes.set_ylim(bottom=0)
         if speed.lines:

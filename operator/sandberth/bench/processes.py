@@ -12,7 +12,7 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 def find_processes(wanted: Sequence[str], known: Mapping[str, int]) -> dict[str, int]:
-    """Return name -> PID of what is known, and of NAME=PID or NAME alone where exactly one process is called so.
+    """Return name -> PID for the known processes and for each NAME=PID or unambiguous NAME.
 
     Raises BenchError.
     """
@@ -68,7 +68,7 @@ def _pids() -> list[int]:
 
 
 def _names(pid: int) -> set[str]:
-    """Return what the process is called: by the kernel, and by the first word of its command line."""
+    """Return the process's kernel name and the first word of its command line."""
     try:
         folder = Path(f"/proc/{pid}")
         command = folder.joinpath("cmdline").read_bytes().split(b"\0")[0].decode(errors="replace")

@@ -13,7 +13,7 @@ _READY_PHASES = ("Running", "Ready")
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """One rule; `path` is empty where conditions, and with `phases` the phase, decide."""
+    """One rule; `path` is empty if conditions, and with `phases` the phase, decide."""
 
     condition: str = "Ready"
     phases: bool = True
@@ -21,7 +21,7 @@ class Readiness:
     value: str = ""
 
     def holds(self, status: Any) -> bool:
-        """Tell whether a decoded status meets the rule."""
+        """Return whether a decoded status meets the rule."""
         if not isinstance(status, Mapping):
             return False
         if self.path:
@@ -29,7 +29,7 @@ class Readiness:
         conditions = status.get("conditions")
         for each in conditions if isinstance(conditions, list) else ():
             if isinstance(each, Mapping) and each.get("type") == self.condition:
-                return each.get("status") == "True"  # its word is newer than the phase's, where both are there
+                return each.get("status") == "True"  # the condition is more current than the phase
         return self.phases and status.get("phase") in _READY_PHASES
 
     def _value_at(self, status: Mapping[str, Any]) -> str | None:
@@ -54,4 +54,4 @@ def parse_readiness(text: str) -> Readiness | None:
     keys = path.split(".")
     if separator and keys[0] == "status" and len(keys) > 1 and all(keys):
         return Readiness(path=tuple(keys[1:]), value=value)
-    raise ValueError(f"{text!r} is none of auto, none, condition:NAME and status.PATH=VALUE")
+    raise ValueError(f"{text!r} is not one of auto, none, condition:NAME and status.PATH=VALUE")

@@ -1,4 +1,4 @@
-"""Who is whose: answers and watch events of one run, in any order, become milestones. No I/O; the clock comes in."""
+"""Turns a run's responses and watch events, in any order, into milestones. No I/O; the clock is an argument."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -38,9 +38,9 @@ class SeenObject:
 class Recorder:
     """The milestones of one run.
 
-    A Pod belongs to the object that owns it by UID or, where a controller puts another object between (a Deployment's
-    ReplicaSet), to the one whose name it has or continues after a dash. An object has run once its Pod is Running
-    and, with a `readiness`, its own status meets that rule. With `is_pod` the objects are Pods themselves.
+    A Pod belongs to the object that owns it by UID or, if a controller puts another object between (a Deployment's
+    ReplicaSet), to the one whose name it has or continues after a dash. An object has run once its Pod is Running and,
+    with a `readiness`, its own status meets that rule. With `is_pod` the objects are Pods themselves.
     """
 
     def __init__(self, clock: Callable[[], float], readiness: Readiness | None, *, is_pod: bool = False) -> None:
@@ -58,40 +58,40 @@ class Recorder:
 
     @property
     def settled(self) -> int:
-        """How many have run or never will, because their create was refused."""
+        """How many have run or never will, because their create was rejected."""
         return self.ran + self.failed
 
     def expect(self, name: str, due: float) -> Milestones:
-        """Note an object that is to be created."""
+        """Record an object that is to be created."""
         record = self.records[name] = Milestones(name, due)
         return record
 
     def submitted(self, record: Milestones) -> None:
-        """Note that a create is being sent; the first one counts."""
+        """Record that a create is being sent; the first one counts."""
         record.tries += 1
         self._reach(record, "submitted", self._clock())
 
     def created(self, record: Milestones, uid: str) -> None:
-        """Note the answer to a create."""
+        """Record the response to a create."""
         self._reach(record, "created", self._clock())
         self._learn(record, uid)
 
     def refused(self, record: Milestones, error: str) -> None:
-        """Note that the object will not be created."""
+        """Record that the object will not be created."""
         record.error = error
         self.failed += 1
-        self._tell(record)
+        self._notify(record)
 
     def deleted(self, record: Milestones) -> None:
-        """Note the answer to a delete."""
+        """Record the response to a delete."""
         self._reach(record, "deleted", self._clock())
 
     def has_run(self, record: Milestones) -> bool:
-        """Tell whether the object got as far as it was meant to."""
+        """Return whether the object reached its final stage."""
         return record.running is not None and (record.ready is not None or self._readiness is None)
 
     def object_seen(self, seen: SeenObject) -> None:
-        """Take in one version of an object."""
+        """Record one version of an object."""
         record = self.records.get(seen.name)
         if record is None:
             return
@@ -100,14 +100,14 @@ class Recorder:
             self._reach(record, "ready", self._clock())
 
     def object_gone(self, seen: SeenObject) -> None:
-        """Take in the end of an object."""
+        """Record the end of an object."""
         record = self.records.get(seen.name)
         if record is not None:
             self._object_gone.add(record.name)
             self._check_gone(record)
 
     def pod_seen(self, pod: SeenPod) -> None:
-        """Take in one version of a Pod."""
+        """Record one version of a Pod."""
         now = self._clock()
         record = self._owner(pod)
         if record is None:
@@ -116,7 +116,7 @@ class Recorder:
             self._take(record, pod, now)
 
     def pod_gone(self, pod: SeenPod) -> None:
-        """Take in the end of a Pod."""
+        """Record the end of a Pod."""
         self._unclaimed.pop(pod.uid, None)
         record = self._owner(pod)
         if record is not None:
@@ -141,7 +141,7 @@ class Recorder:
             self._reach(record, "ready", now)
 
     def _learn(self, record: Milestones, uid: str) -> None:
-        """Note whose UID this is, and hand over the Pods that came before it was known."""
+        """Record the object's UID, and assign the Pods that arrived before it was known."""
         if not uid or uid in self._by_uid:
             return
         self._by_uid[uid] = record
@@ -169,8 +169,8 @@ class Recorder:
         setattr(record, stage, now)
         self.counts[stage] += 1
         self.ran += self.has_run(record) and not had_run
-        self._tell(record)
+        self._notify(record)
 
-    def _tell(self, record: Milestones) -> None:
+    def _notify(self, record: Milestones) -> None:
         if self.listener is not None:
             self.listener(record)

@@ -1,4 +1,4 @@
-"""A benchmark's results for other programs: bench.json with all figures, bench.jsonl with one line an object."""
+"""A benchmark's results for other programs: bench.json with all figures, bench.jsonl with one line per object."""
 
 import json
 import platform
@@ -18,7 +18,7 @@ from sandberth.bench.summary import Run
 def results(
     parameters: Parameters, surroundings: Surroundings, runs: Sequence[Mapping[str, Any]], wrong: Sequence[str]
 ) -> dict[str, Any]:
-    """Return what bench.json holds: medians by kind and target, every run, and how they came about."""
+    """Return what bench.json holds: medians by kind and target, every run, and the setup."""
     around = asdict(surroundings)
     document = {
         "medians": by_kind(runs),
@@ -39,7 +39,7 @@ def results(
 
 
 def lines(run: Run) -> str:
-    """Return the run's objects, one JSON object a line."""
+    """Return the run's objects, one JSON object per line."""
     head = {"target": run.target, "kind": run.kind, "repeat": run.repeat}
     return "".join(json.dumps({**head, **record.as_json()}) + "\n" for record in run.records)
 

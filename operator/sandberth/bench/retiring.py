@@ -1,4 +1,4 @@
-"""Deletes objects when their time has come, and all of them in the end, with bounded concurrency."""
+"""Deletes objects after their lifetime or at the end of the run, with bounded concurrency."""
 
 import asyncio
 from collections.abc import Iterable
@@ -12,7 +12,7 @@ from sandberth.sim.distributions import MICROSECONDS, Distribution
 
 
 class Retiring:
-    """The end of a run's objects; deletes go out as long as the context lasts."""
+    """Deletes a run's objects within the context."""
 
     def __init__(self, sender: Sender, lifetime: Distribution, rng: Random, concurrency: int) -> None:
         self._sender = sender
@@ -35,7 +35,7 @@ class Retiring:
         await asyncio.gather(*self._workers, return_exceptions=True)
 
     def let_live(self, record: Milestones) -> None:
-        """Let the object live for its lifetime from now; without one it stays."""
+        """Schedule the deletion for the end of the object's lifetime, if it has one."""
         if self._lifetime.is_zero or record.name in self._asked:
             return
         self._asked.add(record.name)
@@ -43,13 +43,13 @@ class Retiring:
         asyncio.get_running_loop().call_later(seconds, self._due.put_nowait, record)
 
     def end(self, records: Iterable[Milestones]) -> None:
-        """Have all be deleted that may exist; those whose time is set are deleted now."""
+        """Delete all objects that may exist now, including those scheduled for later."""
         for record in records:
             if record.submitted is not None and record.deleted is None:
                 self._due.put_nowait(record)
 
     async def done(self) -> None:
-        """Return when every delete asked for so far has been answered."""
+        """Wait for the responses to all deletes requested so far."""
         await self._due.join()
 
     async def _delete_due(self) -> None:

@@ -24,10 +24,10 @@ from sandberth.cluster.display import Advance, Display
 from sandberth.kube.client import Client
 from sandberth.sim.distributions import parse_times
 
-_LOOK_SECONDS = 0.1
-_SINGLE_SECONDS = 60.0  # of one object alone
+_POLL_SECONDS = 0.1
+_SINGLE_SECONDS = 60.0  # timeout for a single object
 _TRIED = 10
-_PATIENCE = 3  # objects in a row that may fail to run before the rest is not tried
+_MAX_FAILURES = 3  # consecutive failures after which the remaining objects are skipped
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Stage:
 
 
 class _Scene:
-    """A recorder that hears of one namespace, a sender into it, and a wake-up at each change."""
+    """The recorder and sender of one namespace, with a wake-up at each change."""
 
     def __init__(self, stage: Stage, target: Target, watches: Watches, namespace: str, began: float) -> None:
         self.recorder = Recorder(lambda: time.monotonic() - began, target.readiness, is_pod=target.is_pod)
@@ -63,7 +63,7 @@ class _Scene:
         watches.recorder = self.recorder
 
     async def until(self, claim: Callable[[], bool], seconds: float) -> bool:
-        """Return whether the claim came true within the time; it is looked at after every change."""
+        """Return whether the predicate became true before the timeout. It is checked after every change."""
         try:
             async with asyncio.timeout(seconds):
                 while not claim():
@@ -81,14 +81,14 @@ class _Scene:
         got_there: Callable[[Milestones], bool] | None = None,
         enough: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create objects (name, size), each once the one before got there (by default: has run).
+        """Create objects (name, size), each after the previous one reached the goal (default: has run).
 
-        Ends when it is enough, or several in a row did not get there within `seconds`.
+        Stops when enough are done, or when several in a row miss the goal within `seconds`.
         """
         got_there = got_there or self.recorder.has_run
         failed = 0
         for name, cpu in jobs:
-            if enough() or failed >= _PATIENCE:
+            if enough() or failed >= _MAX_FAILURES:
                 return
             record = self.recorder.expect(name, self._now())
             await self.sender.create(record, cpu)
@@ -97,7 +97,7 @@ class _Scene:
             failed = 0 if got_there(record) else failed + 1
 
     async def gone(self, retiring: Retiring) -> int:
-        """Delete what is there; return how much of it is left when patience ends."""
+        """Delete all objects; return how many remain at the timeout."""
         retiring.end(self.recorder.records.values())
         deadline = time.monotonic() + GONE_SECONDS
         with suppress(TimeoutError):
@@ -107,7 +107,7 @@ class _Scene:
             left = self.watches.left
             if not left or time.monotonic() > deadline:
                 return left
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
 
     def close(self) -> None:
         self.watches.recorder = None
@@ -122,14 +122,14 @@ class _Scene:
 
 
 async def try_out(stage: Stage, target: Target, number: int) -> str:
-    """Have a few objects run, unmeasured, so that no run pays for what happens once; return what is wrong, or ""."""
+    """Run a few unmeasured objects to exclude one-time costs. Return the error, or ""."""
     asked = stage.parameters
     scene = _Scene(stage, target, stage.watches, asked.namespace, time.monotonic())
     count = min(_TRIED, asked.count or asked.singles)
     jobs = [(scene.recorder.expect(f"bench-{number:03}-{index:05}", 0.0), asked.cpu[0]) for index in range(count)]
     try:
         async with Retiring(scene.sender, parse_times("0"), Random(0), asked.concurrency) as retiring:
-            with stage.display.step(f"{target.name}: trying it out"):
+            with stage.display.step(f"{target.name}: warming up"):
                 await _create(scene, jobs, asked.concurrency, asked.deadline_seconds)
                 left = await scene.gone(retiring)
     finally:
@@ -140,7 +140,7 @@ async def try_out(stage: Stage, target: Target, number: int) -> str:
 
 
 async def run_load(stage: Stage, target: Target, repeat: int, number: int) -> list[Run]:
-    """Return one run under load and, where they were asked for, the probes that went beside it."""
+    """Return one run under load and, if requested, its concurrent probes."""
     asked = stage.parameters
     kind = "burst" if asked.rate is None else "rate"
     label = f"{target.name}, {kind} {repeat + 1} of {asked.repeat}"
@@ -215,7 +215,7 @@ async def run_singles(stage: Stage, target: Target, number: int) -> Run:
 
 
 async def _create(scene: _Scene, jobs: list[tuple[Milestones, str]], concurrency: int, seconds: float) -> None:
-    """Create all; return when all have run or were refused, or when the deadline has passed."""
+    """Create all; return when all have run or were rejected, or when the deadline has passed."""
     creating = asyncio.create_task(scene.sender.create_all(jobs, scene.began, concurrency))
     try:
         last_due = max((record.due for record, _ in jobs), default=0.0)
@@ -228,7 +228,7 @@ async def _create(scene: _Scene, jobs: list[tuple[Milestones, str]], concurrency
 
 
 async def _probe(stage: Stage, target: Target, repeat: int, number: int, load: _Scene) -> list[Run]:
-    """Return the run of single objects in the other namespace while the load is under way."""
+    """Return the run of single objects in the other namespace while the load is in progress."""
     asked = stage.parameters
     if stage.probe_watches is None:
         return []
@@ -238,7 +238,7 @@ async def _probe(stage: Stage, target: Target, repeat: int, number: int, load: _
         async with Retiring(scene.sender, parse_times("0"), Random(0), asked.concurrency) as retiring:
             await load.until(lambda: load.recorder.counts["created"] > 0, asked.deadline_seconds)
             seconds = min(asked.deadline_seconds, _SINGLE_SECONDS)
-            await scene.one_after_another(  # not when they run: that is the turn of whoever starts thousands of Pods
+            await scene.one_after_another(  # wait only for placement: the start queues behind thousands of Pods
                 jobs,
                 seconds,
                 got_there=lambda record: record.placed is not None,
@@ -264,12 +264,12 @@ def _generator(stage: Stage, records: Iterable[Milestones], meters: Meters) -> d
 
 @asynccontextmanager
 async def _shown(advance: Advance, count: Callable[[], int]) -> AsyncIterator[None]:
-    """Tell the bar how many are done, as long as the context lasts."""
+    """Update the progress bar within the context."""
 
     async def show() -> None:
         while True:
             advance(count())
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
 
     task = asyncio.create_task(show())
     try:

@@ -1,4 +1,4 @@
-"""Creates and deletes, with bounded concurrency: what is sent is counted, and no failure goes unseen."""
+"""Sends creates and deletes with bounded concurrency, counts them, and records failures."""
 
 import asyncio
 import time
@@ -29,14 +29,14 @@ class Sender:
         self._recorder = recorder
 
     async def create_all(self, jobs: Iterable[tuple[Milestones, str]], began: float, concurrency: int) -> None:
-        """Create objects, each of its size, at the time it is due after `began`, or once a place is free."""
+        """Create objects, each of its size, at the time it is due after `began`, or once a slot is free."""
         waiting = iter(jobs)
         async with asyncio.TaskGroup() as workers:
             for _ in range(concurrency):
                 workers.create_task(self._create_next(waiting, began))
 
     async def create(self, record: Milestones, cpu: str) -> None:
-        """Create one object, trying again where that may help; what comes of it is in the record."""
+        """Create one object, retrying transient errors, and record the result."""
         path = self._target.resource.path(self._namespace)
         body = self._target.body(self._namespace, record.name, cpu)
         for attempt in range(1, _TRIES + 1):
@@ -57,7 +57,7 @@ class Sender:
                 return
 
     async def delete(self, record: Milestones) -> None:
-        """Delete one object; one that is not there is fine. What else fails is left to the clean-up."""
+        """Delete one object if it exists. Failed deletes are left to the clean-up."""
         self.sent["DELETE", self._target.resource.plural] += 1
         if await delete_object(self._client, self._target.resource, self._namespace, record.name):
             self._recorder.deleted(record)
@@ -70,7 +70,7 @@ class Sender:
             await self.create(record, cpu)
 
     async def _uid_of(self, name: str) -> str:
-        """Return the UID of an object that an earlier try has made, "" where it cannot be read: the watch tells."""
+        """Return the UID of an object created by an earlier try. If unreadable, return ""; the watch supplies it."""
         self.sent["GET", self._target.resource.plural] += 1
         try:
             answer = await self._client.get(self._target.resource.path(self._namespace, name))
@@ -80,7 +80,7 @@ class Sender:
 
 
 async def delete_object(client: Client, resource: Resource, namespace: str, name: str) -> bool:
-    """Delete an object, whatever depends on it following in the background; return whether it is or will be gone."""
+    """Delete an object with background propagation. Return whether it is or will be gone."""
     for attempt in range(1, _TRIES + 1):
         try:
             await client.delete(resource.path(namespace, name), propagation="Background")

@@ -33,7 +33,7 @@ _PAUSE_SECONDS = 1.0  # between two runs
 
 @dataclass(slots=True)
 class Surroundings:
-    """What the results say of the cluster and the machine."""
+    """The description of the cluster and the machine in the results."""
 
     kubernetes: str = ""
     flags: Mapping[str, str] = field(default_factory=dict)
@@ -47,12 +47,12 @@ async def run_benchmark(
 ) -> Surroundings:
     """Run the benchmark; `show` is called with each run as it ends.
 
-    Nothing stays behind, on errors and when cancelled too. Raises BenchError before anything is created where it
-    cannot run, else an error of the API.
+    It always cleans up, also on errors and cancellation. Raises BenchError before anything is created if it cannot run,
+    else an error of the API.
     """
     connections = parameters.concurrency + _CONNECTIONS_BESIDE
     async with Client(access, connections=connections, timeout_seconds=_REQUEST_SECONDS) as client:
-        surroundings = await _look_around(client, access)
+        surroundings = await _read_surroundings(client, access)
         targets = await find_targets(client, parameters)
         namespaces = [parameters.namespace, *([f"{parameters.namespace}-probe"] if parameters.probes else [])]
         async with AsyncExitStack() as stack:
@@ -73,11 +73,11 @@ async def run_benchmark(
                 surroundings=surroundings,
                 stack=stack,
             )
-            await _play(stage, targets, show)
+            await _run_all(stage, targets, show)
         return surroundings
 
 
-async def _play(stage: Stage, targets: Sequence[Target], show: Show) -> None:
+async def _run_all(stage: Stage, targets: Sequence[Target], show: Show) -> None:
     by_name = {target.name: target for target in targets}
     for number, target in enumerate(targets):
         if wrong := await try_out(stage, target, number):
@@ -109,7 +109,7 @@ async def _stage(
 ) -> Stage:
     refusal = await may_scrape(client)
     if refusal:
-        surroundings.notes.append(f"requests are not counted: the API server refuses to show its /metrics ({refusal})")
+        surroundings.notes.append(f"requests are not counted: the API server denies access to its /metrics ({refusal})")
     census, notes = await take_census(client, parameters.node_labels)
     surroundings.notes += notes
     if census is not None and not census.nodes:
@@ -127,11 +127,11 @@ async def _watched(client: Client, namespace: str, targets: Sequence[Target], st
     return await stack.enter_async_context(Watches(client, namespace, targets))
 
 
-async def _look_around(client: Client, access: ClusterAccess) -> Surroundings:
+async def _read_surroundings(client: Client, access: ClusterAccess) -> Surroundings:
     try:
         version = await client.get("/version")
     except (Unreachable, ApiError) as error:
-        raise BenchError(f"the cluster at {access.server} does not answer: {error}") from error
+        raise BenchError(f"the cluster at {access.server} does not respond: {error}") from error
     try:
         body = await client.get(configmap_path(NAMESPACE, FLAGS_CONFIGMAP))
         reading = read_configmap(body)
@@ -142,16 +142,14 @@ async def _look_around(client: Client, access: ClusterAccess) -> Surroundings:
     load = tuple(round(each, 2) for each in os.getloadavg())
     surroundings = Surroundings(str(version.get("gitVersion", "")), flags, cpus, load)
     if load[0] > 0.5 * cpus:
-        surroundings.notes.append(
-            f"this machine is busy (load {load[0]:g} on {cpus} CPUs): the figures say little about a quiet one"
-        )
+        surroundings.notes.append(f"this machine is busy (load {load[0]:g} on {cpus} CPUs): the figures are unreliable")
     return surroundings
 
 
 async def _clean_up(
     client: Client, namespace: str, targets: Sequence[Target], parameters: Parameters, display: Display, *, made: bool
 ) -> None:
-    """Delete what is left of ours, and the namespace if it was made here; a second interrupt ends the waiting."""
+    """Delete our remaining objects, and the namespace if it was made here; a second interrupt ends the waiting."""
     trouble, interrupted = "", False
     try:
         if left := await empty(client, namespace, targets, parameters.concurrency):

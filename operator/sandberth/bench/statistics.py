@@ -15,7 +15,7 @@ def percentile(ordered: Sequence[float], fraction: float) -> float:
 
 
 def spread(values: Iterable[float]) -> dict[str, float | int] | None:
-    """Return p50, p90, p99, the largest and how many there are; None where there is none."""
+    """Return p50, p90, p99, the largest and how many there are; None if there is none."""
     ordered = sorted(values)
     if not ordered:
         return None
@@ -29,14 +29,14 @@ def spread(values: Iterable[float]) -> dict[str, float | int] | None:
 
 
 def rate(begin: float | None, times: Sequence[float]) -> float | None:
-    """Return how many came a second, from `begin` until the last; None where nothing can be said."""
+    """Return events per second from `begin` to the last one, or None if undefined."""
     if begin is None or not times or max(times) <= begin:
         return None
     return len(times) / (max(times) - begin)
 
 
 def medians(documents: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return a mapping of the same shape with the median of every number; what is no number is left out.
+    """Return a mapping of the same shape with the median of every number; other values are omitted.
 
     A key that some lack, or hold None under, has the median of the others.
     """

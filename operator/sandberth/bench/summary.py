@@ -26,7 +26,7 @@ _MIB = 2**20
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """All meters at one moment. A process that cannot be read is absent; `requests` is None where not allowed."""
+    """All meters at one moment. A process that cannot be read is absent; `requests` is None if not allowed."""
 
     cpu_seconds: Mapping[str, float] = field(default_factory=dict)
     requests: Requests | None = None
@@ -46,7 +46,7 @@ class Readings:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run as it went."""
+    """The raw data of one run."""
 
     target: str
     kind: str  # burst, rate, singles or probes
@@ -57,10 +57,10 @@ class Run:
     census: Census | None = None
     readings: Readings | None = None
     generator: Mapping[str, Any] = field(default_factory=dict)  # how well the load generator kept up
-    left: int = 0  # objects or Pods that were still there when patience ended
+    left: int = 0  # objects or Pods that were still there at the timeout
 
     def has_run(self, record: Milestones) -> bool:
-        """Tell whether the object got as far as it was meant to."""
+        """Return whether the object reached its final stage."""
         return record.running is not None and (record.ready is not None or not self.needs_ready)
 
 
@@ -105,7 +105,7 @@ def failures(figures: Mapping[str, Any]) -> list[str]:
         stuck = _where_stuck(figures)
         found.append(f"{figures['lost']} of {asked} did not run before the deadline{stuck}")
     if missing := asked - figures["created"] - figures["refused"]:
-        found.append(f"{missing} of {asked} had no answer to their create before the deadline")
+        found.append(f"{missing} of {asked} had no response to their create before the deadline")
     if figures["doubled"]:
         found.append(f"{figures['doubled']} had two Pods at once")
     if figures["left"]:
@@ -116,7 +116,7 @@ def failures(figures: Mapping[str, Any]) -> list[str]:
 def _where_stuck(figures: Mapping[str, Any]) -> str:
     latencies = figures["latency_seconds"]
     if latencies["created_to_placed"] is None:
-        return ": no Pod got a node; does its controller run, and is there room?"
+        return ": no Pod got a node; does its controller run, and is there capacity?"
     if latencies["created_to_running"] is None:
         return ": Pods got nodes but none is Running"
     if latencies["created_to_ready"] is None:
@@ -133,7 +133,7 @@ def _costs(readings: Readings, objects: int) -> dict[str, Any]:
     processes: dict[str, Any] = {}
     for name, began in start.cpu_seconds.items():
         if name not in ran.cpu_seconds or name not in end.cpu_seconds or name not in after.cpu_seconds:
-            continue  # it ended, or began anew, in between
+            continue  # the process exited or restarted in between
         until_ran = ran.cpu_seconds[name] - began
         rest = end.cpu_seconds[name] - after.cpu_seconds[name]
         processes[name] = {

@@ -40,7 +40,7 @@ class Target:
     """One thing to measure. `make` builds an object from its size, all but its metadata's name and namespace."""
 
     name: str
-    source: str  # how messages call it
+    source: str  # its name in messages
     resource: Resource
     make: Callable[[str], Body]
     readiness: Readiness | None
@@ -95,24 +95,24 @@ def load_template(path: Path) -> Body:
         raise TemplateError(source, "", f"holds {len(documents)} objects; a target is one")
     document = documents[0]
     if not isinstance(document, dict):
-        raise TemplateError(source, "", "is no Kubernetes object")
+        raise TemplateError(source, "", "is not a Kubernetes object")
     for field in ("apiVersion", "kind"):
         if not isinstance(document.get(field), str) or not document[field]:
-            raise TemplateError(source, field, "is missing" if field not in document else "is no text")
+            raise TemplateError(source, field, "is missing" if field not in document else "is not a string")
     if document["apiVersion"].count("/") > 1:
-        raise TemplateError(source, "apiVersion", f"{document['apiVersion']!r} is no GROUP/VERSION")
+        raise TemplateError(source, "apiVersion", f"{document['apiVersion']!r} is not GROUP/VERSION")
     metadata = document.get("metadata")
     if metadata is not None and not isinstance(metadata, dict):
-        raise TemplateError(source, "metadata", "is no mapping")
+        raise TemplateError(source, "metadata", "is not a mapping")
     if not isinstance((metadata or {}).get("labels") or {}, dict):
-        raise TemplateError(source, "metadata.labels", "is no mapping")
+        raise TemplateError(source, "metadata.labels", "is not a mapping")
     if "items" in document:
         raise TemplateError(source, "items", "a list; a target is one object")
     return document
 
 
 async def check_accepted(client: Client, target: Target, namespace: str, cpu: str) -> None:
-    """Have the API server validate one object without storing it. Raises BenchError with the server's words."""
+    """Have the API server validate one object without storing it. Raises BenchError with the server's message."""
     body = target.body(namespace, "bench-dry-run", cpu)
     try:
         await client.post(target.resource.path(namespace), body, {"dryRun": "All", "fieldValidation": "Strict"})
@@ -121,7 +121,7 @@ async def check_accepted(client: Client, target: Target, namespace: str, cpu: st
         fields = "; ".join(f"{each.get('field', '')}: {each.get('message', '')}".strip(": ") for each in causes)
         text = " ".join((fields or error.message).split())
         raise BenchError(
-            f"{target.source}: the API server refuses it ({error.reason or error.status}): {text}"
+            f"{target.source}: the API server rejects it ({error.reason or error.status}): {text}"
         ) from error
 
 
@@ -131,8 +131,8 @@ async def _require_sandboxes(client: Client) -> None:
     except ApiError as error:
         if error.status == 404:
             raise BenchError(
-                "Sandberth is not installed in this cluster (it does not serve sandboxes.sandberth.dev); "
-                "see docs/install.md, or use --bed for a cluster of its own"
+                "Sandberth is not installed in this cluster (it does not serve sandboxes.sandberth.dev); see "
+                "docs/install.md, or use --bed to create a local cluster"
             ) from error
         raise
 
@@ -171,7 +171,7 @@ def _sandbox_maker(parameters: Parameters) -> Callable[[str], Body]:
 
 
 def _pod_maker(parameters: Parameters) -> Callable[[str], Body]:
-    """Return Pods as Sandberth makes them, but for the node: same sizes, no token, one container."""
+    """Return Pods as Sandberth makes them, without a node: same sizes, no token, one container."""
 
     def make(cpu: str) -> Body:
         resources = {
@@ -198,5 +198,5 @@ def _pod_maker(parameters: Parameters) -> Callable[[str], Body]:
 
 
 def _copier(template: Body) -> Callable[[str], Body]:
-    """Return what gives the template as it is: its sizes are its own."""
+    """Return a function that yields the template unchanged, with its own sizes."""
     return lambda _cpu: dict(template)

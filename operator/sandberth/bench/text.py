@@ -1,4 +1,4 @@
-"""Medians as a table: one row a figure, one column a target. Pure."""
+"""Medians as a table: one row per figure, one column per target. Pure."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -8,9 +8,9 @@ _Row = tuple[str, tuple[str, ...], float, int]
 _RUNS: tuple[_Row, ...] = (
     ("ran", ("ran",), 1, 0),
     ("lost", ("lost",), 1, 0),
-    ("created, a second", ("rates", "created"), 1, 1),
-    ("placed, a second", ("rates", "placed"), 1, 1),
-    ("ready, a second", ("rates", "ready"), 1, 1),
+    ("created per second", ("rates", "created"), 1, 1),
+    ("placed per second", ("rates", "placed"), 1, 1),
+    ("ready per second", ("rates", "ready"), 1, 1),
     ("created to placed, p50 ms", ("latency_seconds", "created_to_placed", "p50"), 1000, 1),
     ("created to placed, p90 ms", ("latency_seconds", "created_to_placed", "p90"), 1000, 1),
     ("created to placed, p99 ms", ("latency_seconds", "created_to_placed", "p99"), 1000, 1),
@@ -37,7 +37,7 @@ _SINGLES: tuple[_Row, ...] = (
 _TITLES = {
     "runs": "under load",
     "singles": "one after another",
-    "probes": "one after another in a namespace of their own, beside the load",
+    "probes": "one after another in a separate namespace, during the load",
 }
 
 
@@ -58,10 +58,10 @@ def tables(medians: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, list[str
 
 
 def _request_rows(by_target: Mapping[str, Any]) -> list[_Row]:
-    """Return the writes, and every kind of request that is no rarity."""
+    """Return the writes, and every kind of request that is not rare."""
     rows: list[_Row] = [
-        ("writes for each, until it ran", ("requests", "until_ran", "writes"), 1, 2),
-        ("writes for each, whole life", ("requests", "whole_life", "writes"), 1, 2),
+        ("writes per object, until it ran", ("requests", "until_ran", "writes"), 1, 2),
+        ("writes per object, whole life", ("requests", "whole_life", "writes"), 1, 2),
     ]
     kinds: dict[str, None] = {}
     for figures in by_target.values():
@@ -75,8 +75,8 @@ def _process_rows(by_target: Mapping[str, Any]) -> list[_Row]:
     rows: list[_Row] = []
     for name in names:
         rows += [
-            (f"{name}, CPU ms for each, until it ran", ("processes", name, "cpu_ms_until_ran"), 1, 2),
-            (f"{name}, CPU ms for each, whole life", ("processes", name, "cpu_ms_whole_life"), 1, 2),
+            (f"{name}, CPU ms per object, until it ran", ("processes", name, "cpu_ms_until_ran"), 1, 2),
+            (f"{name}, CPU ms per object, whole life", ("processes", name, "cpu_ms_whole_life"), 1, 2),
             (f"{name}, memory MiB", ("processes", name, "rss_mib"), 1, 0),
         ]
     return rows

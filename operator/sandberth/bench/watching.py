@@ -18,9 +18,9 @@ _SYNC_SECONDS = 30.0
 
 
 class Watches:
-    """Streams of one namespace; use it as an async context manager. What they show goes to `recorder`, if there is one.
+    """Streams of one namespace; use it as an async context manager. Events go to `recorder`, if there is one.
 
-    An informer lists again when its watch breaks; what that shows has the time of the list.
+    An informer lists again when its watch breaks; those events get the time of the list.
     """
 
     def __init__(self, client: Client, namespace: str, targets: Iterable[Target]) -> None:
@@ -57,7 +57,7 @@ class Watches:
 
     @property
     def relists(self) -> int:
-        """How often a stream lost its place so far."""
+        """How often a watch had to list again."""
         return sum(informer.lists - 1 for informer in self._informers)
 
     @property

@@ -1,4 +1,4 @@
-"""`sandberth bench`: load on any cluster, and what came of it."""
+"""`sandberth bench`: generates load on any cluster and measures the result."""
 
 import json
 import re
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _DEFAULTS = Parameters()
 _RANGE = re.compile(r"([0-9]+(?:\.[0-9]+)?)-([0-9]+(?:\.[0-9]+)?)")
-_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,55}[a-z0-9])?")  # "-probe" still fits behind it
+_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,55}[a-z0-9])?")  # leaves space for the suffix "-probe"
 
 
 def _sizes(value: str) -> tuple[str, ...]:
@@ -37,7 +37,7 @@ def _sizes(value: str) -> tuple[str, ...]:
 
 def _namespace(value: str) -> str:
     if not _NAMESPACE.fullmatch(value) or value.startswith("kube-") or value == "sandberth-system":
-        raise typer.BadParameter(f"{value!r} is no namespace for a benchmark: use 1 to 57 of a-z, 0-9, inner dashes")
+        raise typer.BadParameter(f"{value!r} is not a valid benchmark namespace: use 1 to 57 of a-z, 0-9, inner dashes")
     return value
 
 
@@ -46,14 +46,14 @@ def _background(value: str) -> tuple[float, float] | None:
         return None
     match = _RANGE.fullmatch(value)
     if match is None or float(match[1]) > float(match[2]):
-        raise ValueError(f"{value!r} is no range of cores such as 0-96")
+        raise ValueError(f"{value!r} is not a range of cores such as 0-96")
     return float(match[1]), float(match[2])
 
 
 def run_bench(
     *,
     kubeconfig: Annotated[
-        Path | None, typer.Option(envvar="SANDBERTH_KUBECONFIG", help="The cluster; default: $KUBECONFIG.")
+        Path | None, typer.Option(envvar="SANDBERTH_KUBECONFIG", help="Kubeconfig; default: $KUBECONFIG.")
     ] = None,
     target: Annotated[
         str,
@@ -62,20 +62,20 @@ def run_bench(
             "any other controller, whose Pods are recognised by owner or name."
         ),
     ] = "sandbox",
-    compare: Annotated[
-        str, typer.Option(help="Several targets, A,B, in turn: runs of one are between runs of the other.")
-    ] = "",
+    compare: Annotated[str, typer.Option(help="Several targets, A,B; their runs alternate.")] = "",
     count: Annotated[
-        int, typer.Option(min=0, max=100_000, help="Objects of a run; 0 with --singles.")
+        int, typer.Option(min=0, max=100_000, help="Objects per run; may be 0 with --singles.")
     ] = _DEFAULTS.count,
-    burst: Annotated[bool, typer.Option("--burst", help="All at once; so it is without --rate.")] = False,
+    burst: Annotated[
+        bool, typer.Option("--burst", help="Create all objects at once; the default without --rate.")
+    ] = False,
     rate: Annotated[
         float | None,
-        typer.Option(min=0.01, max=5000, help="Open loop: so many a second, whether or not earlier ones are done."),
+        typer.Option(min=0.01, max=5000, help="Objects per second, without waiting for earlier ones (open loop)."),
     ] = None,
-    arrivals: Annotated[Arrivals, typer.Option(help="With --rate: even gaps, or those of chance.")] = Arrivals.EVEN,
+    arrivals: Annotated[Arrivals, typer.Option(help="With --rate: even or random gaps.")] = Arrivals.EVEN,
     concurrency: Annotated[
-        int, typer.Option(min=1, max=500, help="Creates under way at once.")
+        int, typer.Option(min=1, max=500, help="Maximum number of concurrent creates.")
     ] = _DEFAULTS.concurrency,
     lifetime: Annotated[
         str,
@@ -85,85 +85,92 @@ def run_bench(
         ),
     ] = _DEFAULTS.lifetime,
     namespace: Annotated[
-        str, typer.Option(callback=_namespace, help="Made if missing; must hold nothing of others.")
+        str, typer.Option(callback=_namespace, help="Created if missing; must not contain other workloads.")
     ] = _DEFAULTS.namespace,
     nodes_selector: Annotated[
         str,
         typer.Option(
-            callback=checked_by(labels_of), help="Labels of the nodes to use, KEY=VALUE,...; a FILE says that itself."
+            callback=checked_by(labels_of),
+            help="Labels of the nodes to use, KEY=VALUE,...; a FILE sets its own selector.",
         ),
     ] = "",
     cpu: Annotated[
         str,
         typer.Option(
-            callback=checked_by(_sizes), help="Size of a Sandbox or Pod; of several, separated by commas, one is drawn."
+            callback=checked_by(_sizes),
+            help="CPU of a Sandbox or Pod. With a comma-separated list, each gets a random entry.",
         ),
     ] = _DEFAULTS.cpu[0],
-    memory: Annotated[str, typer.Option(callback=checked_by(whole_bytes), help="Its memory.")] = _DEFAULTS.memory,
-    image: Annotated[str, typer.Option(help="Its image.")] = _DEFAULTS.image,
+    memory: Annotated[
+        str, typer.Option(callback=checked_by(whole_bytes), help="Memory of a Sandbox or Pod.")
+    ] = _DEFAULTS.memory,
+    image: Annotated[str, typer.Option(help="Container image.")] = _DEFAULTS.image,
     repeat: Annotated[int, typer.Option(min=1, max=100, help="Runs of each target; medians are shown.")] = 1,
     singles: Annotated[
-        int, typer.Option(min=0, max=10_000, help="Afterwards so many one after another, on an idle cluster.")
+        int, typer.Option(min=0, max=10_000, help="Objects to create one at a time afterwards, on the idle cluster.")
     ] = 0,
     probes: Annotated[
         int,
         typer.Option(
             min=0,
             max=10_000,
-            help="During each run up to so many in NAMESPACE-probe, each once the one before is placed.",
+            help="Maximum number of probe objects per run, placed one at a time in NAMESPACE-probe.",
         ),
     ] = 0,
     ready_when: Annotated[
         str,
         typer.Option(
             callback=checked_by(parse_readiness),
-            help="Of a FILE: auto (condition Ready, or phase Running), none, condition:NAME, status.PATH=VALUE.",
+            help="Readiness rule for a FILE: auto (condition Ready, or phase Running), none, condition:NAME, "
+            "status.PATH=VALUE.",
         ),
     ] = _DEFAULTS.ready_when,
     process: Annotated[
         list[str] | None,
-        typer.Option(help="Also measure this process of this machine: NAME or NAME=PID. Those of a bed are known."),
+        typer.Option(help="Also measure this local process: NAME or NAME=PID. Automatic for a local cluster."),
     ] = None,
     deadline: Annotated[
         str,
         typer.Option(
-            callback=checked_by(duration_seconds), help="Patience with a run, from the moment its last object is due."
+            callback=checked_by(duration_seconds), help="Timeout of a run, counted from when its last object is due."
         ),
     ] = "5m",
-    seed: Annotated[int, typer.Option(min=0, help="Of arrivals, sizes, lifetimes and background.")] = 0,
+    seed: Annotated[int, typer.Option(min=0, help="Seed for arrivals, sizes, lifetimes and background load.")] = 0,
     clean: Annotated[
         bool, typer.Option("--clean", help="First delete what another benchmark left in the namespace.")
     ] = False,
     output: Annotated[TableOrJson, typer.Option("--output", "-o", help="table or json.")] = TableOrJson.TABLE,
-    output_dir: Annotated[Path, typer.Option(help="Where bench.json, .jsonl, .png and .svg go.")] = Path("build"),
+    output_dir: Annotated[Path, typer.Option(help="Folder for bench.json, .jsonl, .png and .svg.")] = Path("build"),
     bed: Annotated[
-        str, typer.Option(help="Measure on a local bed of this name, made for it with Sandberth and kube-scheduler.")
+        str, typer.Option(help="Measure on a new local cluster of this name, with Sandberth and kube-scheduler.")
     ] = "",
-    bed_nodes: Annotated[int, typer.Option(min=1, max=5000, help="Its nodes.")] = 100,
-    bed_node_cpu: Annotated[str, typer.Option(help="CPUs of each.")] = "192",
+    bed_nodes: Annotated[int, typer.Option(min=1, max=5000, help="With --bed: number of nodes.")] = 100,
+    bed_node_cpu: Annotated[str, typer.Option(help="With --bed: CPUs per node.")] = "192",
     background: Annotated[
         str,
         typer.Option(
             callback=checked_by(_background),
-            help="Cores that each of its nodes uses without any request, A-B, drawn by the seed.",
+            help="With --bed: cores that each node uses without a request, drawn from the range A-B.",
         ),
     ] = "",
-    flag: Annotated[list[str] | None, typer.Option(help="A flag of its operator, KEY=VALUE; may be repeated.")] = None,
+    flag: Annotated[
+        list[str] | None, typer.Option(help="With --bed: an operator flag, KEY=VALUE; may be repeated.")
+    ] = None,
     as_tenant: Annotated[
         bool,
         typer.Option(
-            "--as-tenant", help="Be an ordinary user there, whom flow control holds: administrators are exempt."
+            "--as-tenant", help="With --bed: run as a user subject to flow control (administrators are exempt)."
         ),
     ] = False,
     report_interval: Annotated[
-        str, typer.Option(callback=checked_by(duration_seconds), help="Time between two reports of its nodes.")
+        str, typer.Option(callback=checked_by(duration_seconds), help="With --bed: time between node reports.")
     ] = "20s",
-    keep: Annotated[bool, typer.Option("--keep", help="Leave the bed up.")] = False,
+    keep: Annotated[bool, typer.Option("--keep", help="With --bed: leave the cluster running.")] = False,
 ) -> None:
-    """Put load on a cluster and measure what comes of it; works for other sandbox controllers too.
+    """Put load on a cluster and measure the result. Works for other sandbox controllers too.
 
-    Every object's milestones go to bench.jsonl, all figures to bench.json. Exit code 1 where objects were lost, or not
-    all ran. What was created is deleted again, on Ctrl-C too.
+    Every object's milestones go to bench.jsonl, all figures to bench.json. Exit code 1 if objects were lost or not all
+    ran. All created objects are deleted, also on Ctrl-C.
 
     Example: sandberth bench --compare sandbox,pod --count 500 --burst --repeat 3
 
@@ -172,10 +179,10 @@ def run_bench(
     Example: sandberth bench --bed bench --compare sandbox,pod --count 1000 --burst --singles 200
     """
     if burst and rate is not None:
-        raise typer.BadParameter("--burst is all at once, --rate is not: give one of them")
+        raise typer.BadParameter("--burst and --rate cannot be used together")
     if not count and not singles:
         raise typer.BadParameter("with --count 0 and no --singles there is nothing to do")
-    _refuse_without_bed(bed, {"background": background, "flag": flag, "as-tenant": as_tenant, "keep": keep})
+    _require_bed_option(bed, {"background": background, "flag": flag, "as-tenant": as_tenant, "keep": keep})
     targets = tuple(dict.fromkeys(each for each in (compare or target).split(",") if each))
     if not targets:
         raise typer.BadParameter("names no target", param_hint="'--compare'" if compare else "'--target'")
@@ -201,26 +208,26 @@ def run_bench(
     )
     usage, flags, interval = _background(background), checked(flag or []), duration_seconds(report_interval)
     with one_line_errors(), interruptible():
-        from sandberth.bench.bed import BedPlan  # noqa: PLC0415
+        from sandberth.bench.localcluster import ClusterPlan  # noqa: PLC0415
         from sandberth.bench.measuring import measure  # noqa: PLC0415
         from sandberth.cluster.display import display_for_stderr  # noqa: PLC0415
 
         make_folder(output_dir)
-        plan = BedPlan(bed, bed_nodes, bed_node_cpu, usage, interval, flags, seed, keep, as_tenant) if bed else None
+        plan = ClusterPlan(bed, bed_nodes, bed_node_cpu, usage, interval, flags, seed, keep, as_tenant) if bed else None
         content, runs = measure(parameters, plan, kubeconfig, display_for_stderr(), output_dir, clean=clean)
     _print(content, runs, output, output_dir)
     if plan is not None and keep:
-        typer.echo(f'the bed is up: eval "$({this_command()} cluster env --name {bed})"', err=True)
+        typer.echo(f'the cluster is up: eval "$({this_command()} cluster env --name {bed})"', err=True)
     for line in content["failures"]:
         typer.echo(f"sandberth: {line}", err=True)
     if content["failures"]:
         raise typer.Exit(1)
 
 
-def _refuse_without_bed(bed: str, options: Mapping[str, object]) -> None:
+def _require_bed_option(bed: str, options: Mapping[str, object]) -> None:
     for name, value in options.items():
         if value and not bed:
-            raise typer.BadParameter(f"--{name} goes with --bed only")
+            raise typer.BadParameter(f"--{name} requires --bed")
 
 
 def _print(content: dict[str, Any], runs: "list[Run]", output: TableOrJson, directory: Path) -> None:
@@ -244,5 +251,5 @@ def _print(content: dict[str, Any], runs: "list[Run]", output: TableOrJson, dire
             table.add_row(*row)
         Console(highlight=False).print(table)
         typer.echo("")
-    typer.echo(f"figures:  {directory / 'bench.json'}, of every object: {directory / 'bench.jsonl'}")
+    typer.echo(f"figures:  {directory / 'bench.json'}, per object: {directory / 'bench.jsonl'}")
     typer.echo(picture)

@@ -6,7 +6,7 @@ import typer
 
 
 def checked_by(parse: Callable[[str], object]) -> Callable[[str], str]:
-    """Return an option's callback, so that what `parse` refuses is told with the option's name."""
+    """Return an option callback that reports errors of `parse` with the option's name."""
 
     def check(value: str) -> str:
         try:

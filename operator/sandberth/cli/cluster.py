@@ -1,6 +1,6 @@
 """`sandberth cluster`: a Kubernetes cluster on this machine to try Sandberth on.
 
-The bed itself is imported inside the commands, so that `--help` stays quick.
+The cluster code is imported inside the commands, so that `--help` stays quick.
 """
 
 import json
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.cli import kindbed
+from sandberth.cli import kindcluster
 from sandberth.cli.checking import checked_by
 from sandberth.cli.outcome import command_folder, interruptible, one_line_errors, this_command
 from sandberth.cli.output import TableOrJson
@@ -22,12 +22,12 @@ from sandberth.reporter.settings import UsageSource
 if TYPE_CHECKING:
     from sandberth.cluster.kind.cluster import KindCluster
     from sandberth.cluster.local import LocalCluster
-    from sandberth.cluster.state import BedOptions
+    from sandberth.cluster.state import ClusterOptions
 
 app = typer.Typer(
     name="cluster",
-    help="Start and stop a bed: a Kubernetes cluster on this machine, to try Sandberth on.\n\n"
-    "Example: sandberth cluster up --nodes 3",
+    help="Start and stop a Kubernetes cluster on this machine to try Sandberth on.\n\nExample: sandberth cluster "
+    "up --nodes 3",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -39,23 +39,23 @@ _MEMORY = re.compile(r"[1-9]\d*([kMGTPE]|[KMGTPE]i)?")
 
 
 class Provider(StrEnum):
-    """Which kind of test bed."""
+    """The type of cluster."""
 
     LOCAL = "local"
     KIND = "kind"
 
 
-def _bed_name(value: str) -> str:
-    from sandberth.cluster.places import is_bed_name  # noqa: PLC0415
+def _cluster_name(value: str) -> str:
+    from sandberth.cluster.places import is_cluster_name  # noqa: PLC0415
 
-    if not is_bed_name(value):
+    if not is_cluster_name(value):
         raise typer.BadParameter(f"{value!r}: use 1 to 40 of a-z, 0-9 and inner dashes")
     return value
 
 
 def _quantity(pattern: re.Pattern[str], example: str, value: str) -> str:
     if not pattern.fullmatch(value):
-        raise typer.BadParameter(f"{value!r} is no such quantity; write it like {example}")
+        raise typer.BadParameter(f"{value!r} is not a valid quantity; write it like {example}")
     return value
 
 
@@ -67,12 +67,14 @@ def _memory(value: str) -> str:
     return _quantity(_MEMORY, "512Gi", value)
 
 
-Name = Annotated[str, typer.Option(help="The bed; several can be up at once.", callback=_bed_name)]
+Name = Annotated[str, typer.Option(help="Name of the cluster; several can run at once.", callback=_cluster_name)]
 ProviderOption = Annotated[
     Provider,
-    typer.Option(help="local: nodes and kubelets are played by kwok. kind: real kubelets, in containers of Docker."),
+    typer.Option(help="local: kwok simulates nodes and kubelets. kind: real kubelets in Docker containers."),
 ]
-ProviderOfBed = Annotated[Provider | None, typer.Option(help="local or kind; left out, what the bed of this name is.")]
+ExistingProvider = Annotated[
+    Provider | None, typer.Option(help="local or kind; default: the provider of the existing cluster.")
+]
 
 
 @app.command()
@@ -82,15 +84,15 @@ def up(
     name: Name = "default",
     provider: ProviderOption = Provider.LOCAL,
     nodes: Annotated[
-        int | None, typer.Option(min=0, help="How many nodes; of a kind bed, workers.", show_default="3; kind: 2")
+        int | None, typer.Option(min=0, help="Number of nodes; for kind, of workers.", show_default="3; kind: 2")
     ] = None,
     scheduler: Annotated[bool, typer.Option(help="Also start kube-scheduler (local).")] = False,
     node_cpu: Annotated[str, typer.Option(help="CPUs of each node (local).", callback=_cpu)] = "192",
     node_memory: Annotated[str, typer.Option(help="Memory of each node (local).", callback=_memory)] = "512Gi",
-    node_pods: Annotated[int, typer.Option(min=1, help="Pods that each node takes (local).")] = 500,
+    node_pods: Annotated[int, typer.Option(min=1, help="Maximum Pods per node (local).")] = 500,
     audit: Annotated[bool, typer.Option(help="Log the writes of Sandberth's service accounts (local).")] = True,
     operator: Annotated[
-        bool, typer.Option(help="Install Sandberth and run it; without, there is a control plane with nodes alone.")
+        bool, typer.Option(help="Install and run Sandberth, or start only the control plane and nodes.")
     ] = True,
     report_interval: Annotated[
         str,
@@ -101,27 +103,28 @@ def up(
     usage: Annotated[
         UsageSource,
         typer.Option(
-            help="What reports give as usage (local). Nothing really runs on these nodes, and they have no "
-            "metrics.k8s.io: requests reports what is requested, none leaves it out."
+            help="Usage in reports (local). Simulated nodes run nothing and have no metrics.k8s.io. requests: "
+            "report the requests as usage. none: omit usage."
         ),
     ] = UsageSource.REQUESTS,
     node_image: Annotated[
         str,
         typer.Option(
-            help="Image of the nodes (kind). auto: kind's own where a registry answers, else one built here; own: one "
-            "built here; or the name of an image."
+            help="Node image (kind). auto: kind's image if a registry is reachable, else build one; own: build "
+            "one; or an image name."
         ),
     ] = "auto",
-    build: Annotated[bool, typer.Option(help="Build the image sandberth:dev, or take it as it is (kind).")] = True,
+    build: Annotated[bool, typer.Option(help="Build the image sandberth:dev, or use the existing one (kind).")] = True,
     samples: Annotated[bool, typer.Option("--samples", help="Also run six sample Sandboxes (kind).")] = False,
 ) -> None:
-    """Start a bed with Sandberth running in it; what is up already is left as it is.
+    """Start a cluster with Sandberth. Components that are already running are not changed.
 
-    The first time, Kubernetes is downloaded and the rest built with Go: 2 minutes, and 6 for kind unless its registry
-    answers. After that a local bed is up in seconds, a kind bed in a minute. SANDBERTH_BUILD=all builds everything.
+    The first run downloads Kubernetes and builds the rest with Go. That takes 2 minutes, or 6 for kind without its
+    registry. Later a local cluster starts in seconds, a kind cluster in a minute. SANDBERTH_BUILD=all builds
+    everything.
 
-    In a local bed, operator and reporter are processes of this machine; one that died is started again by the same
-    command. In a kind bed they run as pods, from the image that is built of this checkout.
+    In a local cluster, the operator and the reporter are local processes; repeat the command to restart one that died.
+    In a kind cluster they run as Pods, from an image built from this checkout.
 
     Example: sandberth cluster up --nodes 10 --node-cpu 64 --node-memory 256Gi
 
@@ -129,7 +132,7 @@ def up(
     """
     _check_options(context, provider)
     if provider is Provider.KIND:
-        kindbed.up(name, 2 if nodes is None else nodes, node_image, operator=operator, build=build, samples=samples)
+        kindcluster.up(name, 2 if nodes is None else nodes, node_image, operator=operator, build=build, samples=samples)
         return
     nodes = 3 if nodes is None else nodes
     interval = f"{duration_seconds(report_interval):g}s"
@@ -138,68 +141,70 @@ def up(
         from sandberth.cluster.interrupts import undisturbed  # noqa: PLC0415
         from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
         from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
-        from sandberth.cluster.state import BedOptions  # noqa: PLC0415
+        from sandberth.cluster.state import ClusterOptions  # noqa: PLC0415
 
         progress = progress_for_stderr()
         was_there = LocalCluster(name).is_complete()
-        asked = BedOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
+        asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
         if was_there:
             asked = _as_it_is(LocalCluster(name), asked, context)
-        bed = LocalCluster.up(name, **asdict(asked), progress=progress)
+        cluster = LocalCluster.up(name, **asdict(asked), progress=progress)
         if operator:
             try:
-                services.start_all(bed, interval=interval, usage=usage.value, progress=progress)
+                services.start_all(cluster, interval=interval, usage=usage.value, progress=progress)
             except BaseException:
                 if not was_there:
                     with undisturbed():
-                        bed.down(keep_logs=True)
+                        cluster.down(keep_logs=True)
                 raise
-        sandberth_runs = bool(services.running(bed))
-        page = bed.status().get("page")
+        sandberth_runs = bool(services.running(cluster))
+        page = cluster.status().get("page")
     selector = "" if name == "default" else f" --name {name}"
-    typer.echo(f"bed {name} is up at {bed.server}")
+    typer.echo(f"cluster {name} is up at {cluster.server}")
     typer.echo(f'point your shell at it:  eval "$({this_command()} cluster env{selector})"')
     if sandberth_runs:
-        typer.echo("look at it:              kubectl get nodecapacities,sandboxes -A -o wide")
+        typer.echo("inspect it:              kubectl get nodecapacities,sandboxes -A -o wide")
     if page:
-        typer.echo(f"see it in a browser:     {page}")
-    typer.echo(f"logs:                    {bed.directory / 'logs'}")
+        typer.echo(f"dashboard:               {page}")
+    typer.echo(f"logs:                    {cluster.directory / 'logs'}")
     typer.echo(f"stop it:                 {this_command()} cluster down{selector}")
 
 
-def _as_it_is(bed: "LocalCluster", asked: "BedOptions", context: typer.Context) -> "BedOptions":
-    """Return the options of a bed that is there. Raises ClusterError where one that was typed differs."""
+def _as_it_is(cluster: "LocalCluster", asked: "ClusterOptions", context: typer.Context) -> "ClusterOptions":
+    """Return the options of an existing cluster. Raises ClusterError if a given option differs."""
     from sandberth.cluster.errors import ClusterError  # noqa: PLC0415
 
-    wanted, present = asdict(asked), asdict(bed.options)
+    wanted, present = asdict(asked), asdict(cluster.options)
     different = [
         f"--{option.replace('_', '-')} is {value}, not {wanted[option]}"
         for option, value in present.items()
         if value != wanted[option] and _is_typed(context, option)
     ]
     if different:
-        raise ClusterError(f"there is a bed {bed.name}: {'; '.join(different)}; take it down first to change that")
-    return bed.options
+        raise ClusterError(
+            f"cluster {cluster.name} already exists: {'; '.join(different)}; take it down first to change that"
+        )
+    return cluster.options
 
 
 @app.command()
 def build(provider: ProviderOption = Provider.LOCAL) -> None:
-    """Download and build what a bed is made of without starting any of it; what is there already is kept.
+    """Download and build a cluster's missing programs without starting them.
 
-    For kind that is the image of the nodes, unless kind's own can be had, and the image of Sandberth.
+    For kind this builds the Sandberth image, and the node image unless kind's own is available.
 
     Example: sandberth cluster build
     """
     with one_line_errors(), interruptible():
         if provider is Provider.KIND:
-            kindbed.build()
+            kindcluster.build()
             return
         from sandberth.cluster.places import programs_directory  # noqa: PLC0415
         from sandberth.cluster.programs import LOCAL_PROGRAMS, ensure_programs  # noqa: PLC0415
         from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
         ensure_programs(LOCAL_PROGRAMS, progress_for_stderr())
-    typer.echo(f"the programs of the local bed are in {programs_directory()}")
+    typer.echo(f"the programs of the local cluster are in {programs_directory()}")
 
 
 @app.command()
@@ -208,85 +213,85 @@ def image(
     base: Annotated[
         str | None,
         typer.Option(
-            help="Image to build on, with Python 3.11.", show_default="python:3.11-slim where a registry answers"
+            help="Image to build on, with Python 3.11.", show_default="python:3.11-slim if a registry is reachable"
         ),
     ] = None,
 ) -> None:
-    """Build the image of Sandberth from this checkout, also where no build can reach a registry or a package index.
+    """Build the Sandberth image from this checkout, even if containers cannot reach a registry or package index.
 
     Example: sandberth cluster image --tag sandberth:mine
     """
     with one_line_errors(), interruptible():
-        kindbed.image(tag, base)
+        kindcluster.image(tag, base)
 
 
 @app.command()
 def load(
-    images: Annotated[list[str], typer.Argument(help="Images of this machine's Docker.")],
+    images: Annotated[list[str], typer.Argument(help="Local Docker images.")],
     name: Name = "default",
 ) -> None:
-    """Load images into every node of a kind bed that lacks them.
+    """Load images into every node of a kind cluster that lacks them.
 
     Example: sandberth cluster load my-sandbox:v1 --name default
     """
     with one_line_errors(), interruptible():
-        kindbed.load(name, images)
+        kindcluster.load(name, images)
 
 
 @app.command()
 def down(
     name: Name = "default",
-    provider: ProviderOfBed = None,
-    keep_logs: Annotated[bool, typer.Option("--keep-logs", help="Leave the logs folder.")] = False,
+    provider: ExistingProvider = None,
+    keep_logs: Annotated[bool, typer.Option("--keep-logs", help="Keep the logs folder.")] = False,
 ) -> None:
-    """Stop a bed and remove its folder; a bed that is not there is fine.
+    """Stop a cluster and remove its folder. A missing cluster is not an error.
 
     Example: sandberth cluster down --name default
     """
     with one_line_errors():
-        bed = _bed(name, provider)
-        existed = bed.directory.exists()
-        bed.down(keep_logs=keep_logs)
-    typer.echo(f"bed {name} is down" if existed else f"there is no bed {name}")
+        cluster = _cluster(name, provider)
+        existed = cluster.directory.exists()
+        cluster.down(keep_logs=keep_logs)
+    typer.echo(f"cluster {name} is down" if existed else f"there is no cluster {name}")
     if existed and keep_logs:
-        typer.echo(f"its logs are in {bed.directory / 'logs'}")
+        typer.echo(f"its logs are in {cluster.directory / 'logs'}")
 
 
 @app.command()
 def status(
     name: Name = "default",
-    provider: ProviderOfBed = None,
-    output: Annotated[TableOrJson, typer.Option("--output", "-o", help="How to print.")] = TableOrJson.TABLE,
+    provider: ExistingProvider = None,
+    output: Annotated[TableOrJson, typer.Option("--output", "-o", help="Output format.")] = TableOrJson.TABLE,
 ) -> None:
-    """Show what runs in a bed; the exit code is 0 when it is up and 1 when it is not.
+    """Show what runs in a cluster; the exit code is 0 when it is up and 1 when it is not.
 
     Example: sandberth cluster status --output json
     """
     with one_line_errors():
-        report = _bed(name, provider).status()
+        report = _cluster(name, provider).status()
     typer.echo(json.dumps(report, indent=2) if output is TableOrJson.JSON else _status_text(report))
     if report["state"] != "up":
         raise typer.Exit(1)
 
 
 @app.command()
-def env(name: Name = "default", provider: ProviderOfBed = None) -> None:
-    """Print the shell lines that point kubectl at a bed, and put the bed's own kubectl on PATH.
+def env(name: Name = "default", provider: ExistingProvider = None) -> None:
+    """Print the shell lines that point kubectl at a cluster, and put the cluster's own kubectl on PATH.
 
     Example: eval "$(sandberth cluster env)" && kubectl get nodes
     """
     with one_line_errors():
         from sandberth.cluster.errors import ClusterError  # noqa: PLC0415
 
-        bed = _bed(name, provider)
-        if not bed.exists():
-            raise ClusterError(f"there is no bed {name}; start it with: {bed.start_command}")
-        lines = bed.environment(os.environ.get("PATH", ""), command_folder())
+        cluster = _cluster(name, provider)
+        if not cluster.exists():
+            raise ClusterError(f"there is no cluster {name}; start it with: {cluster.start_command}")
+        lines = cluster.environment(os.environ.get("PATH", ""), command_folder())
     typer.echo("\n".join(lines))
 
 
-def _bed(name: str, provider: Provider | None) -> "LocalCluster | KindCluster":
-    """Return the bed of this name: as asked for, or as it is. Raises ClusterError where these differ."""
+def _cluster(name: str, provider: Provider | None) -> "LocalCluster | KindCluster":
+    """Return the named cluster. Raises ClusterError if it exists with another provider."""
     from sandberth.cluster.errors import ClusterError  # noqa: PLC0415
     from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
     from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
@@ -294,17 +299,17 @@ def _bed(name: str, provider: Provider | None) -> "LocalCluster | KindCluster":
     kind, local = KindCluster(name), LocalCluster(name)
     present = Provider.KIND if kind.exists() else Provider.LOCAL if local.exists() else None
     if provider is not None and present is not None and provider is not present:
-        raise ClusterError(f"bed {name} is a {present} bed, not {provider}")
+        raise ClusterError(f"cluster {name} is a {present} cluster, not {provider}")
     return kind if (provider or present) is Provider.KIND else local
 
 
 def _check_options(context: typer.Context, provider: Provider) -> None:
-    """Raise BadParameter for an option that was typed and means nothing to this provider."""
+    """Raise BadParameter for a given option that does not apply to this provider."""
     foreign = _KIND_OPTIONS if provider is Provider.LOCAL else _LOCAL_OPTIONS
     for option in foreign:
         if _is_typed(context, option):
             other = Provider.KIND if provider is Provider.LOCAL else Provider.LOCAL
-            raise typer.BadParameter(f"--{option.replace('_', '-')} goes with --provider {other} only")
+            raise typer.BadParameter(f"--{option.replace('_', '-')} requires --provider {other}")
 
 
 def _is_typed(context: typer.Context, option: str) -> bool:
@@ -313,11 +318,11 @@ def _is_typed(context: typer.Context, option: str) -> bool:
 
 
 def _status_text(report: dict[str, Any]) -> str:
-    lines = [f"{'bed':<12}{report['name']}", f"{'state':<12}{report['state']}"]
+    lines = [f"{'cluster':<12}{report['name']}", f"{'state':<12}{report['state']}"]
     if report["state"] == "down":
         return "\n".join(lines)
     nodes = report["nodes"]
-    counted = "the API server does not answer" if nodes is None else f"{nodes['ready']} of {nodes['total']} Ready"
+    counted = "the API server does not respond" if nodes is None else f"{nodes['ready']} of {nodes['total']} Ready"
     lines += [
         f"{'server':<12}{report['server']}",
         f"{'kubeconfig':<12}{report['kubeconfig']}",
@@ -326,7 +331,7 @@ def _status_text(report: dict[str, Any]) -> str:
     if report.get("page"):
         lines.append(f"{'page':<12}{report['page']}")
     if "containers" in report:
-        return "\n".join([*lines, "", *kindbed.container_lines(report, nodes)])
+        return "\n".join([*lines, "", *kindcluster.container_lines(report, nodes)])
     lines += ["", f"{'PROGRAM':<26}{'PID':<10}{'MEMORY':<10}LOG"]
     for program in report["programs"]:
         pid = str(program["pid"]) if program["running"] else "stopped"
@@ -334,5 +339,5 @@ def _status_text(report: dict[str, Any]) -> str:
         lines.append(f"{program['name']:<26}{pid:<10}{memory:<10}{program['log']}")
     if not all(program["running"] for program in report["programs"]):
         selector = "" if report["name"] == "default" else f" --name {report['name']}"
-        lines += ["", f"start what is stopped with: {this_command()} cluster up{selector}"]
+        lines += ["", f"start the stopped programs with: {this_command()} cluster up{selector}"]
     return "\n".join(lines)

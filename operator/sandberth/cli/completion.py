@@ -1,6 +1,6 @@
-"""Completion of the command line: `sandberth completion SHELL`, and what kubectl asks for its plugin.
+"""Command-line completion for shells and for the kubectl plugin.
 
-The answers are Typer's own; this module says under which name the command runs, and speaks kubectl's protocol.
+Typer computes the completions. This module determines the program name and implements kubectl's protocol.
 """
 
 import os
@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-VARIABLE = "_SANDBERTH_COMPLETE"  # set by the scripts: answer with completions, and run nothing
+VARIABLE = "_SANDBERTH_COMPLETE"  # set by the scripts: print completions and run nothing
 _NO_FILES = 4  # kubectl's directive (cobra's ShellCompDirectiveNoFileComp)
 _NO_SPACE_NOR_FILES = 6
 
@@ -26,13 +26,13 @@ class Shell(StrEnum):
 
 
 def program_name(called_as: str) -> str:
-    """Return what the user typed: `kubectl sandberth` where kubectl found the command as its plugin."""
+    """Return what the user typed: `kubectl sandberth` if kubectl found the command as its plugin."""
     name = Path(called_as).name
     return name.replace("-", " ", 1) if name.startswith("kubectl-") else "sandberth"
 
 
 def enable_completion() -> None:
-    """Make the shells' protocols known, where a script asks for completions."""
+    """Register the shell protocols if a script requests completions."""
     if VARIABLE in os.environ:
         from typer.completion import completion_init  # type: ignore[attr-defined]  # noqa: PLC0415
 
@@ -42,14 +42,14 @@ def enable_completion() -> None:
 def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the script is for.")]) -> None:
     """Print the script that makes a shell complete commands, options and flags of `sandberth`.
 
-    For good: put it where the shell looks for completions, see docs/cli.md.
+    To install it permanently, save it in the shell's completion folder; see docs/cli.md.
 
     Example: source <(sandberth completion bash)
     """
     from typer.completion import get_completion_script  # type: ignore[attr-defined]  # noqa: PLC0415
 
     script = get_completion_script(prog_name="sandberth", complete_var=VARIABLE, shell=shell.value)
-    if shell is Shell.BASH:  # behind `KEY=` the value follows at once
+    if shell is Shell.BASH:  # the value follows `KEY=` without a space
         script = script.replace(
             "    return 0\n", '    [[ "${COMPREPLY[0]-}" == *= ]] && compopt -o nospace\n    return 0\n'
         )
@@ -57,9 +57,9 @@ def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the
 
 
 def complete_for_kubectl() -> None:
-    """Answer kubectl, which runs `kubectl_complete-sandberth` with the words behind `kubectl sandberth`.
+    """Print the completions of `app` for the words after `kubectl sandberth`.
 
-    One completion a line with its description behind a tab, as fish has it too, and last a directive.
+    Each line has a completion, a tab and a description, as for fish. The last line is a directive.
     """
     import io  # noqa: PLC0415
     from contextlib import redirect_stdout, suppress  # noqa: PLC0415

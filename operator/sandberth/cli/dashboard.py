@@ -1,4 +1,4 @@
-"""`sandberth dashboard`: the operator's page in your browser, through kubectl's port-forward."""
+"""`sandberth dashboard`: the operator's dashboard in your browser, through kubectl's port-forward."""
 
 import json
 import os
@@ -17,60 +17,60 @@ from sandberth.cli.question import Context, InstalledNamespace, Kubeconfig
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 
-_LOOK_SECONDS = 5.0
+_POLL_SECONDS = 5.0
 _PAUSE_SECONDS = 1.0
-_ATTEMPTS = 60  # a minute without any operator: it does not come back by itself
+_ATTEMPTS = 60  # after a minute, the operator is unlikely to return by itself
 _ANSWER_SECONDS = 30.0
 
 
 class ForwardError(SandberthError):
-    """The page cannot be reached."""
+    """The dashboard cannot be reached."""
 
 
 class Kubectl:
-    """kubectl with this kubeconfig, context and namespace. Raises ForwardError where there is none on PATH."""
+    """kubectl with this kubeconfig, context and namespace. Raises ForwardError if there is none on PATH."""
 
     def __init__(self, kubeconfig: Path | None, context: str | None, namespace: str) -> None:
         program = shutil.which("kubectl")
         if program is None:
-            raise ForwardError("kubectl is not on PATH, and it is what forwards the port; install it")
+            raise ForwardError("kubectl is not on PATH; install it to forward the port")
         access = ["--kubeconfig", str(kubeconfig)] if kubeconfig is not None else []
         access += ["--context", context] if context is not None else []
         self._command = [program, *access, "--namespace", namespace]
 
     def get(self, *what: str) -> dict[str, Any] | None:
-        """Return what there is as JSON, None for nothing. Raises ForwardError with kubectl's first complaint."""
+        """Return the decoded JSON, or None if there is no output. Raises ForwardError with kubectl's first error."""
         argv = [*self._command, "get", *what, "--ignore-not-found", "--output", "json"]
         try:
             done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_ANSWER_SECONDS)
         except subprocess.TimeoutExpired as error:
-            raise ForwardError(f"the cluster does not answer within {_ANSWER_SECONDS:.0f} s") from error
+            raise ForwardError(f"the cluster does not respond within {_ANSWER_SECONDS:.0f} s") from error
         if done.returncode != 0:
-            said = (done.stderr.strip().splitlines() or ["kubectl failed and said nothing"])[-1]
+            said = (done.stderr.strip().splitlines() or ["kubectl failed without a message"])[-1]
             raise ForwardError(said.removeprefix("error: "))
         answer: dict[str, Any] | None = json.loads(done.stdout) if done.stdout.strip() else None
         return answer
 
     def forward(self, pod: str, local: int, remote: int) -> "Forward":
-        """Forward a port of this machine, any free one for 0, to one of a Pod. Raises ForwardError."""
+        """Forward a local port (0: any free one) to a Pod's port. Raises ForwardError."""
         ports = f"{local or ''}:{remote}"
         return Forward([*self._command, "port-forward", "--address", "127.0.0.1", f"pod/{pod}", ports])
 
 
 class Forward:
-    """A running port-forward; `port` is the one of this machine."""
+    """A running port-forward; `port` is the local port."""
 
     def __init__(self, argv: list[str]) -> None:
         self._process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         said = self._line()
         if not said.startswith("Forwarding from "):
             self.stop()
-            raise ForwardError(f"kubectl port-forward failed: {said.strip() or 'it said nothing'}")
+            raise ForwardError(f"kubectl port-forward failed: {said.strip() or 'no error message'}")
         self.port = int(said.split(" -> ", maxsplit=1)[0].rpartition(":")[2])
-        Thread(target=self._drain, daemon=True).start()  # it says a line for each connection
+        Thread(target=self._drain, daemon=True).start()  # kubectl prints a line for each connection
 
     def ends_within(self, seconds: float) -> bool:
-        """Wait so long at most; return whether it has ended."""
+        """Return whether the process ends within the timeout."""
         try:
             self._process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -78,7 +78,7 @@ class Forward:
         return True
 
     def stop(self) -> None:
-        """End it."""
+        """Stop the process."""
         self._process.terminate()
         try:
             self._process.wait(_PAUSE_SECONDS)
@@ -97,49 +97,51 @@ class Forward:
 def open_dashboard(
     *,
     name: Annotated[
-        str | None, typer.Option(help="A bed of this machine; the one that $KUBECONFIG points at is found.")
+        str | None, typer.Option(help="Name of a cluster on this machine; default: the one in $KUBECONFIG.")
     ] = None,
-    port: Annotated[int, typer.Option(min=0, max=65535, help="Port of this machine to forward; 0: any free one.")] = 0,
-    browser: Annotated[bool, typer.Option("--open/--no-open", help="Open a browser, or only say the address.")] = True,
+    port: Annotated[int, typer.Option(min=0, max=65535, help="Local port; 0: any free port.")] = 0,
+    browser: Annotated[
+        bool, typer.Option("--open/--no-open", help="Open a browser, or only print the address.")
+    ] = True,
     namespace: InstalledNamespace = names.NAMESPACE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Show the operator's page: forward a port to the Pod that leads, and follow when another one takes over.
+    """Open the dashboard: forward a port to the leader's Pod, and follow leader changes.
 
-    It runs until Ctrl-C. In a local bed the operator is a process of this machine, and its page is only opened.
+    It runs until Ctrl-C. In a local cluster the operator is a local process, so no port is forwarded.
 
     Example: sandberth dashboard
 
     Example: sandberth dashboard --name default --no-open
     """
-    bed, kubeconfig = _bed_of(name, kubeconfig)
-    if bed is not None:
+    cluster, kubeconfig = _cluster_of(name, kubeconfig)
+    if cluster is not None:
         from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
         from sandberth.cluster.services import page_url  # noqa: PLC0415
 
-        _show(page_url(LocalCluster(bed)), browser=browser)
+        _show(page_url(LocalCluster(cluster)), browser=browser)
         return
     kubectl = Kubectl(kubeconfig, context, namespace)
     with interruptible(), suppress(KeyboardInterrupt):
         _follow(kubectl, namespace, port, browser=browser)
 
 
-def _bed_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, Path | None]:
-    """Return the local bed that is meant, by its name or because its kubeconfig is in force, and which kubeconfig is.
+def _cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, Path | None]:
+    """Return the local cluster selected by name or by the current kubeconfig, and the kubeconfig to use.
 
-    A kind bed is a cluster as any other: there is no local bed then, and the kubeconfig is the bed's.
+    A kind cluster is treated like any other cluster: only its kubeconfig is returned.
     """
     from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
     from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
-    from sandberth.cluster.places import beds_directory, is_bed_name  # noqa: PLC0415
+    from sandberth.cluster.places import clusters_directory, is_cluster_name  # noqa: PLC0415
 
     if name is not None:
         kind = KindCluster(name)
         return (None, kind.kubeconfig) if kind.exists() else (name, None)
     folder = Path(kubeconfig or os.environ.get("KUBECONFIG", "")).absolute().parent
-    is_bed = folder.parent == beds_directory().absolute() and is_bed_name(folder.name)
-    return (folder.name if is_bed and LocalCluster(folder.name).exists() else None), kubeconfig
+    is_cluster = folder.parent == clusters_directory().absolute() and is_cluster_name(folder.name)
+    return (folder.name if is_cluster and LocalCluster(folder.name).exists() else None), kubeconfig
 
 
 def _follow(kubectl: Kubectl, namespace: str, port: int, *, browser: bool) -> None:
@@ -148,19 +150,19 @@ def _follow(kubectl: Kubectl, namespace: str, port: int, *, browser: bool) -> No
     port = forward.port
     try:
         _show(f"http://127.0.0.1:{port}/", browser=browser)
-        typer.echo(f"It comes from Pod {leader}; Ctrl-C ends it.")
+        typer.echo(f"Forwarding to Pod {leader}; press Ctrl-C to stop.")
         while True:
-            if not forward.ends_within(_LOOK_SECONDS) and _still_leads(kubectl, namespace, leader):
+            if not forward.ends_within(_POLL_SECONDS) and _still_leads(kubectl, namespace, leader):
                 continue
             forward.stop()
             leader, forward = _again(kubectl, namespace, port)
-            typer.echo(f"Now from Pod {leader}.")
+            typer.echo(f"Now forwarding to Pod {leader}.")
     finally:
         forward.stop()
 
 
 def _again(kubectl: Kubectl, namespace: str, port: int) -> tuple[str, Forward]:
-    """Forward the same port to whoever leads now, as soon as somebody does. Raises ForwardError after a minute."""
+    """Wait for a leader and forward the same port to it. Raises ForwardError after a minute."""
     for attempt in range(1, _ATTEMPTS + 1):
         try:
             leader, remote = _leader(kubectl, namespace)
@@ -173,7 +175,7 @@ def _again(kubectl: Kubectl, namespace: str, port: int) -> tuple[str, Forward]:
 
 
 def _leader(kubectl: Kubectl, namespace: str) -> tuple[str, int]:
-    """Return the name of the Pod that leads, and the port of its page. Raises SandberthError with what to do."""
+    """Return the leader's Pod name and dashboard port. Raises SandberthError with a suggested fix."""
     from sandberth.kube.operatorpod import (  # noqa: PLC0415
         PAGE_OPTION,
         PAGE_VARIABLE,
@@ -189,20 +191,21 @@ def _leader(kubectl: Kubectl, namespace: str) -> tuple[str, int]:
         pod = leading_pod(pods["items"], lease)
     except NoOperatorPod as error:
         raise ForwardError(
-            f"no operator to ask in namespace {namespace}: {error}; --namespace names another, --name a local bed"
+            f"no operator found in namespace {namespace}: {error}; use --namespace for another namespace, or --name "
+            "for a local cluster"
         ) from error
     remote = page_port(pod)
     if not remote:
         deployment = f"deployment/{names.OPERATOR_SERVICE_ACCOUNT}"
         raise ForwardError(
-            f"the page is switched off: the operator has no {PAGE_OPTION}; switch it on with: "
-            f"kubectl --namespace {namespace} set env {deployment} {PAGE_VARIABLE}=8090"
+            f"the dashboard is switched off: the operator has no {PAGE_OPTION}; switch it on with: kubectl "
+            f"--namespace {namespace} set env {deployment} {PAGE_VARIABLE}=8090"
         )
     return pod["metadata"]["name"], remote
 
 
 def _still_leads(kubectl: Kubectl, namespace: str, leader: str) -> bool:
-    """Return whether a Pod leads as before; one that cannot be asked about now is left alone."""
+    """Return whether the Pod is still the leader; True if that cannot be checked now."""
     try:
         return _leader(kubectl, namespace)[0] == leader
     except SandberthError:
@@ -212,6 +215,6 @@ def _still_leads(kubectl: Kubectl, namespace: str, leader: str) -> bool:
 def _show(url: str, *, browser: bool) -> None:
     import webbrowser  # noqa: PLC0415
 
-    typer.echo(f"The page is at {url}")
+    typer.echo(f"The dashboard is at {url}")
     if browser and not webbrowser.open(url):
-        typer.echo("no browser was found here: open it yourself", err=True)
+        typer.echo("no browser found; open the address manually", err=True)

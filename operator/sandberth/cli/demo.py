@@ -1,4 +1,4 @@
-"""`sandberth demo`: the herd and its cures, on a real API server of this machine."""
+"""`sandberth demo`: shows on a local cluster how accounting prevents overloaded nodes."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -20,33 +20,34 @@ _DEFAULTS = Parameters()
 def _settings(value: str) -> str:
     unknown = [each for each in value.split(",") if each not in SETTINGS]
     if unknown:
-        raise typer.BadParameter(f"{unknown[0]!r} is none of {', '.join(SETTINGS)}")
+        raise typer.BadParameter(f"{unknown[0]!r} is not one of {', '.join(SETTINGS)}")
     return value
 
 
 def run_demo(
     *,
-    keep: Annotated[bool, typer.Option("--keep", help="Leave the bed up, with the last Sandboxes running.")] = False,
+    keep: Annotated[
+        bool, typer.Option("--keep", help="Leave the cluster up, with the last Sandboxes running.")
+    ] = False,
     count: Annotated[int, typer.Option(min=1, max=20_000, help="Sandboxes in each burst.")] = _DEFAULTS.count,
-    rate: Annotated[float, typer.Option(min=0.1, max=1000, help="Sandboxes a second.")] = _DEFAULTS.rate,
-    nodes: Annotated[int, typer.Option(min=1, max=1000, help="Nodes of 192 CPUs.")] = _DEFAULTS.nodes,
+    rate: Annotated[float, typer.Option(min=0.1, max=1000, help="Sandboxes per second.")] = _DEFAULTS.rate,
+    nodes: Annotated[int, typer.Option(min=1, max=1000, help="Number of nodes, with 192 CPUs each.")] = _DEFAULTS.nodes,
     interval: Annotated[
         str,
         typer.Option(callback=checked_by(duration_seconds), help="Time between two reports of a node: 20s, 500ms, 1m."),
     ] = "20s",
-    output_dir: Annotated[Path, typer.Option(help="Where demo.json, demo.png and demo.svg go.")] = Path("build"),
-    seed: Annotated[int, typer.Option(min=0, help="Seed of the other load and of the random choices.")] = 0,
-    settings: Annotated[str, typer.Option(callback=_settings, help="Which bursts, in this order.")] = ",".join(
+    output_dir: Annotated[Path, typer.Option(help="Folder for demo.json, demo.png and demo.svg.")] = Path("build"),
+    seed: Annotated[int, typer.Option(min=0, help="Seed for the background load and the random choices.")] = 0,
+    settings: Annotated[str, typer.Option(callback=_settings, help="The bursts to run, in order.")] = ",".join(
         SETTINGS
     ),
-    check: Annotated[bool, typer.Option(help="Exit with 1 where a burst does not show what it should.")] = True,
+    check: Annotated[bool, typer.Option(help="Exit with 1 if a burst has an unexpected result.")] = True,
 ) -> None:
-    """Show the herd and its cures: the same burst of Sandboxes, placed without and with Sandberth's accounting.
+    """Place the same burst of Sandboxes with and without Sandberth's accounting, and compare the spread.
 
-    Three bursts on a control plane of this machine, each right after a report of every node, which ages meanwhile:
-    off (only reports count), optimistic (what was started and deleted since counts too), reconciled (every Sandbox
-    counts once, by its ID). Takes about two minutes, the first time four. The control plane is a bed named
-    demo, made for this run: one of that name that is up already is replaced.
+    Three bursts run on a local cluster, each right after all nodes have reported: off (only reports count), optimistic
+    (later creates and deletes count too), reconciled (every Sandbox counts once, by its ID). The demo takes about two
+    minutes, the first time four. It creates a cluster named demo, and replaces an existing one.
 
     Example: sandberth demo --keep
     """
@@ -79,11 +80,11 @@ def run_demo(
     typer.echo(f"numbers:  {output_dir / 'demo.json'}")
     typer.echo(picture_line(lambda: save_plot(parameters, outcomes, output_dir)))
     if keep:
-        _print_how_to_look(parameters.bed)
+        _print_next_steps(parameters.bed)
     for line in wrong:
         typer.echo(f"sandberth: {line}", err=True)
     if wrong:
-        _print_pace(parameters, outcomes)
+        _warn_if_slow(parameters, outcomes)
         raise typer.Exit(1)
 
 
@@ -120,23 +121,23 @@ def _print_summary(outcomes: "list[Outcome]") -> None:
     typer.echo("")
 
 
-def _print_pace(parameters: Parameters, outcomes: "list[Outcome]") -> None:
-    from sandberth.demo.statistics import kept_pace  # noqa: PLC0415
+def _warn_if_slow(parameters: Parameters, outcomes: "list[Outcome]") -> None:
+    from sandberth.demo.statistics import was_on_schedule  # noqa: PLC0415
 
-    slow = [outcome for outcome in outcomes if not kept_pace(outcome, parameters.rate)]
+    slow = [outcome for outcome in outcomes if not was_on_schedule(outcome, parameters.rate)]
     if slow:
         worst = max(slow, key=lambda outcome: outcome.seconds)
         typer.echo(
-            f"note: this machine did not keep the pace: {worst.setting} took {worst.seconds:.0f} s instead of "
-            f"{parameters.count / parameters.rate:.0f} s, and more reports came in than the story is about; "
-            "run it again with less beside it, or with a lower --rate and --count",
+            f"note: this machine was too slow: {worst.setting} took {worst.seconds:.0f} s instead of "
+            f"{parameters.count / parameters.rate:.0f} s, so more reports arrived than intended; run it again with "
+            "less other load, or with a lower --rate and --count",
             err=True,
         )
 
 
-def _print_how_to_look(name: str) -> None:
-    typer.echo(f'\nthe bed is up; point your shell at it:  eval "$({this_command()} cluster env --name {name})"')
+def _print_next_steps(name: str) -> None:
+    typer.echo(f'\nthe cluster is up; point your shell at it:  eval "$({this_command()} cluster env --name {name})"')
     typer.echo("  kubectl get nodecapacities -o wide")
     typer.echo("  kubectl -n demo get sandboxes -o wide | head")
-    typer.echo("  kubectl -n demo describe sandbox sandbox-00000   # why it is where it is")
+    typer.echo("  kubectl -n demo describe sandbox sandbox-00000   # why it is on its node")
     typer.echo(f"stop it:  {this_command()} cluster down --name {name}")

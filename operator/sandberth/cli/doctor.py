@@ -1,4 +1,4 @@
-"""`sandberth doctor`: what is wrong with an installation, each finding with what mends it."""
+"""`sandberth doctor`: finds problems in an installation and suggests fixes."""
 
 from typing import TYPE_CHECKING
 
@@ -22,9 +22,9 @@ def examine_installation(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Examine an installation, without changing anything; exit code 1 where something is an error.
+    """Check an installation without changing it. Exit code 1 if an error is found.
 
-    What you may not read is skipped; the ClusterRole sandberth-inspector holds all that is read.
+    Checks that you lack permissions for are skipped. The ClusterRole sandberth-inspector grants all of them.
 
     Example: sandberth doctor
     """

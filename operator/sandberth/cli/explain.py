@@ -1,20 +1,20 @@
-"""`sandberth explain`: why a Sandbox is where it is, and what a decision would say now."""
+"""`sandberth explain`: a Sandbox's recorded placement decision, and the decision as of now."""
 
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.cli.looking import look_at
 from sandberth.cli.output import Column, Output, OutputOption, print_answer, print_table, printable
 from sandberth.cli.question import Context, Kubeconfig, Namespace, OperatorNamespace
 from sandberth.cli.sandboxes import QUALIFIED, name_of
+from sandberth.cli.snapshot import query_snapshot
 from sandberth.cli.what_if import example, obstacle_entry
 from sandberth.core.constraints import Rejection
 from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.inspection.explanation import Explanation, Now
-    from sandberth.inspection.look import Look
+    from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.kube.sandbox import Decision
 
 _CANDIDATES = (
@@ -38,9 +38,9 @@ def show_explanation(
     namespace: Namespace = None,
     operator_namespace: OperatorNamespace = names.NAMESPACE,
 ) -> None:
-    """Explain a Sandbox: the decision as it was recorded, its conditions in plain words, and what would happen now.
+    """Explain a Sandbox: the recorded decision, its conditions in plain words, and what would happen now.
 
-    Of one that waits for a node this tells what would have to change; nodes that lack least come first.
+    For a pending Sandbox it shows what must change. The nodes closest to fitting come first.
 
     Example: sandberth explain sandbox/box-7 -n team-a
 
@@ -48,19 +48,19 @@ def show_explanation(
     """
     name = name_of(what)
 
-    async def question(look: "Look") -> "tuple[Look, Explanation]":
+    async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Explanation]":
         from sandberth.inspection.explanation import explain  # noqa: PLC0415 - keeps --help quick
 
-        return look, await explain(look, namespace or look.own_namespace, name)
+        return snapshot, await explain(snapshot, namespace or snapshot.own_namespace, name)
 
-    look, answer = look_at(kubeconfig, context, operator_namespace, question)
+    snapshot, answer = query_snapshot(kubeconfig, context, operator_namespace, question)
     if output in {Output.TABLE, Output.WIDE}:
-        _print(look, answer, wide=output is Output.WIDE)
+        _print(snapshot, answer, wide=output is Output.WIDE)
     else:
         print_answer(output, (), (), _document(answer), (f"{QUALIFIED}{name}",))
 
 
-def _print(look: "Look", answer: "Explanation", *, wide: bool) -> None:
+def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) -> None:
     sandbox, status = answer.sandbox, answer.sandbox.status
     where = f" on {status.node_name}" if status.node_name else ""
     typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
@@ -69,10 +69,10 @@ def _print(look: "Look", answer: "Explanation", *, wide: bool) -> None:
     _print_record(status.placement, waits=answer.waits)
     typer.echo("")
     if answer.now is not None:
-        _print_now(look, answer.now, waits=answer.waits, wide=wide)
+        _print_now(snapshot, answer.now, waits=answer.waits, wide=wide)
     elif answer.missing_right is not None:
         why = printable(answer.missing_right.message)
-        typer.echo(f"What would happen now cannot be told: {why}; the ClusterRole sandberth-inspector allows it.")
+        typer.echo(f"Cannot compute the current decision: {why}; the ClusterRole sandberth-inspector allows it.")
 
 
 def _print_conditions(answer: "Explanation") -> None:
@@ -98,7 +98,7 @@ def _print_record(record: "Decision | None", *, waits: bool) -> None:
     chosen = f"{record.node} with score {record.score:.4f}" if record.node and record.score is not None else "no node"
     when = record.decided_at.isoformat().replace("+00:00", "Z")
     attempt = f", attempt {record.attempt}" if record.node else ""
-    typer.echo(printable(f"Decided at {when}{attempt}: {chosen} ({record.view} view{knobs})"))
+    typer.echo(printable(f"Decided at {when}{attempt}: {chosen} ({record.view} mode{knobs})"))
     if record.candidates:
         typer.echo(f"  compared {record.sampled}:")
         print_table(
@@ -118,16 +118,16 @@ def _print_record(record: "Decision | None", *, waits: bool) -> None:
         passed_over = ", ".join(f"{count} {why}" for why, count in record.rejected.items())
         typer.echo(printable(f"  passed over: {passed_over}"))
     if waits and Rejection.EXCLUDED in record.rejected:
-        typer.echo("  which nodes had refused it, the operator alone remembers; below they count like the others")
+        typer.echo("  only the operator knows which nodes rejected it; the list below does not exclude them")
 
 
-def _print_now(look: "Look", now: "Now", *, waits: bool, wide: bool) -> None:
+def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bool) -> None:
     if now.requirements is None:
         typer.echo(printable(f"Now: it may not run: {now.refusal}"))
         return
     who = "it" if waits else "one more like it"
-    total = len(look.fleet.nodes)
-    typer.echo(f"Now: {len(now.candidates)} of {total} nodes could take {who} ({look.parameters.view.value} view)")
+    total = len(snapshot.fleet.nodes)
+    typer.echo(f"Now: {len(now.candidates)} of {total} nodes could take {who} ({snapshot.parameters.view.value} mode)")
     shown = now.candidates if wide else now.candidates[:_SHOWN]
     if shown:
         from sandberth.core.quantity import format_cpu  # noqa: PLC0415
@@ -159,7 +159,7 @@ def _print_now(look: "Look", now: "Now", *, waits: bool, wide: bool) -> None:
             ],
         )
     if now.by_scheduler:
-        typer.echo(f"\nkube-scheduler binds its Pod and has the last word: {', '.join(now.by_scheduler)}")
+        typer.echo(f"\nkube-scheduler binds its Pod and makes the final decision: {', '.join(now.by_scheduler)}")
 
 
 def _document(answer: "Explanation") -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""`sandberth flags`: which flags are in force, what is wrong with the ConfigMap, and how one is changed."""
+"""`sandberth flags`: shows, validates and changes the feature flags."""
 
 import difflib
 from collections.abc import Iterable, Mapping
@@ -29,7 +29,7 @@ _COLUMNS = (
     Column("MEANING", folds=True),
 )
 
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Have the API server check it, and change nothing.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate on the API server without changing anything.")]
 
 
 class Source(StrEnum):
@@ -43,10 +43,10 @@ class Source(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The ConfigMap as it is, and what the operator told about it."""
+    """The ConfigMap and the operator's Events about it."""
 
     body: Mapping[str, Any] | None  # None: there is no ConfigMap
-    told: tuple[str, ...] = ()  # messages of its Events about invalid flags, the newest first
+    event_messages: tuple[str, ...] = ()  # messages of its Events about invalid flags, the newest first
     strays: tuple[str, ...] = ()  # warnings about ConfigMaps of flags in other namespaces
 
     @property
@@ -57,11 +57,11 @@ class State:
 
 
 def complete_flag(context: typer.Context, incomplete: str) -> list[str]:
-    """Return what may be typed on: a key, and behind `=` a value where the possible ones are few."""
+    """Complete a key, or after `=` a value if the flag has few possible values."""
     from sandberth.flags import KEYS  # noqa: PLC0415
 
     before = [str(word) for word in context.params.get("settings") or ()]
-    if before[-1:] == ["="]:  # bash breaks words at `=`, and wants what follows the break
+    if before[-1:] == ["="]:  # bash splits words at `=` and expects only the part after it
         before.pop()
     if before and before[-1] in KEYS:
         return [value for value in _values(before[-1]) if value.startswith(incomplete)]
@@ -72,7 +72,7 @@ def complete_flag(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def _values(key: str) -> list[str]:
-    """Return the values to offer for a flag: all of a switch or a choice, common ones of K, none of a number."""
+    """Return the values to offer: all for a boolean or choice, common ones for K, none for a number."""
     from sandberth.flags import Flags  # noqa: PLC0415
 
     default = Flags().by_key().get(key)
@@ -81,7 +81,7 @@ def _values(key: str) -> list[str]:
 
 
 def complete_key(incomplete: str) -> list[str]:
-    """Return the keys that begin so."""
+    """Return the keys with this prefix."""
     from sandberth.flags import KEYS  # noqa: PLC0415
 
     return [key for key in sorted(KEYS) if key.startswith(incomplete)]
@@ -95,28 +95,29 @@ def show_flags(
     namespace: InstalledNamespace = names.NAMESPACE,
     output: OutputOption = Output.TABLE,
 ) -> None:
-    """Show every feature flag: its value in force, its default, where the value comes from, and what it means.
+    """Show every feature flag: its current value, default, source and meaning.
 
-    A value that cannot be read leaves its key at the last good one, which the operator tells in an Event for an hour;
-    after that it shows as a dash, in JSON as null.
+    If a value is invalid, the operator keeps the last good one and reports it in an Event. After an hour the Event
+    expires, and the value is shown as a dash (null in JSON).
 
     Example: sandberth flags
 
     Example: sandberth flags set best-of-k-sample-size=5
     """
     if call.invoked_subcommand is not None:
-        _refuse_options_before(call)
+        _reject_options_before(call)
         return
     state = ask(kubeconfig, context, lambda client: _state(client, namespace))
     reading = _reading(state)
     if state.body is None:
         typer.echo(
-            f"sandberth: there is no ConfigMap {namespace}/{names.FLAGS_CONFIGMAP}: all is at its default", err=True
+            f"sandberth: there is no ConfigMap {namespace}/{names.FLAGS_CONFIGMAP}: all flags have their defaults",
+            err=True,
         )
     for problem in reading.problems:
         typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
-        typer.echo(f"sandberth: {printable(key)} is no flag that Sandberth knows{_meant(key)}", err=True)
+        typer.echo(f"sandberth: {printable(key)} is not a known flag{_meant(key)}", err=True)
     for warning in filter(None, (reading.warning, *state.strays)):
         typer.echo(f"sandberth: {warning}", err=True)
     flags = described(state, reading)
@@ -140,7 +141,7 @@ def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
         source = Source.CONFIGMAP if key in data else Source.INSTALLED if key in reading.installed else Source.DEFAULT
         flag: dict[str, Any] = {"key": key, "value": values[key], "default": defaults[key], "source": source.value}
         if problem := problems.get(key):
-            flag |= {"value": _last_good(problem, state.told), "source": Source.LAST_GOOD.value}
+            flag |= {"value": _last_good(problem, state.event_messages), "source": Source.LAST_GOOD.value}
             flag["problem"] = {"value": problem.value, "message": problem.message}
         flags.append({**flag, "meaning": field.description})
     return flags
@@ -159,8 +160,8 @@ def _reading(state: State) -> "Reading":
     return read_configmap(state.body)
 
 
-def _last_good(problem: "Problem", told: tuple[str, ...]) -> str | None:
-    return next((value for message in told if (value := problem.last_good(message)) is not None), None)
+def _last_good(problem: "Problem", event_messages: tuple[str, ...]) -> str | None:
+    return next((value for message in event_messages if (value := problem.last_good(message)) is not None), None)
 
 
 @app.command("set")
@@ -175,7 +176,7 @@ def set_flags(
     context: Context = None,
     namespace: InstalledNamespace = names.NAMESPACE,
 ) -> None:
-    """Set flags in the ConfigMap, after the check that the operator makes too; all of them, or none.
+    """Validate flags as the operator does and set them in the ConfigMap. Either all are set or none.
 
     Example: sandberth flags set best-of-k-sample-size=5 sandbox-placement-id-reconciliation=true
     """
@@ -193,7 +194,7 @@ def unset_flags(
     context: Context = None,
     namespace: InstalledNamespace = names.NAMESPACE,
 ) -> None:
-    """Take keys out of the ConfigMap: a flag has its installed value or default again; other keys are gone.
+    """Remove keys from the ConfigMap. A flag returns to its installed value or default.
 
     Example: sandberth flags unset best-of-k-sample-size
     """
@@ -208,13 +209,13 @@ def _setting(text: str) -> tuple[str, str]:
 
 
 def checked(settings: Iterable[str]) -> dict[str, str]:
-    """Return the flags of KEY=VALUE texts as the model spells them. Raises BadParameter for a bad one."""
+    """Parse KEY=VALUE texts into normalised flags. Raises BadParameter for an invalid one."""
     from sandberth.flags import Flags, read  # noqa: PLC0415
 
     changes = dict(_setting(text) for text in settings)
     reading = read(changes, Flags())
     for key in reading.unknown:
-        raise typer.BadParameter(f"{key!r} is no flag{_meant(key)}. `sandberth flags` shows all")
+        raise typer.BadParameter(f"{key!r} is not a known flag{_meant(key)}. `sandberth flags` shows all")
     for problem in reading.problems:
         raise typer.BadParameter(problem.claim)
     if reading.warning:
@@ -227,23 +228,23 @@ def _meant(key: str) -> str:
     from sandberth.flags import KEYS  # noqa: PLC0415
 
     close = difflib.get_close_matches(key, sorted(KEYS), n=1, cutoff=0.8)
-    return f" ({close[0]}, perhaps?)" if close else ""
+    return f" (did you mean {close[0]}?)" if close else ""
 
 
 def _apply(
     changes: dict[str, str | None], kubeconfig: Path | None, context: str | None, namespace: str, *, dry_run: bool
 ) -> None:
-    """Write the changes and say each; None takes a key out."""
+    """Write and print the changes; None removes a key."""
     before = ask(kubeconfig, context, lambda client: _written(client, namespace, changes, dry_run=dry_run))
     suffix = " (dry run, nothing was changed)" if dry_run else ""
     data = {key: value for key, value in (before.data | changes).items() if value is not None}
     after = State({**(before.body or {}), "data": data, "binaryData": None})
     for key in changes:
-        was, now = _told_value(key, before), _told_value(key, after)
+        was, now = _reported_value(key, before), _reported_value(key, after)
         typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
 
 
-def _told_value(key: str, state: State) -> str:
+def _reported_value(key: str, state: State) -> str:
     if key in state.data:
         return state.data[key]
     reading = _reading(state)
@@ -253,7 +254,7 @@ def _told_value(key: str, state: State) -> str:
 
 
 async def _written(client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool) -> State:
-    """Change these keys of the ConfigMap, which is made where there is none; return it as it was before."""
+    """Change these keys, creating the ConfigMap if needed. Return its previous state."""
     from sandberth.kube.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.paths import configmap_path  # noqa: PLC0415
 
@@ -269,10 +270,10 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
             if state.body is None:
                 body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
                 await client.post(configmap_path(namespace), body, params)
-            else:  # what is told as the value before must be just that, so only this version is changed
+            else:  # change only this version, so that the printed old value is correct
                 metadata["resourceVersion"] = state.body["metadata"]["resourceVersion"]
                 patch: dict[str, Any] = {"metadata": metadata, "data": data}
-                if state.body.get("binaryData"):  # a key may not stand in both
+                if state.body.get("binaryData"):  # a key must not be in both maps
                     patch["binaryData"] = dict.fromkeys(data)
                 await client.patch(path, patch, params=params)
         except ApiError as error:
@@ -284,11 +285,11 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
             last = error
         else:
             return state
-    raise NoAnswer(f"ConfigMap {namespace}/{names.FLAGS_CONFIGMAP} changes all the time: {last.message}")
+    raise NoAnswer(f"ConfigMap {namespace}/{names.FLAGS_CONFIGMAP} keeps changing: {last.message}")
 
 
 async def _state(client: "Client", namespace: str) -> State:
-    """Return the ConfigMap, with the Events about it where a value of it is bad and they may be read."""
+    """Return the ConfigMap. If a value is invalid, include its Events if they are readable."""
     from sandberth.doctor.reading import read_stray_flags  # noqa: PLC0415
     from sandberth.doctor.settings import stray_flags  # noqa: PLC0415
     from sandberth.kube.errors import ApiError  # noqa: PLC0415
@@ -325,9 +326,9 @@ async def _configmap(client: "Client", namespace: str) -> dict[str, Any] | None:
         raise
 
 
-def _refuse_options_before(call: typer.Context) -> None:
-    """An option in front of set or unset would be about nothing, and the change might go to another cluster."""
+def _reject_options_before(call: typer.Context) -> None:
+    """Reject options before set or unset. They would be ignored, so the change could go to the wrong cluster."""
     for name in call.params:
         source = call.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":
-            raise typer.BadParameter(f"write --{name} behind {call.invoked_subcommand}, not in front of it")
+            raise typer.BadParameter(f"write --{name} after {call.invoked_subcommand}, not before it")

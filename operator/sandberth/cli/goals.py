@@ -1,4 +1,4 @@
-"""What a Sandbox can be waited for, and when it has got there or never will. No I/O and no clock."""
+"""Decides whether a Sandbox has reached an awaited state or never will. No I/O and no clock."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -20,17 +20,17 @@ class Goal(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The end of waiting for one Sandbox; `text` completes a sentence that begins with its name."""
+    """The result of waiting for one Sandbox; `text` completes a sentence that begins with its name."""
 
     is_met: bool
     text: str
 
 
 def verdict(sandbox: Mapping[str, Any] | None, goal: Goal, *, existed: bool) -> Verdict | None:
-    """Return how the waiting ended, None where it goes on. `sandbox` is None where there is no such object.
+    """Return the result, or None to keep waiting. `sandbox` is None if the object does not exist.
 
-    A Sandbox that has ended never runs again, so waiting for ready or running ends with it. One that Failed has
-    finished, but not as it was meant to: that is no success either.
+    An ended Sandbox never runs again, so waiting for ready or running fails. Waiting for finished fails if the Sandbox
+    is Failed.
     """
     if sandbox is None:
         text = "was deleted meanwhile" if existed else "does not exist"
@@ -52,7 +52,7 @@ def _verdict_on(sandbox: Mapping[str, Any], goal: Goal) -> Verdict | None:
 
 def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> Verdict | None:
     if phase == Phase.SUCCEEDED:
-        # Older operators stored Succeeded also where the shutdown time came before the start.
+        # Older operators stored Succeeded also if the shutdown time came before the start.
         if condition(sandbox, "Finished").get("reason") == FinishedReason.EXPIRED and not sandbox["status"].get(
             "startedAt"
         ):

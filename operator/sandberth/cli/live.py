@@ -14,33 +14,33 @@ import typer
 from sandberth.core.errors import SandberthError
 
 if TYPE_CHECKING:
-    from sandberth.inspection.look import Look
+    from sandberth.inspection.snapshot import ClusterSnapshot
 
 
-async def show_live(look: "Look", interval_seconds: float, lines: Callable[[], list[str]]) -> None:
-    """Show `lines` anew at each interval until Ctrl-C: in place on a terminal, one after another into a pipe.
+async def show_live(snapshot: "ClusterSnapshot", interval_seconds: float, lines: Callable[[], list[str]]) -> None:
+    """Redraw `lines` at each interval until Ctrl-C: in place on a terminal, appended in a pipe.
 
-    While the API server gives no answer, what was known last stays, and the last line says so.
+    If the API server is unreachable, the last known state stays and the last line shows the error.
     """
     from rich.console import Console  # noqa: PLC0415
     from rich.live import Live  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
     gc.enable()
-    logging.getLogger("sandberth").setLevel(logging.CRITICAL)  # what goes wrong stands in the last line
+    logging.getLogger("sandberth").setLevel(logging.CRITICAL)  # errors appear in the last line
     console = Console(highlight=False)
     in_place = sys.stdout.isatty()
     with contextlib.suppress(asyncio.CancelledError, KeyboardInterrupt):
-        async with look.following():
+        async with snapshot.following():
             with (
                 Live(console=console, screen=True, auto_refresh=False) if in_place else contextlib.nullcontext() as live
             ):
                 while True:
-                    trouble = await _refreshed(look)
+                    trouble = await _refreshed(snapshot)
                     shown = [*lines(), _stamp(trouble)]
                     if live is not None:
-                        room = max(3, console.height - 4)  # the summary's lines are the last, and must be seen
-                        shown = shown if len(shown) <= console.height else [*shown[:room], *shown[-4:]]
+                        height = max(3, console.height - 4)  # the summary at the end must stay visible
+                        shown = shown if len(shown) <= console.height else [*shown[:height], *shown[-4:]]
                         live.update(Text.from_ansi("\n".join(shown), no_wrap=True, overflow="crop"), refresh=True)
                     else:
                         typer.echo("\n".join(shown) + "\n")
@@ -48,9 +48,9 @@ async def show_live(look: "Look", interval_seconds: float, lines: Callable[[], l
                     await asyncio.sleep(interval_seconds)
 
 
-async def _refreshed(look: "Look") -> SandberthError | None:
+async def _refreshed(snapshot: "ClusterSnapshot") -> SandberthError | None:
     try:
-        await look.refresh()
+        await snapshot.refresh()
     except SandberthError as error:
         return error
     return None
@@ -58,4 +58,4 @@ async def _refreshed(look: "Look") -> SandberthError | None:
 
 def _stamp(trouble: SandberthError | None) -> str:
     now = time.strftime("%H:%M:%S")
-    return f"{now}, Ctrl-C ends" if trouble is None else f"{now}, not up to date: {trouble}"
+    return f"{now}, Ctrl-C to stop" if trouble is None else f"{now}, not up to date: {trouble}"

@@ -15,7 +15,7 @@ _LONGEST_LEASE_SECONDS = 600
 
 
 class LogFormat(StrEnum):
-    """How log lines look."""
+    """The format of log lines."""
 
     TEXT = "text"
     JSON = "json"
@@ -24,7 +24,7 @@ class LogFormat(StrEnum):
 def lease_seconds(text: str) -> float:
     """Return the duration of a Lease, 0 for no election.
 
-    Raises typer.BadParameter for what is no duration, and outside of 3 seconds to 10 minutes.
+    Raises typer.BadParameter unless it is 0 or a duration from 3 seconds to 10 minutes.
     """
     if text.strip() in {"0", "0s"}:
         return 0.0
@@ -51,7 +51,7 @@ def run_operator(
         typer.Option(
             envvar="SANDBERTH_LEASE_DURATION",
             callback=checked_by(lease_seconds),
-            help="How long others wait for a silent leader: 15s. 0: no election, this process leads.",
+            help="Time before replicas replace an unresponsive leader: 15s. 0: no election, always lead.",
         ),
     ] = "15s",
     concurrency: Annotated[
@@ -60,7 +60,7 @@ def run_operator(
             envvar="SANDBERTH_CONCURRENCY",
             min=1,
             max=1024,
-            help="Sandboxes worked on at once: half of that for creates, a quarter each for statuses and deletes.",
+            help="Concurrency limit: half for creates, a quarter each for status writes and deletes.",
         ),
     ] = 96,
     metrics_port: Annotated[
@@ -70,20 +70,20 @@ def run_operator(
     metrics_host: Annotated[
         str,
         typer.Option(
-            envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; ::, every one, of IPv4 too."
+            envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; :: means all IPv6 and IPv4 addresses."
         ),
     ] = "::",
     dashboard_port: Annotated[
         int,
         typer.Option(
-            envvar="SANDBERTH_DASHBOARD_PORT", min=0, max=65535, help="Port of the read-only page; 0: there is none."
+            envvar="SANDBERTH_DASHBOARD_PORT", min=0, max=65535, help="Port of the read-only dashboard; 0: disabled."
         ),
     ] = 0,
     dashboard_host: Annotated[
         str,
         typer.Option(
             envvar="SANDBERTH_DASHBOARD_HOST",
-            help="Address of the page, which has no login: whoever reaches it sees names of Sandboxes and nodes.",
+            help="Address of the dashboard. It has no login and shows the names of Sandboxes and nodes.",
         ),
     ] = "127.0.0.1",
     log_format: Annotated[

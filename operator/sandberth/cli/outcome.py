@@ -1,4 +1,4 @@
-"""How commands that start something end: on an error, on Ctrl-C, on SIGTERM."""
+"""Handles errors, Ctrl-C and SIGTERM in commands that start processes."""
 
 import shlex
 import shutil
@@ -29,7 +29,7 @@ def this_command() -> str:
 
 @contextmanager
 def one_line_errors() -> Iterator[None]:
-    """Turn what Sandberth says went wrong into one line on stderr and exit code 1."""
+    """Turn a SandberthError into one line on stderr and exit code 1."""
     from sandberth.core.errors import SandberthError  # noqa: PLC0415
 
     try:
@@ -44,7 +44,7 @@ def one_line_errors() -> Iterator[None]:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Treat SIGTERM and a closed terminal as Ctrl-C, so that a half-started bed is stopped in all cases."""
+    """Treat SIGTERM and a closed terminal as Ctrl-C, so that a half-started cluster is stopped in all cases."""
     from sandberth.cluster.interrupts import endings, leave_terminal  # noqa: PLC0415
 
     def interrupt(number: int, _frame: FrameType | None) -> NoReturn:

@@ -1,7 +1,7 @@
-"""How a command's answer is printed: a table for people; JSON, YAML and names for programs, in kubectl's forms.
+"""Prints results as a table, or as JSON, YAML or names in kubectl's formats.
 
-Colour is for terminals alone, and not where NO_COLOR is set. No markup is read in what a cluster says, and control
-characters, which could write anywhere on a terminal, are spelt out.
+Colour is used only on terminals without NO_COLOR. Text from the cluster is never parsed as markup. Control characters
+are escaped, because they could write anywhere on a terminal.
 """
 
 import sys
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 _GAP = 2  # between two columns
-_FOLDED_WIDTH = 20  # what a text that may be folded gets at least
+_FOLDED_WIDTH = 20  # minimum width of a wrapped column
 
 
 class Output(StrEnum):
-    """The forms of an answer."""
+    """Output formats."""
 
     TABLE = "table"
     WIDE = "wide"
@@ -30,7 +30,7 @@ class Output(StrEnum):
 
 
 class TableOrJson(StrEnum):
-    """The forms of an answer that is more than a list of objects."""
+    """Output formats for results that are not a list of objects."""
 
     TABLE = "table"
     JSON = "json"
@@ -38,18 +38,18 @@ class TableOrJson(StrEnum):
 
 OutputOption = Annotated[
     Output,
-    typer.Option("--output", "-o", help="table; wide, with more columns; name, alone; json or yaml, with everything."),
+    typer.Option("--output", "-o", help="table; wide: more columns; name: names only; json or yaml: all fields."),
 ]
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """One column; `folds` lets its texts be broken on a narrow terminal, all others stay whole to be copied."""
+    """One column. With `folds` it wraps on a narrow terminal; other columns stay whole for copying."""
 
     heading: str
     folds: bool = False
     is_number: bool = False
-    is_wide: bool = False  # shown with --output wide alone
+    is_wide: bool = False  # shown only with --output wide
 
 
 class Styled(NamedTuple):
@@ -60,23 +60,23 @@ class Styled(NamedTuple):
 
 
 Cell = str | Styled | None
-"""None stands for what is not known, and shows as a dash."""
+"""None means unknown and is shown as a dash."""
 
 
 def printable(text: str) -> str:
-    """Return a text without control characters: they are spelt out, a line break too."""
+    """Return the text with control characters escaped, including line breaks."""
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
 def one_line(text: str) -> str:
-    """Return a text of any number of lines as one, printable."""
+    """Return the text as one printable line."""
     return printable(" ".join(text.splitlines()))
 
 
 def console() -> "Console":
-    """Return rich's console on stdout; where that is no terminal it has no colour, and lines of any length."""
+    """Return rich's console on stdout. Without a terminal it has no colour and no width limit."""
     from rich.console import Console  # noqa: PLC0415 - keeps --help quick
 
     return Console(highlight=False, markup=False, emoji=False, width=None if sys.stdout.isatty() else 10_000)
@@ -88,7 +88,7 @@ def print_table(columns: Sequence[Column], rows: Iterable[Sequence[Cell]], *, wi
 
 
 def table_lines(columns: Sequence[Column], rows: Iterable[Sequence[Cell]], *, wide: bool = False) -> list[str]:
-    """Return what `print_table` prints, the headings first, with colours where stdout is a terminal."""
+    """Return what `print_table` prints, the headings first, with colours if stdout is a terminal."""
     shown = [number for number, column in enumerate(columns) if wide or not column.is_wide]
     chosen = [columns[number] for number in shown]
     cells = [[_styled(row[number]) for number in shown] for row in rows]
@@ -104,7 +104,7 @@ def table_lines(columns: Sequence[Column], rows: Iterable[Sequence[Cell]], *, wi
 
 
 class _Paint:
-    """What stands before and behind a text of some style: nothing, where stdout is no terminal."""
+    """The escape codes before and after styled text; empty if stdout is not a terminal."""
 
     def __init__(self, out: "Console") -> None:
         self._out = out
@@ -123,7 +123,7 @@ class _Paint:
 
 
 def _line(paint: _Paint, columns: Sequence[Column], row: Sequence[Styled], widths: Sequence[int]) -> str:
-    # A table of rich's takes half a second for a thousand rows; it is needed only where texts are to be folded.
+    # A rich table takes half a second for a thousand rows, so it is used only for wrapping.
     parts = []
     for column, cell, width in zip(columns, row, widths, strict=True):
         blank = " " * (width - _width(cell.text))
@@ -152,21 +152,21 @@ def _folded_lines(
         )
     for row in cells:
         table.add_row(*(Text(cell.text, style=cell.style) for cell in row))
-    out.width = max(out.width, needed)  # a terminal narrower than the keys breaks the lines itself, and loses nothing
+    out.width = max(out.width, needed)  # a narrower terminal wraps the lines itself, so nothing is cut
     with out.capture() as capture:
         out.print(table)
     return [line.rstrip() for line in capture.get().splitlines()]
 
 
 def print_document(document: Any, output: Output) -> None:
-    """Print a document as YAML where `output` says so, else as JSON."""
+    """Print a document as YAML if `output` says so, else as JSON."""
     import json  # noqa: PLC0415
 
     if output is Output.YAML:
         import yaml  # noqa: PLC0415
 
         dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-        document = json.loads(json.dumps(document))  # yaml knows no enums
+        document = json.loads(json.dumps(document))  # yaml cannot dump enums
         text: str = yaml.dump(document, Dumper=dumper, sort_keys=False, allow_unicode=True, width=120)
         typer.echo(text.rstrip("\n"))
         return
@@ -176,7 +176,7 @@ def print_document(document: Any, output: Output) -> None:
 def print_answer(
     output: Output, columns: Sequence[Column], rows: Sequence[Sequence[Cell]], document: Any, names: Iterable[str]
 ) -> None:
-    """Print an answer in the form asked for: `names` are lines such as `sandbox.sandberth.dev/box`."""
+    """Print a result in the requested format; `names` are lines such as `sandbox.sandberth.dev/box`."""
     if output is Output.NAME:
         for name in names:
             typer.echo(printable(name))
@@ -193,7 +193,7 @@ def _styled(cell: Cell) -> Styled:
 
 
 def _width(text: str) -> int:
-    """Return how many places a text takes on a terminal."""
+    """Return the width of a text in terminal cells."""
     if text.isascii():
         return len(text)
     from rich.cells import cell_len  # noqa: PLC0415

@@ -1,6 +1,6 @@
-"""A question to a cluster: which cluster, which namespace, and what is said where there is no answer.
+"""Connection options and error messages for commands that query a cluster.
 
-Every command that asks a cluster takes its options from here, and asks by `ask`.
+Every such command takes its options from here and connects through `ask`.
 """
 
 import re
@@ -26,7 +26,7 @@ _TIMEOUT_SECONDS = 30.0
 _INSPECTOR = "sandberth-inspector"
 _FLAGS_EDITOR = "sandberth-flags-editor"
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-_NOBODY = "system:anonymous"  # who asks without credentials
+_NOBODY = "system:anonymous"  # the user of requests without credentials
 _FORBIDDEN = re.compile(
     r'User "(?P<user>[^"]*)" cannot (?P<verb>\w+) resource "(?P<resource>[^"]*)" in API group "(?P<group>[^"]*)"'
     r'(?: in the namespace "(?P<namespace>[^"]*)")?'
@@ -34,9 +34,9 @@ _FORBIDDEN = re.compile(
 
 
 def namespace_name(text: str | None) -> str | None:
-    """Return a namespace as it was given. Raises BadParameter for what no namespace can be called."""
+    """Return the namespace name unchanged. Raises BadParameter if it is invalid."""
     if text is not None and _NAMESPACE.fullmatch(text) is None:
-        raise typer.BadParameter(f"{text!r} is no name of a namespace: 1 to 63 of a-z, 0-9 and inner dashes")
+        raise typer.BadParameter(f"{text!r} is not a valid namespace name: 1 to 63 of a-z, 0-9 and inner dashes")
     return text
 
 
@@ -56,7 +56,7 @@ Namespace = Annotated[
     typer.Option(
         "--namespace",
         "-n",
-        callback=lambda text: namespace_name(text or None),  # an empty one is none, as for kubectl
+        callback=lambda text: namespace_name(text or None),  # empty means unset, as in kubectl
         help="Namespace; default: the context's.",
         rich_help_panel=_CLUSTER,
     ),
@@ -89,7 +89,7 @@ InstalledNamespace = Annotated[
 
 
 class NoAnswer(SandberthError):  # noqa: N818 - what there is, said in one line with what helps
-    """The cluster did not answer a question, or said no; the text tells what to do about it."""
+    """A request failed or was rejected. The message suggests a fix."""
 
 
 def ask(
@@ -99,9 +99,9 @@ def ask(
     *,
     timeout_seconds: float = _TIMEOUT_SECONDS,
 ) -> T:
-    """Return what `question` finds out, over one connection to the cluster.
+    """Run `question` over one connection to the cluster and return its result.
 
-    Raises KubeconfigError, and NoAnswer where the API server said no or nothing: one line that says what helps.
+    Raises KubeconfigError, or NoAnswer with a one-line hint if a request fails or is rejected.
     """
     import asyncio  # noqa: PLC0415 - keeps --help quick
 
@@ -124,27 +124,27 @@ def ask(
 
 
 def unreachable(error: "Unreachable", access: "ClusterAccess") -> str:
-    """Return one line about a server that gave no answer."""
+    """Return a one-line message for an unreachable server."""
     cause = error.__cause__ or error
     detail = str(cause) or type(cause).__name__
     return (
-        f"no answer from the API server {access.server}: {detail}; "
-        "is the cluster up, and is it the one meant (--kubeconfig FILE, --context NAME)?"
+        f"no response from the API server {access.server}: {detail}; is the cluster up, and is it the right one "
+        "(--kubeconfig FILE, --context NAME)?"
     )
 
 
 def refused(error: "ApiError") -> str:
-    """Return one line about what the API server said no to, and how it would say yes."""
+    """Return a one-line message for a rejected request, with the fix."""
     if error.status == 401:
         return "the API server does not accept the kubeconfig's credentials (401): log in again, or renew the token"
     if error.status == 403 and (match := _FORBIDDEN.search(error.message)):
-        if match["user"] == _NOBODY:  # whom nobody should grant anything
+        if match["user"] == _NOBODY:  # never suggest granting permissions to anonymous users
             return "the API server got no credentials with the request (403): the kubeconfig's user has none, log in"
         return _missing_right(**match.groupdict())
     if error.not_found and not error.is_absence:
         return (
             f"this cluster does not serve {names.API_VERSION}: Sandberth, or this version of it, is not installed; "
-            "docs/install.md says how"
+            "see docs/install.md"
         )
     if error.not_found:
         return error.message
@@ -167,7 +167,7 @@ def _missing_right(user: str, verb: str, resource: str, group: str, namespace: s
 
 
 def _role(verb: str, resource: str, group: str, *, in_namespace: bool) -> str:
-    """Return the ClusterRole that holds a right: the cluster's own where rbac-users.yaml adds to it, else ours."""
+    """Return the ClusterRole that grants a permission: a built-in one if rbac-users.yaml extends it, else ours."""
     is_flags = resource == "configmaps" and in_namespace  # no command writes another
     if verb in {"get", "list", "watch"}:
         return "view" if is_flags or group == names.GROUP else _INSPECTOR

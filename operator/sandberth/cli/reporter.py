@@ -27,7 +27,7 @@ _DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h|)")
 def duration_seconds(text: str) -> float:
     """Return the seconds of a duration: 20s, 500ms, 1m, 1h, or plain seconds.
 
-    Raises typer.BadParameter for what is none, and outside of what a report can say: 100 ms to 24 hours.
+    Raises typer.BadParameter if it is invalid or outside the range that reports allow: 100 ms to 24 hours.
     """
     match = _DURATION.fullmatch(text.strip())
     if match is None:
@@ -83,7 +83,7 @@ def run_reporter(
     metrics_host: Annotated[
         str,
         typer.Option(
-            envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; ::, every one, of IPv4 too."
+            envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; :: means all IPv6 and IPv4 addresses."
         ),
     ] = "::",
     node_name: Annotated[
@@ -93,7 +93,7 @@ def run_reporter(
         str,
         typer.Option(
             envvar="SANDBERTH_KUBELET_ADDRESS",
-            help="Where its kubelet listens; default: the node's name.",
+            help="Address of the kubelet; default: the node's name.",
             rich_help_panel=_KUBELET,
         ),
     ] = "",
@@ -107,7 +107,7 @@ def run_reporter(
         Path | None,
         typer.Option(
             envvar="SANDBERTH_KUBELET_CA",
-            help="What the kubelet's certificate is verified with; default: the cluster's authority.",
+            help="CA file to verify the kubelet's certificate; default: the cluster's CA.",
             rich_help_panel=_KUBELET,
         ),
     ] = None,
@@ -133,7 +133,7 @@ def run_reporter(
         typer.Option(
             envvar="SANDBERTH_ALLOCATABLE_MILLICORES",
             min=0,
-            help="CPU of the node, for people to read; 0: left out.",
+            help="CPU of the node, for display only; 0: omitted.",
             rich_help_panel=_KUBELET,
         ),
     ] = 0,
@@ -142,7 +142,7 @@ def run_reporter(
         typer.Option(
             envvar="SANDBERTH_ALLOCATABLE_BYTES",
             min=0,
-            help="Memory of the node, for people to read; 0: left out.",
+            help="Memory of the node, for display only; 0: omitted.",
             rich_help_panel=_KUBELET,
         ),
     ] = 0,
@@ -150,7 +150,7 @@ def run_reporter(
         str,
         typer.Option(
             envvar="SANDBERTH_POD_UID",
-            help="UID of this very pod: a kubelet that does not list it has just started, and is not believed.",
+            help="UID of this Pod. A Pod list without it is ignored, because the kubelet has just started.",
             rich_help_panel=_KUBELET,
         ),
     ] = "",

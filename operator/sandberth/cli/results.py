@@ -1,4 +1,4 @@
-"""What a run leaves in --output-dir: the folder itself, and a line about the picture in it."""
+"""Creates --output-dir and reports the plot saved in it."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -8,7 +8,7 @@ from sandberth.core.errors import SandberthError
 
 
 def make_folder(folder: Path) -> None:
-    """Make the folder unless it is there. Raises SandberthError, with the option, also where it takes no file."""
+    """Create the folder if needed. Raises SandberthError if that fails or the folder is not writable."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
         TemporaryFile(dir=folder).close()
@@ -17,7 +17,7 @@ def make_folder(folder: Path) -> None:
 
 
 def picture_line(save: Callable[[], Sequence[Path]]) -> str:
-    """Return where `save` has put the picture, or what to install where matplotlib is missing."""
+    """Return where `save` has put the plot, or what to install if matplotlib is missing."""
     try:
         return f"picture:  {', '.join(map(str, save()))}"
     except ImportError:

@@ -1,4 +1,4 @@
-"""The command `sandberth`: what is said here must stay cheap to import, so that `--help` answers at once."""
+"""The `sandberth` command. Imports here must stay cheap, so that `--help` is fast."""
 
 import io
 import os
@@ -29,12 +29,12 @@ from sandberth.cli import (
 from sandberth.cli.output import one_line
 from sandberth.core.errors import SandberthError
 
-# Typer brings a click of its own and gives its base class of bad usage no public name.
+# Typer bundles its own click and does not export the base class of usage errors.
 UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__base__)
 
 app = typer.Typer(
     name="sandberth",
-    help="Gives every sandbox its berth: spreads short-lived sandboxes over Kubernetes nodes by load, without a herd.",
+    help="Spreads short-lived sandboxes over Kubernetes nodes by load, even in bursts.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -61,9 +61,9 @@ app.add_typer(cluster.app, name="cluster")
 @app.callback(invoke_without_command=True)
 def options(
     *,
-    show_version: Annotated[bool, typer.Option("--version", help="Print the version and leave.")] = False,
+    show_version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False,
 ) -> None:
-    """Take the options that stand before a command."""
+    """Handle the global options."""
     if show_version:
         typer.echo(f"sandberth {__version__}")
         raise typer.Exit
@@ -72,7 +72,7 @@ def options(
 def main() -> None:
     """Run the command line: an error is one line on stderr, with exit code 2 for bad usage and 1 for a failure."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # a letter that the locale lacks is spelt out
+        sys.stdout.reconfigure(errors="backslashreplace")  # escape characters that the locale lacks
     completion.enable_completion()
     name = completion.program_name(sys.argv[0])
     try:
@@ -80,14 +80,14 @@ def main() -> None:
     except UsageError as error:
         command = error.ctx.command_path if error.ctx is not None else name
         message = error.format_message().rstrip(".")
-        if message:  # a group without a command has shown its help, and there is no more to say
+        if message:  # a group without a command has already printed its help
             typer.echo(f"sandberth: {one_line(message)}. See {command} --help.", err=True)
         code = 2
     except SandberthError as error:
         typer.echo(f"sandberth: {one_line(str(error))}", err=True)
         code = 1
-    except BrokenPipeError:  # whoever read the answer has seen enough, as in `sandberth list | head`
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # the interpreter flushes stdout at its end
+    except BrokenPipeError:  # the reader closed the pipe, as in `sandberth list | head`
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # the interpreter flushes stdout on exit
         code = 1
     except (KeyboardInterrupt, typer.Abort):
         code = 130

@@ -11,7 +11,7 @@ from sandberth.cli.question import AllNamespaces, Context, Kubeconfig, Namespace
 from sandberth.kube import names
 from sandberth.kube.names import Phase
 
-QUALIFIED = f"sandbox.{names.GROUP}/"  # how -o name and kubectl begin the name of one
+QUALIFIED = f"sandbox.{names.GROUP}/"  # the name prefix of -o name and kubectl
 _KINDS = {"sandbox", "sandboxes", f"sandbox.{names.GROUP}", f"sandboxes.{names.GROUP}"}
 _COLUMNS = (
     Column("NAME"),
@@ -53,7 +53,7 @@ def list_sandboxes(
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """List Sandboxes, with the reason of the state each is in.
+    """List Sandboxes with their state and its reason.
 
     Example: sandberth list --all-namespaces --phase Pending --output wide
     """
@@ -96,7 +96,7 @@ def name_of(words: list[str]) -> str:
 
 
 def is_asked_for(sandbox: Mapping[str, Any], phases: Collection[Phase] | None, nodes: Collection[str] | None) -> bool:
-    """Return whether a Sandbox is in one of the phases and on one of the nodes; None or none of them asks for all."""
+    """Return whether a Sandbox is in one of the phases and on one of the nodes; an empty filter matches all."""
     status = sandbox.get("status") or {}
     return (not phases or (status.get("phase") or Phase.PENDING) in phases) and (
         not nodes or status.get("nodeName") in nodes
@@ -109,7 +109,7 @@ def row(sandbox: Mapping[str, Any], now: datetime, *, with_namespace: bool = Fal
     size = status.get("resources") or {}
     decision = status.get("placement") or {}
     ready = condition(sandbox, "Ready").get("status")
-    telling = telling_condition(sandbox)
+    telling = reason_condition(sandbox)
     cells = (
         metadata["name"],
         phase_cell(status.get("phase")),
@@ -133,34 +133,34 @@ def phase_cell(phase: str | None) -> Cell:
 
 
 def condition(sandbox: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
-    """Return one condition of a Sandbox, empty where it was never written."""
+    """Return one condition of a Sandbox, empty if it was never written."""
     conditions: list[Mapping[str, Any]] = (sandbox.get("status") or {}).get("conditions") or []
     return next((item for item in conditions if item.get("type") == kind), {})
 
 
-def telling_condition(sandbox: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the condition that tells why a Sandbox is in its state: what the CRD's column Reason shows."""
+def reason_condition(sandbox: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the condition that explains a Sandbox's state, as in the CRD's Reason column."""
     conditions: list[Mapping[str, Any]] = (sandbox.get("status") or {}).get("conditions") or []
     return next((item for item in conditions if item.get("reason") != "Placed"), {})
 
 
 def state_text(sandbox: Mapping[str, Any]) -> str:
     """Return the state of a Sandbox and why it is in it, as one text: `Pending, NoEligibleNode: ...`."""
-    telling = telling_condition(sandbox)
+    telling = reason_condition(sandbox)
     phase = (sandbox.get("status") or {}).get("phase") or "not seen by the operator yet"
     reason, message = telling.get("reason"), telling.get("message")
     return f"{phase}{f', {reason}' if reason and reason != phase else ''}{f': {message}' if message else ''}"
 
 
 def age(timestamp: str | None, now: datetime) -> str | None:
-    """Return the time since an instant, as kubectl writes it: 45s, 3m20s, 5h, 12d; None where there is none."""
+    """Return the time since an instant, as kubectl writes it: 45s, 3m20s, 5h, 12d; None if there is none."""
     if timestamp is None:
         return None
     return duration_text((now - datetime.fromisoformat(timestamp)).total_seconds())
 
 
 def duration_text(seconds: float) -> str:
-    """Return a duration in its largest unit, and the next one where that says more."""
+    """Return a duration in its largest unit, and the next one if useful."""
     rest = max(0, int(seconds))
     if rest < 120:
         return f"{rest}s"

@@ -1,4 +1,4 @@
-"""`sandberth simulate`: the herd, the cure and the effect of every knob, without a cluster."""
+"""`sandberth simulate`: compares accounting modes and settings without a cluster."""
 
 import json
 from collections.abc import Callable
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from sandberth.sim.engine import Outcome
     from sandberth.sim.settings import Settings
 
-_WORK, _NODES, _OPERATOR = "What is asked for", "Nodes and reports", "The operator"
+_WORK, _NODES, _OPERATOR = "Workload", "Nodes and reports", "The operator"
 _RESULT = "Runs and output"
 
 
@@ -46,32 +46,32 @@ def _option(panel: str, text: str, **limits: Any) -> Any:
 def simulate(
     *,
     scenario: Annotated[
-        ScenarioName, typer.Option(metavar="NAME", help="Where the defaults of all other options come from; see above.")
+        ScenarioName, typer.Option(metavar="NAME", help="Sets the defaults of all other options; see above.")
     ] = ScenarioName.ARTICLE,
     duration: Annotated[float | None, _option(_WORK, "Seconds of a run. (article: 25)", min=0.1, max=86_400)] = None,
-    rate: Annotated[str | None, _option(_WORK, "Sandboxes a second: 20, or 2/node. (article: 20)")] = None,
-    arrivals: Annotated[Arrivals | None, _option(_WORK, "How they come at that rate. (article: even)")] = None,
+    rate: Annotated[str | None, _option(_WORK, "Sandboxes per second: 20, or 2/node. (article: 20)")] = None,
+    arrivals: Annotated[Arrivals | None, _option(_WORK, "Arrival pattern. (article: even)")] = None,
     burst: Annotated[
         int | None,
         _option(_WORK, "Sandboxes at the start, in place of a rate (give --rate to have both).", min=0, max=5_000_000),
     ] = None,
     burst_seconds: Annotated[
-        float | None, _option(_WORK, "Within how many seconds those come. (article: 1)", min=0, max=86_400)
+        float | None, _option(_WORK, "Duration of the burst in seconds. (article: 1)", min=0, max=86_400)
     ] = None,
     sandbox_cpu: Annotated[
-        str | None, _option(_WORK, "CPUs of a sandbox; of several, each is as likely: 1,2,4. (article: 1)")
+        str | None, _option(_WORK, "CPUs of a sandbox; a list is sampled uniformly: 1,2,4. (article: 1)")
     ] = None,
     lifetime: Annotated[str | None, _option(_WORK, "Time until a sandbox is deleted; 0 = never. (article: 0)")] = None,
     self_exit: Annotated[
         float | None, _option(_WORK, "Share of the sandboxes that end by themselves before that.", min=0, max=1)
     ] = None,
     create_latency: Annotated[
-        str | None, _option(_WORK, "Time from a create to its answer; deletes take as long. (article: 0.001)")
+        str | None, _option(_WORK, "Time from a create to its response; deletes take as long. (article: 0.001)")
     ] = None,
     usage_ratio: Annotated[
         float | None, _option(_WORK, "Share of its CPU that a sandbox really uses. (article: 1)", min=0, max=100)
     ] = None,
-    nodes: Annotated[int | None, _option(_NODES, "How many. (article: 10)", min=1, max=100_000)] = None,
+    nodes: Annotated[int | None, _option(_NODES, "Number of nodes. (article: 10)", min=1, max=100_000)] = None,
     node_cpu: Annotated[
         str | None, _option(_NODES, "CPUs of a node; several are repeated over the nodes. (article: 192)")
     ] = None,
@@ -90,13 +90,13 @@ def simulate(
         int | None, _option(_NODES, "Nodes that fail in a run, each once, at any time.", min=0, max=100_000)
     ] = None,
     failure_detection: Annotated[
-        float | None, _option(_NODES, "Seconds until that is noticed. (40)", min=0, max=86_400)
+        float | None, _option(_NODES, "Seconds until a node failure is detected. (40)", min=0, max=86_400)
     ] = None,
     node_repair: Annotated[
         float | None, _option(_NODES, "Seconds from then until the node is back, empty. (60)", min=0, max=86_400)
     ] = None,
     accounting: Annotated[
-        str, _option(_OPERATOR, "Views to run: metrics, in-progress, optimistic, reconciled, or all. (all)")
+        str, _option(_OPERATOR, "Accounting modes: metrics, in-progress, optimistic, reconciled, or all. (all)")
     ] = "all",
     sample_size: Annotated[str | None, _option(_OPERATOR, "Nodes compared for a placement (K), or all. (3)")] = None,
     overcommit: Annotated[int | None, _option(_OPERATOR, "R in percent. (400)", min=1, max=10_000)] = None,
@@ -109,14 +109,17 @@ def simulate(
     too_many_starting: Annotated[
         bool | None, _option(_OPERATOR, "Cap the sandboxes that start on a node at once. (no)")
     ] = None,
-    max_starting: Annotated[int | None, _option(_OPERATOR, "That cap. (3)", min=1, max=1_000_000)] = None,
+    max_starting: Annotated[
+        int | None, _option(_OPERATOR, "Maximum starting sandboxes per node. (3)", min=1, max=1_000_000)
+    ] = None,
     exit_watch_delay: Annotated[
         str | None,
-        _option(_OPERATOR, "Time until the operator sees what became of a Pod; none: it has no watch. (0.2)"),
+        _option(_OPERATOR, "Time until the operator sees a Pod change; none: it has no watch. (0.2)"),
     ] = None,
     replicas: Annotated[int | None, _option(_OPERATOR, "Active operators, each with a ledger.", min=1, max=100)] = None,
     share_delay: Annotated[
-        str | None, _option(_OPERATOR, "Time until one sees what another placed; none: in reports alone. (none)")
+        str | None,
+        _option(_OPERATOR, "Time until an operator sees another's placements; none: only through reports. (none)"),
     ] = None,
     measure_after: Annotated[
         str | None, _option(_RESULT, "Measure each second from here and average; end: once, at the end. (article: end)")
@@ -126,10 +129,10 @@ def simulate(
         int, typer.Option(help="Runs, each with another workload.", rich_help_panel=_RESULT, min=1, max=100_000)
     ] = 1,
     workers: Annotated[
-        int | None, _option(_RESULT, "Processes; the result does not depend on them. (one a core)", min=1, max=1024)
+        int | None, _option(_RESULT, "Processes; the result does not depend on them. (one per core)", min=1, max=1024)
     ] = None,
     output: Annotated[TableOrJson, typer.Option(rich_help_panel=_RESULT)] = TableOrJson.TABLE,
-    plot: Annotated[Path | None, _option(_RESULT, "A picture of the first run: FILE.png or FILE.svg.")] = None,
+    plot: Annotated[Path | None, _option(_RESULT, "A plot of the first run: FILE.png or FILE.svg.")] = None,
 ) -> None:
     """Run the production placement and ledger in virtual time: the same seed gives the same result on any machine.
 
@@ -139,9 +142,9 @@ def simulate(
 
     Times are in seconds: X, A-B (uniform), exp:X (mean X) or lognormal:X,S (median X, sigma S).
 
-    Measures: CV of counts is the article's; CV of allocated/capacity is the honest one, because an exact balancer also
-    levels what else runs on a node. Each view is a run of its own on the same workload. undercount: how often a view
-    counted less on a node than it held or might still get; overcount: the most CPU it ever counted too much.
+    Measures: CV of counts is the article's; CV of allocated/capacity is the fairer one, because an exact balancer also
+    levels what else runs on a node. Each accounting mode runs separately on the same workload. undercount: how often a
+    mode counted less on a node than it held or might still get; overcount: the most CPU it ever counted too much.
 
     Example: sandberth simulate --scenario storm --accounting optimistic,reconciled --repeat 5
     """
@@ -237,7 +240,7 @@ def _save(settings: "Settings", outcomes: "list[Outcome]", path: Path) -> None:
 
 
 def _check_plot(path: Path | None) -> None:
-    """Say before a long run what would keep its picture from being written."""
+    """Check before a long run that the plot can be written."""
     if path is None:
         return
     if path.suffix not in {".png", ".svg"}:

@@ -7,15 +7,15 @@ import typer
 
 from sandberth.cli.checking import checked_by
 from sandberth.cli.labels import labels_of
-from sandberth.cli.looking import look_at
 from sandberth.cli.output import Cell, Column, Output, OutputOption, Styled, print_answer, table_lines
 from sandberth.cli.question import Context, Kubeconfig, OperatorNamespace
+from sandberth.cli.snapshot import query_snapshot
 from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.core.resources import Resources
-    from sandberth.inspection.look import Look
     from sandberth.inspection.nodes import NodeRow
+    from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.kube.sandbox import Sandbox
 
 _BAR = 20
@@ -62,27 +62,27 @@ class Bars(StrEnum):
 def show_top(
     *,
     cpu: Annotated[str, typer.Option(help="Score for a Sandbox of this size.")] = "1",
-    memory: Annotated[str, typer.Option(help="Its memory.")] = "1Gi",
+    memory: Annotated[str, typer.Option(help="Memory of that Sandbox.")] = "1Gi",
     selector: Annotated[
         str,
         typer.Option(
             "--selector", "-l", callback=checked_by(labels_of), help="Only nodes with these labels, KEY=VALUE,..."
         ),
     ] = "",
-    sort: Annotated[Sorting, typer.Option(help="By what.")] = Sorting.NAME,
+    sort: Annotated[Sorting, typer.Option(help="Sort key.")] = Sorting.NAME,
     bars: Annotated[Bars, typer.Option("--histogram", help="What the bars show.")] = Bars.SANDBOXES,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Go on until Ctrl-C.")] = False,
-    interval: Annotated[float, typer.Option(min=0.2, max=3600, help="With --watch: seconds between two looks.")] = 2.0,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until Ctrl-C.")] = False,
+    interval: Annotated[float, typer.Option(min=0.2, max=3600, help="With --watch: seconds between refreshes.")] = 2.0,
     output: OutputOption = Output.TABLE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
     operator_namespace: OperatorNamespace = names.NAMESPACE,
 ) -> None:
-    """Show every node: what it reports, what the operator accounts for beside that, and its score for one Sandbox more.
+    """Show every node: its reported and accounted load, and its score for one more Sandbox.
 
-    ACCOUNTED is the sum that placement uses; REPORTED what the last report says is allocated, UNCONFIRMED what was
-    created since, IN-PROGRESS how many creates are not answered (as the operator wrote it, up to ten seconds ago).
-    The lowest SCORE wins; a node that cannot take the Sandbox shows why instead.
+    ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
+    since then. IN-PROGRESS counts creates without a response, and can be ten seconds old. The lowest SCORE wins; a node
+    that cannot take the Sandbox shows why instead.
 
     Example: sandberth top --cpu 2 --memory 4Gi --sort score
 
@@ -90,32 +90,32 @@ def show_top(
     """
     labels, sandbox = labels_of(selector), _sandbox(cpu, memory)
     if watch and output not in {Output.TABLE, Output.WIDE}:
-        raise typer.BadParameter("--watch goes with --output table or wide only")
+        raise typer.BadParameter("--watch requires --output table or wide")
     view = View(sandbox, labels, sort, bars, output)
 
-    async def question(look: "Look") -> None:
-        await look.take()
+    async def question(snapshot: "ClusterSnapshot") -> None:
+        await snapshot.take()
         if watch:
             from sandberth.cli.live import show_live  # noqa: PLC0415
 
-            await show_live(look, interval, lambda: view.lines(look))
+            await show_live(snapshot, interval, lambda: view.lines(snapshot))
         else:
-            view.print(look)
+            view.print(snapshot)
 
-    look_at(kubeconfig, context, operator_namespace, question)
+    query_snapshot(kubeconfig, context, operator_namespace, question)
 
 
 def _sandbox(cpu: str, memory: str) -> "Sandbox":
-    from sandberth.inspection.wish import BadWish, sized  # noqa: PLC0415
+    from sandberth.inspection.manifest import InvalidManifest, sized  # noqa: PLC0415
 
     try:
         return sized(cpu, memory, {}, "default")
-    except BadWish as error:
+    except InvalidManifest as error:
         raise typer.BadParameter(str(error).replace("spec.resources.", "--")) from error
 
 
 class View:
-    """What of a look is shown, and how."""
+    """Display options for a snapshot."""
 
     def __init__(self, sandbox: "Sandbox", labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
         from sandberth.control.sandboxes.requirements import requirements_of  # noqa: PLC0415
@@ -126,22 +126,22 @@ class View:
         self._bars = bars
         self._output = output
 
-    def print(self, look: "Look") -> None:
-        """Print the nodes of a look."""
+    def print(self, snapshot: "ClusterSnapshot") -> None:
+        """Print the nodes of a snapshot."""
         if self._output in {Output.TABLE, Output.WIDE}:
-            typer.echo("\n".join(self.lines(look)))
+            typer.echo("\n".join(self.lines(snapshot)))
             return
-        rows = self._rows(look)
+        rows = self._rows(snapshot)
         document = {
             "nodes": [_entry(row) for row in rows],
             "summary": _summary(rows),
-            "flags": look.state.flags.by_key(),
+            "flags": snapshot.state.flags.by_key(),
         }
         print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
 
-    def lines(self, look: "Look") -> list[str]:
-        """Return the table of a look, and its summary."""
-        rows = self._rows(look)
+    def lines(self, snapshot: "ClusterSnapshot") -> list[str]:
+        """Return the table of a snapshot, and its summary."""
+        rows = self._rows(snapshot)
         figures = [self._figure(row) for row in rows]
         most = max(figures, default=0.0)
         columns = _COLUMNS if self._bars is Bars.NONE else (*_COLUMNS, Column("HISTOGRAM"))
@@ -153,18 +153,18 @@ class View:
             *table_lines(columns, cells, wide=self._output is Output.WIDE),
             "",
             _summary_line(rows),
-            _flags_line(look),
+            _flags_line(snapshot),
         ]
 
     def _figure(self, row: "NodeRow") -> float:
         return (row.score or 0.0) if self._bars is Bars.SCORE else float(row.sandboxes)
 
-    def _rows(self, look: "Look") -> "list[NodeRow]":
+    def _rows(self, snapshot: "ClusterSnapshot") -> "list[NodeRow]":
         from sandberth.inspection.nodes import rows_of  # noqa: PLC0415
 
-        fleet = look.fleet
+        fleet = snapshot.fleet
         rows = []
-        for row in rows_of(look, self._ask):
+        for row in rows_of(snapshot, self._ask):
             node = fleet.by_name(row.name)
             if node is not None and self._labels.items() <= node.facts.labels.items():
                 rows.append(row)
@@ -173,7 +173,7 @@ class View:
     def _order(self, row: "NodeRow") -> float:
         match self._sort:
             case Sorting.NAME:
-                return 0.0  # as they come, and the sort is stable
+                return 0.0  # the sort is stable, so the order is kept
             case Sorting.SCORE:
                 return float("inf") if row.score is None else row.score
             case Sorting.SANDBOXES:
@@ -257,11 +257,11 @@ def _summary_line(rows: "list[NodeRow]") -> str:
     )
 
 
-def _flags_line(look: "Look") -> str:
-    parameters = look.parameters
+def _flags_line(snapshot: "ClusterSnapshot") -> str:
+    parameters = snapshot.parameters
     k = "all" if parameters.sample_size is None else parameters.sample_size
     return (
-        f"{parameters.view.value} view, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
+        f"{parameters.view.value} mode, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
         f"alpha={parameters.alpha_percent}%"
     )
 

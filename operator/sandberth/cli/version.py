@@ -19,15 +19,15 @@ _COLUMNS = (Column("WHAT"), Column("VERSION"))
 
 def show_version(
     *,
-    client_only: Annotated[bool, typer.Option("--client", help="Ask no cluster.")] = False,
+    client_only: Annotated[bool, typer.Option("--client", help="Do not contact a cluster.")] = False,
     output: OutputOption = Output.TABLE,
     namespace: InstalledNamespace = names.NAMESPACE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Print the versions of this command, the server, the CRDs and the programs; null is what cannot be seen.
+    """Print the versions of this command, the server, the CRDs and the programs; null means unknown.
 
-    Without a cluster there is the first alone, and a note on stderr.
+    Without a cluster only the command's version is printed, with a note on stderr.
 
     Example: sandberth version --output yaml
     """

@@ -16,7 +16,7 @@ from sandberth.kube.names import Phase
 if TYPE_CHECKING:
     from sandberth.kube.client import Client
 
-_SHOWN = 3  # Sandboxes that an error tells about
+_SHOWN = 3  # Sandboxes listed in an error
 
 
 def wait_for_sandboxes(
@@ -25,16 +25,14 @@ def wait_for_sandboxes(
     ],
     *,
     goal: Annotated[Goal, typer.Option("--for", help="What to wait for.")] = Goal.READY,
-    timeout: Annotated[
-        str, typer.Option(callback=checked_by(duration_seconds), help="How long at most: 30s, 5m, 1h.")
-    ] = "5m",
+    timeout: Annotated[str, typer.Option(callback=checked_by(duration_seconds), help="Timeout: 30s, 5m, 1h.")] = "5m",
     namespace: Namespace = None,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
 ) -> None:
-    """Wait for Sandboxes; exit code 1, with the reason, when one cannot get there any more or the time is over.
+    """Wait for Sandboxes. Exit code 1, with the reason, on timeout or if one can no longer reach the state.
 
-    finished: the program has ended; a Sandbox that Failed is told with exit code 1.
+    finished: the program has ended. A Failed Sandbox gives exit code 1.
 
     Example: sandberth wait box --for finished --timeout 10m
     """
@@ -47,15 +45,15 @@ def wait_for_sandboxes(
 
 
 class _Waiting:
-    """The Sandboxes that are waited for still, by name with the UID that each had at the beginning."""
+    """The Sandboxes still awaited: name -> UID at the start."""
 
     def __init__(self, goal: Goal, wanted: Sequence[str], found: Mapping[str, Mapping[str, Any]]) -> None:
         self.goal = goal
         self.left = list(wanted)
         self.uids = {name: found[name]["metadata"]["uid"] for name in wanted if name in found}
 
-    def look(self, by_uid: Mapping[str, Mapping[str, Any]]) -> None:
-        """Tell of every Sandbox that has got there. Raises NoAnswer for one that never will."""
+    def check(self, by_uid: Mapping[str, Mapping[str, Any]]) -> None:
+        """Print each Sandbox that has reached the goal. Raises NoAnswer for one that never will."""
         for name in list(self.left):
             uid = self.uids.get(name)
             end = verdict(by_uid.get(uid) if uid else None, self.goal, existed=uid is not None)
@@ -71,7 +69,7 @@ class _Waiting:
 
 
 async def _wait(client: "Client", namespace: str | None, wanted: list[str], goal: Goal, seconds: float) -> None:
-    """Return when all have got there. Raises NoAnswer."""
+    """Return when all have reached the goal. Raises NoAnswer."""
     import asyncio  # noqa: PLC0415
 
     from sandberth.kube.client import decoded  # noqa: PLC0415
@@ -82,17 +80,17 @@ async def _wait(client: "Client", namespace: str | None, wanted: list[str], goal
 
     path = sandbox_path(namespace or client.access.namespace)
     params = {"fieldSelector": f"metadata.name={wanted[0]}"} if len(wanted) == 1 else {}
-    # A list of our own comes first: the stream below goes on for ever, also without the right to read.
+    # List first, because the informer retries for ever, even without permission to read.
     found = {item["metadata"]["name"]: item for item in await list_objects(client, path, params)}
     waiting = _Waiting(goal, wanted, found)
     listed = {item["metadata"]["uid"]: item for item in found.values()}
-    waiting.look(listed)
+    waiting.check(listed)
     if not waiting.left:
         return
     store: Store[dict[str, Any]] = Store(mapping_key)
     informer: Informer[dict[str, Any]] = Informer(client, path, store, decoded, params=params)
     changed = asyncio.Event()
-    ended: dict[str, dict[str, Any]] = {}  # removed as soon as it had ended: how it ended still counts
+    ended: dict[str, dict[str, Any]] = {}  # keeps the result of Sandboxes deleted right after they ended
 
     def note(old: dict[str, Any] | None, new: dict[str, Any] | None) -> None:
         if new is None and old and (old.get("status") or {}).get("phase") in {Phase.SUCCEEDED, Phase.FAILED}:
@@ -107,7 +105,7 @@ async def _wait(client: "Client", namespace: str | None, wanted: list[str], goal
             while waiting.left:
                 changed.clear()
                 gone = {} if goal is Goal.DELETED else ended
-                waiting.look(gone | {item["metadata"]["uid"]: item for item in store})
+                waiting.check(gone | {item["metadata"]["uid"]: item for item in store})
                 if waiting.left:
                     await changed.wait()
     except TimeoutError as error:

@@ -8,16 +8,16 @@ import typer
 
 from sandberth.cli.checking import checked_by
 from sandberth.cli.labels import labels_of
-from sandberth.cli.looking import look_at
 from sandberth.cli.output import Column, Output, OutputOption, print_answer, print_table, printable
 from sandberth.cli.question import Context, Kubeconfig, Namespace, OperatorNamespace
+from sandberth.cli.snapshot import query_snapshot
 from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.core.placement import Parameters
-    from sandberth.inspection.look import Look
+    from sandberth.inspection.estimate import Estimate
     from sandberth.inspection.obstacles import Obstacle
-    from sandberth.inspection.prospect import Prospect
+    from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.kube.sandbox import Sandbox
 
 _COLUMNS = (Column("NODE"), Column("NOW", is_number=True), Column("MORE", is_number=True), Column(""))
@@ -30,7 +30,7 @@ def show_forecast(
     *,
     cpu: Annotated[str, typer.Option(help="Nominal CPU of each.")] = "1",
     memory: Annotated[str, typer.Option(help="Nominal memory of each.")] = "1Gi",
-    count: Annotated[int, typer.Option(min=1, max=1_000_000, help="How many.")] = 1,
+    count: Annotated[int, typer.Option(min=1, max=1_000_000, help="Number of Sandboxes.")] = 1,
     selector: Annotated[
         str,
         typer.Option(
@@ -41,74 +41,74 @@ def show_forecast(
         Path | None,
         typer.Option("--filename", "-f", help="A manifest with a Sandbox instead of size and selector; - is stdin."),
     ] = None,
-    seed: Annotated[int, typer.Option(min=0, help="Of the dice that decide who goes where.")] = 0,
+    seed: Annotated[int, typer.Option(min=0, help="Seed for the random choice of nodes.")] = 0,
     output: OutputOption = Output.TABLE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
     namespace: Namespace = None,
     operator_namespace: OperatorNamespace = names.NAMESPACE,
 ) -> None:
-    """Say how many Sandboxes of a size would find a node, on which, and what stops the rest. Nothing is written.
+    """Show how many Sandboxes of a size would find a node, on which, and what stops the rest. Nothing is written.
 
-    The operator's own decisions are made on what the cluster holds now. How many fit is exact; on which node each goes
-    is chance, so MORE is one possible outcome. Quotas, policies and webhooks for Pods are not asked. Exit code 1 where
+    The operator's placement code runs on the current cluster state. The number that fit is exact. The choice of nodes
+    is random, so MORE is one possible outcome. Quotas, policies and webhooks for Pods are not checked. Exit code 1 if
     not all fit. A file is read as by kubectl apply, and checked in a dry run if you may create Sandboxes.
 
     Example: sandberth what-if --cpu 1 --memory 2Gi --count 200 --selector pool=a
 
     Example: sandberth what-if -f sandbox.yaml --count 50
     """
-    sandbox, manifest = _wish(file, cpu, memory, labels_of(selector), namespace)
+    sandbox, manifest = _requested_sandbox(file, cpu, memory, labels_of(selector), namespace)
 
-    async def question(look: "Look") -> "tuple[Look, Prospect]":
-        from sandberth.inspection.prospect import prospect  # noqa: PLC0415 - keeps --help quick
-        from sandberth.inspection.wish import BadWish, check_with_server  # noqa: PLC0415
+    async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
+        from sandberth.inspection.estimate import estimate  # noqa: PLC0415 - keeps --help quick
+        from sandberth.inspection.manifest import InvalidManifest, check_with_server  # noqa: PLC0415
 
         if manifest is not None:
             try:
-                await check_with_server(look.state.api.client, manifest)
-            except BadWish as error:
+                await check_with_server(snapshot.state.api.client, manifest)
+            except InvalidManifest as error:
                 raise typer.BadParameter(printable(f"--filename {file}: {error}")) from error
-        await look.take()
-        return look, await prospect(look, sandbox, count)
+        await snapshot.take()
+        return snapshot, await estimate(snapshot, sandbox, count)
 
-    look, answer = look_at(kubeconfig, context, operator_namespace, question, seed=seed)
+    snapshot, answer = query_snapshot(kubeconfig, context, operator_namespace, question, seed=seed)
     if output in {Output.TABLE, Output.WIDE}:
-        _print(answer, look.parameters, wide=output is Output.WIDE)
+        _print(answer, snapshot.parameters, wide=output is Output.WIDE)
     else:
         print_answer(output, (), (), _document(answer), (f"node/{name}" for name in answer.forecast.by_node))
     if answer.forecast.fit < count:
         raise typer.Exit(1)
 
 
-def _wish(
+def _requested_sandbox(
     file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None
 ) -> "tuple[Sandbox, dict[str, Any] | None]":
-    from sandberth.inspection.wish import BadWish, manifest_of, sandbox_of, sized  # noqa: PLC0415
+    from sandberth.inspection.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
     from sandberth.kube.documents import text_of  # noqa: PLC0415
 
     try:
         if file is None:
             return sized(cpu, memory, labels, namespace or ""), None
         if labels:
-            raise typer.BadParameter("--selector goes without --filename: the manifest says where")
+            raise typer.BadParameter("--selector cannot be used with --filename; set the selector in the manifest")
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
         manifest = manifest_of(text_of(content), namespace or "")
         return sandbox_of(manifest), manifest
-    except BadWish as error:
+    except InvalidManifest as error:
         text = str(error) if file is None else f"--filename {file}: {error}"
         raise typer.BadParameter(printable(text) if file else text.replace("spec.resources.", "--")) from error
     except (OSError, ValueError) as error:
         raise typer.BadParameter(f"--filename: {error}") from error
 
 
-def _print(answer: "Prospect", parameters: "Parameters", *, wide: bool) -> None:
+def _print(answer: "Estimate", parameters: "Parameters", *, wide: bool) -> None:
     from sandberth.sim.histogram import bar_length  # noqa: PLC0415
 
     found = answer.forecast
     typer.echo(printable(_headline(answer, parameters)))
     if found.at_once < found.fit:
-        typer.echo(f"{found.at_once} at once, the others as those start: there is a cap on Sandboxes that start.")
+        typer.echo(f"{found.at_once} at once, the others as those start: the number of starting Sandboxes is limited.")
     most = max(found.by_node.values(), default=0)
     ranked = sorted(found.by_node.items(), key=lambda item: -item[1])
     if ranked:
@@ -119,7 +119,7 @@ def _print(answer: "Prospect", parameters: "Parameters", *, wide: bool) -> None:
             [(name, str(answer.present[name]), str(more), "#" * bar_length(more, most, _BAR)) for name, more in shown],
         )
         if len(ranked) > len(shown):
-            typer.echo(f"... and {len(ranked) - len(shown)} nodes more (--output wide)")
+            typer.echo(f"... and {len(ranked) - len(shown)} more nodes (--output wide)")
     if answer.obstacles:
         typer.echo("")
         print_table(_OBSTACLES, [(o.reason.value, str(o.count), example(o)) for o in answer.obstacles])
@@ -128,11 +128,11 @@ def _print(answer: "Prospect", parameters: "Parameters", *, wide: bool) -> None:
 
 
 def example(obstacle: "Obstacle") -> str:
-    """Return what an obstacle is like on the node where it is smallest, or the names of a few nodes."""
+    """Describe an obstacle on the node closest to fitting, or name a few nodes."""
     return obstacle.lacking or ", ".join(obstacle.nodes)
 
 
-def _headline(answer: "Prospect", parameters: "Parameters") -> str:
+def _headline(answer: "Estimate", parameters: "Parameters") -> str:
     from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
 
     nominal = answer.requirements.nominal
@@ -140,12 +140,12 @@ def _headline(answer: "Prospect", parameters: "Parameters") -> str:
     k = "all" if parameters.sample_size is None else parameters.sample_size
     return (
         f"{answer.forecast.fit} of {answer.forecast.asked} fit (cpu {format_cpu(nominal.cpu_millicores)}, memory "
-        f"{format_bytes(nominal.memory_bytes)}{selector}; {parameters.view.value} view, K={k}, "
+        f"{format_bytes(nominal.memory_bytes)}{selector}; {parameters.view.value} mode, K={k}, "
         f"R={parameters.overcommit_percent}%)"
     )
 
 
-def _document(answer: "Prospect") -> dict[str, Any]:
+def _document(answer: "Estimate") -> dict[str, Any]:
     from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
 
     found, nominal = answer.forecast, answer.requirements.nominal
@@ -164,7 +164,7 @@ def _document(answer: "Prospect") -> dict[str, Any]:
 
 
 def obstacle_entry(obstacle: "Obstacle") -> dict[str, Any]:
-    """Return an obstacle as JSON has it."""
+    """Return an obstacle as a JSON object."""
     return {
         "reason": obstacle.reason.value,
         "count": obstacle.count,

@@ -1,1 +1,1 @@
-"""Test beds: a real control plane on this machine."""
+"""Local and kind clusters: a real control plane on this machine."""

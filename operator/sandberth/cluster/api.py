@@ -1,4 +1,4 @@
-"""Requests to a bed's API server, by the standard library alone."""
+"""Requests to a cluster's API server, using only the standard library."""
 
 import http.client
 import json
@@ -8,11 +8,11 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import urlsplit
 
-from sandberth.cluster.errors import BedApiError, BedUnreachableError
+from sandberth.cluster.errors import ClusterApiError, ClusterUnreachableError
 from sandberth.kube.tls import client_context
 
 
-class BedApi:
+class ClusterApi:
     """One connection with the administrator's certificate, opened on first use; not for several threads."""
 
     def __init__(self, server: str, ca_file: Path, certificate: Path, key: Path, timeout_seconds: float = 30) -> None:
@@ -32,15 +32,18 @@ class BedApi:
         self._connection.close()
 
     def get(self, path: str) -> Any:
-        """Return the object, or the text where the answer is none. Raises BedApiError, BedUnreachableError."""
+        """Return the object, or the text if it is not JSON. Raises ClusterApiError, ClusterUnreachableError."""
         return self.request("GET", path)
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
-        """Create an object and return it as stored. Raises BedApiError, BedUnreachableError."""
+        """Create an object and return it as stored. Raises ClusterApiError, ClusterUnreachableError."""
         return self.request("POST", path, body)
 
     def request(self, method: str, path: str, body: dict[str, Any] | None = None) -> Any:
-        """Return the decoded answer. Raises BedApiError when refused, BedUnreachableError when there is none."""
+        """Return the decoded response.
+
+        Raises ClusterApiError if rejected, ClusterUnreachableError without a response.
+        """
         content = None if body is None else json.dumps(body)
         try:
             self._connection.request(method, path, content, {"Content-Type": "application/json"})
@@ -48,11 +51,11 @@ class BedApi:
             text = answer.read().decode(errors="replace")
         except (OSError, http.client.HTTPException) as error:
             self._connection.close()
-            raise BedUnreachableError(f"{method} {path}: {error}") from error
+            raise ClusterUnreachableError(f"{method} {path}: {error}") from error
         value: Any = text
         with suppress(ValueError):
             value = json.loads(text)
         if answer.status >= 400:
             message = value.get("message", "") if isinstance(value, dict) else text.strip()
-            raise BedApiError(method, path, answer.status, " ".join(message.split()))
+            raise ClusterApiError(method, path, answer.status, " ".join(message.split()))
         return value

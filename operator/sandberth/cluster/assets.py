@@ -10,8 +10,8 @@ LOCAL_OVERLAY = "manifests/overlays/local"
 
 
 def assets_directory(places: tuple[Path, ...] = _PLACES) -> Path:
-    """Return the first folder that holds both `crds` and `manifests`. Raises ClusterError where none does."""
+    """Return the first folder that holds both `crds` and `manifests`. Raises ClusterError if none does."""
     for place in places:
         if (place / "crds").is_dir() and (place / "manifests").is_dir():
             return place
-    raise ClusterError(f"crds and manifests are in none of {', '.join(map(str, places))}; install sandberth anew")
+    raise ClusterError(f"crds and manifests are in none of {', '.join(map(str, places))}; reinstall sandberth")

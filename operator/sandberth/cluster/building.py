@@ -82,9 +82,9 @@ def kubernetes_version() -> str:
 
 
 def cache_key(module: Path) -> str:
-    """Return a name that changes with whatever changes a module's programs: its files, flags, architecture.
+    """Return a key that depends on a module's files, build flags and architecture.
 
-    The programs of other modules keep theirs: a new one, or a new version of one, builds no other again.
+    Each module has its own key, so adding or upgrading one does not rebuild the others.
     """
     digest = hashlib.sha256(platform.machine().encode())
     for file in sorted((module / "go.mod", module / "go.sum", *module.rglob("*.go"))):
@@ -96,14 +96,16 @@ def cache_key(module: Path) -> str:
 
 
 def check_platform(system: str, machine: str, kernel: str) -> None:
-    """Raise ClusterError where the programs would not run, saying what would."""
+    """Raise ClusterError, naming the requirement, if the programs cannot run on this machine."""
     if system != "linux":
-        raise ClusterError(f"the local bed runs on Linux only, this is {system}; use --provider kind")
+        raise ClusterError(f"the local cluster runs on Linux only, this is {system}; use --provider kind")
     if machine not in _ARCHITECTURES:
-        raise ClusterError(f"etcd does not support {machine}; the local bed needs one of {', '.join(_ARCHITECTURES)}")
+        raise ClusterError(
+            f"etcd does not support {machine}; the local cluster needs one of {', '.join(_ARCHITECTURES)}"
+        )
     version = tuple(int(number) for number in re.findall(r"\d+", kernel)[:2])
     if version < _OLDEST_KERNEL:
-        raise ClusterError(f"the local bed needs Linux 3.2 or later, this is {kernel}")
+        raise ClusterError(f"the local cluster needs Linux 3.2 or later, this is {kernel}")
 
 
 def _build_module(names: list[str], progress: Progress) -> None:
@@ -138,14 +140,14 @@ def _build(go: Path, name: str, directory: Path, progress: Progress) -> None:
                 progress.say(f"  {line}")
             advice = ": check the network, GOPROXY and HTTPS_PROXY" if _NO_NETWORK.search(said) else ""
             raise ClusterError(f"building {name} failed{advice}; the whole output is in {log}")
-        unfinished.rename(directory / name)  # atomic: a program is there as a whole or not at all
+        unfinished.rename(directory / name)  # atomic, so a partial program is never visible
         log.unlink()
     finally:
         unfinished.unlink(missing_ok=True)
 
 
 def _run_to_end(argv: list[str], directory: Path, output: int) -> int:
-    """Run a command and return its exit code; when we are interrupted, so are its compilers."""
+    """Run a command and return its exit code. An interrupt also stops its compilers."""
     process = subprocess.Popen(
         argv, cwd=directory, env=go_environment(), stdout=output, stderr=output, start_new_session=True
     )
@@ -165,7 +167,7 @@ def _kubernetes_version(module: Path) -> str | None:
 
 
 def _linker_flags(module: Path) -> str:
-    """Return what makes a program smaller, and Kubernetes' own know their version."""
+    """Return the flags that shrink a program and set the version of Kubernetes programs."""
     version = _kubernetes_version(module)
     if version is None:
         return "-s -w"

@@ -1,4 +1,4 @@
-"""How each program of a bed is called: folders, ports, credentials, arguments.
+"""How each program of a cluster is called: folders, ports, credentials, arguments.
 
 Everything listens on 127.0.0.1, etcd included, and asks for a certificate. Programs that need no listener have none.
 """
@@ -28,8 +28,8 @@ _CLIENTS = {
 
 
 @dataclass(frozen=True, slots=True)
-class BedFolder:
-    """The files of one bed, all below `directory`."""
+class ClusterFolder:
+    """The files of one cluster, all below `directory`."""
 
     directory: Path
 
@@ -50,22 +50,22 @@ class BedFolder:
 
     @property
     def logs(self) -> Path:
-        """One log a program, and the audit log."""
+        """One log per program, and the audit log."""
         return self.directory / "logs"
 
     @property
     def audit_log(self) -> Path:
-        """The writes of Sandberth's service accounts, one JSON object a line."""
+        """The writes of Sandberth's service accounts, one JSON object per line."""
         return self.logs / "audit.log"
 
     @property
     def programs(self) -> Path:
-        """Links to what the bed runs, wherever the cache keeps it."""
+        """Links to what the cluster runs, wherever the cache keeps it."""
         return self.directory / "programs"
 
     @property
     def kubectl(self) -> Path:
-        """The bed's kubectl, alone in its folder so that the folder can go on PATH."""
+        """The cluster's kubectl, alone in its folder so that the folder can go on PATH."""
         return self.directory / "bin" / "kubectl"
 
     def log(self, program: str) -> Path:
@@ -73,12 +73,12 @@ class BedFolder:
         return self.logs / f"{program}.log"
 
     def client_kubeconfig(self, client: str) -> Path:
-        """Return the kubeconfig of one of the bed's own clients."""
+        """Return the kubeconfig of one of the cluster's own clients."""
         return self.kubeconfig if client == "admin" else self.pki / f"{client}.kubeconfig"
 
 
-def write_certificates(folder: BedFolder) -> None:
-    """Write the bed's authority and what it issues. Needs `cryptography`."""
+def write_certificates(folder: ClusterFolder) -> None:
+    """Write the cluster's authority and what it issues. Needs `cryptography`."""
     from sandberth.cluster.pki import Authority, write_service_account_keys  # noqa: PLC0415  (an optional extra)
 
     authority = Authority(folder.pki)
@@ -90,7 +90,7 @@ def write_certificates(folder: BedFolder) -> None:
     write_service_account_keys(folder.pki)
 
 
-def write_client_configs(folder: BedFolder, server: str) -> None:
+def write_client_configs(folder: ClusterFolder, server: str) -> None:
     """Write the kubeconfigs of all clients, and the scheduler's own configuration."""
     for client in _CLIENTS:
         write_kubeconfig(
@@ -100,7 +100,7 @@ def write_client_configs(folder: BedFolder, server: str) -> None:
             user=client,
             credentials=client_credentials(folder.pki, client),
         )
-    # The default, 50 requests a second, would be what a burst measures.
+    # The default limit of 50 requests per second would be the bottleneck in a burst.
     connection = {"kubeconfig": str(folder.client_kubeconfig("kube-scheduler")), "qps": 5000, "burst": 10_000}
     _scheduler_config(folder).write_text(
         json.dumps(
@@ -114,7 +114,7 @@ def write_client_configs(folder: BedFolder, server: str) -> None:
     )
 
 
-def arguments(program: str, folder: BedFolder, ports: dict[str, int], *, audit: bool) -> list[str]:
+def arguments(program: str, folder: ClusterFolder, ports: dict[str, int], *, audit: bool) -> list[str]:
     """Return the arguments of one program of START_ORDER."""
     if program == "etcd":
         return _etcd(folder, ports)
@@ -131,7 +131,7 @@ def arguments(program: str, folder: BedFolder, ports: dict[str, int], *, audit: 
             f"--root-ca-file={folder.pki / 'ca.crt'}",
             "--leader-elect=false",
             f"--bind-address={LOOPBACK}",
-            "--secure-port=0",  # nobody asks it anything
+            "--secure-port=0",  # it has no clients
             "--kube-api-qps=500",
             "--kube-api-burst=1000",
         ]
@@ -144,12 +144,12 @@ def arguments(program: str, folder: BedFolder, ports: dict[str, int], *, audit: 
         f"--node-ip={LOOPBACK}",
         f"--cidr={_POD_RANGE}",  # one pool for all nodes, so no two pods share an address
         "--node-lease-duration-seconds=40",  # without leases every node flaps
-        "--server-address=",  # logs, exec and the like are not played
-        "--v=WARN",  # else two lines a pod
+        "--server-address=",  # logs, exec and the like are not simulated
+        "--v=WARN",  # else two lines per pod
     ]
 
 
-def _etcd(folder: BedFolder, ports: dict[str, int]) -> list[str]:
+def _etcd(folder: ClusterFolder, ports: dict[str, int]) -> list[str]:
     client = f"https://{LOOPBACK}:{ports['etcd']}"
     peer = f"https://{LOOPBACK}:{ports['etcd-peer']}"
     pki = folder.pki
@@ -169,19 +169,19 @@ def _etcd(folder: BedFolder, ports: dict[str, int]) -> list[str]:
         f"--peer-key-file={pki / 'etcd.key'}",
         f"--peer-trusted-ca-file={pki / 'ca.crt'}",
         "--peer-client-cert-auth=true",
-        "--unsafe-no-fsync=true",  # safe when the program dies, lost when the machine does: a bed is no archive
+        "--unsafe-no-fsync=true",  # a machine crash may lose data, which is fine for a test cluster
         "--snapshot-count=50000",
         f"--quota-backend-bytes={8 * 2**30}",
         "--log-level=warn",
     ]
 
 
-def _kube_apiserver(folder: BedFolder, ports: dict[str, int], *, audit: bool) -> list[str]:
+def _kube_apiserver(folder: ClusterFolder, ports: dict[str, int], *, audit: bool) -> list[str]:
     pki = folder.pki
     flags = [
         f"--bind-address={LOOPBACK}",
         f"--advertise-address={LOOPBACK}",
-        "--endpoint-reconciler-type=none",  # an Endpoints object refuses loopback addresses
+        "--endpoint-reconciler-type=none",  # an Endpoints object rejects loopback addresses
         f"--secure-port={ports['kube-apiserver']}",
         f"--tls-cert-file={pki / 'kube-apiserver.crt'}",
         f"--tls-private-key-file={pki / 'kube-apiserver.key'}",
@@ -207,5 +207,5 @@ def _kube_apiserver(folder: BedFolder, ports: dict[str, int], *, audit: bool) ->
     return flags
 
 
-def _scheduler_config(folder: BedFolder) -> Path:
+def _scheduler_config(folder: ClusterFolder) -> Path:
     return folder.pki / "kube-scheduler.json"

@@ -1,4 +1,4 @@
-"""How a run tells that it is alive: the bed's own progress display, and bars that count."""
+"""Progress display with counting bars."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -11,14 +11,14 @@ Advance = Callable[[int], None]  # takes how many are done by now
 
 
 class Display(Progress, Protocol):
-    """Where what takes long and can be counted reports to."""
+    """Receives the progress of long, countable work."""
 
     def count(self, label: str, total: int) -> AbstractContextManager[Advance]:
-        """Show how many of `total` are done, as the given function is told."""
+        """Show how many of `total` are done; the yielded function sets the count."""
 
 
 class QuietDisplay(QuietProgress):
-    """Says nothing: for tests."""
+    """Prints nothing: for tests."""
 
     @contextmanager
     def count(self, label: str, total: int) -> Iterator[Advance]:  # noqa: ARG002

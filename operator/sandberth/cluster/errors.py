@@ -1,4 +1,4 @@
-"""What can go wrong with a test bed."""
+"""Errors of local and kind clusters."""
 
 from pathlib import Path
 
@@ -6,11 +6,11 @@ from sandberth.core.errors import SandberthError
 
 
 class ClusterError(SandberthError):
-    """A bed could not do what was asked; the text is one line, for the user."""
+    """A cluster operation failed. The message is one line, for the user."""
 
 
 class ProgramFailedError(ClusterError):
-    """A program of the bed ended, or did not become ready in time."""
+    """A program of the cluster ended, or did not become ready in time."""
 
     def __init__(self, program: str, what: str, log: Path) -> None:
         super().__init__(f"{program} {what}; see {log}")
@@ -18,13 +18,13 @@ class ProgramFailedError(ClusterError):
         self.log = log
 
 
-class BedApiError(ClusterError):
-    """The bed's API server refused a request."""
+class ClusterApiError(ClusterError):
+    """The cluster's API server rejected a request."""
 
     def __init__(self, method: str, path: str, status: int, message: str) -> None:
         super().__init__(f"{method} {path}: {status} {message}")
         self.status = status
 
 
-class BedUnreachableError(ClusterError):
-    """The bed's API server did not answer."""
+class ClusterUnreachableError(ClusterError):
+    """The cluster's API server did not answer."""

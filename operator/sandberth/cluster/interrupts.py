@@ -1,4 +1,4 @@
-"""What Ctrl-C and a closed terminal end, and what they must not cut in half."""
+"""Handles Ctrl-C and a closed terminal, and protects cleanup from them."""
 
 import os
 import signal
@@ -10,13 +10,13 @@ from typing import Any
 
 
 def endings() -> list[signal.Signals]:
-    """Return the signals beside Ctrl-C that ask a command to end; below nohup a hang-up is none."""
+    """Return the signals other than Ctrl-C that end a command. Under nohup, SIGHUP is not one."""
     is_ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGTERM] if is_ignored else [signal.SIGTERM, signal.SIGHUP]
 
 
 def leave_terminal() -> None:
-    """Write no more to a terminal that is gone: that would fail, and with it what is being stopped."""
+    """Stop writing to a closed terminal, because a failed write would abort the cleanup."""
     for descriptor in (1, 2):
         with suppress(OSError):
             if stat.S_ISCHR(os.fstat(descriptor).st_mode):
@@ -25,8 +25,8 @@ def leave_terminal() -> None:
 
 @contextmanager
 def undisturbed() -> Iterator[None]:
-    """Finish what is being stopped: a second Ctrl-C would leave half of it running."""
-    if threading.current_thread() is not threading.main_thread():  # signals interrupt that one alone
+    """Protect cleanup from a second Ctrl-C, which would leave processes running."""
+    if threading.current_thread() is not threading.main_thread():  # only the main thread gets signals
         yield
         return
     previous: dict[signal.Signals, Any] = {

@@ -1,7 +1,7 @@
-"""The local bed: a real control plane on this machine, with nodes and kubelets played by kwok.
+"""The local cluster: a real control plane on this machine, with nodes and kubelets simulated by kwok.
 
-A bed lives in a folder of the user's cache and outlives the command that starts it. Pods do not run: see `stages.yaml`
-for what happens to them instead. kwok does not enforce a node's capacity.
+A cluster lives in a folder of the user's cache and outlives the command that starts it. Pods do not run: see
+`stages.yaml` for what happens to them instead. kwok does not enforce a node's capacity.
 """
 
 import shutil
@@ -11,27 +11,27 @@ from pathlib import Path
 from typing import Any, Self
 
 from sandberth.cluster import processes
-from sandberth.cluster.api import BedApi
-from sandberth.cluster.controlplane import BedFolder, write_certificates
+from sandberth.cluster.api import ClusterApi
+from sandberth.cluster.controlplane import ClusterFolder, write_certificates
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.interrupts import undisturbed
 from sandberth.cluster.kubeconfig import write_kubeconfig
 from sandberth.cluster.nodes import NodeSize, is_usable, node_object, wait_until_usable
-from sandberth.cluster.places import KIND_STATE_FILE, bed_directory, locked
+from sandberth.cluster.places import KIND_STATE_FILE, cluster_directory, locked
 from sandberth.cluster.ports import LOOPBACK
 from sandberth.cluster.programs import ensure_programs
 from sandberth.cluster.progress import Progress, QuietProgress
 from sandberth.cluster.running import READY_SECONDS, RunningPrograms, programs_of
 from sandberth.cluster.shell import shell_lines
-from sandberth.cluster.state import BedOptions, BedState
+from sandberth.cluster.state import ClusterOptions, ClusterState
 
 
 class LocalCluster:
-    """One bed: use `up` or `find` to get it."""
+    """One cluster: use `up` or `find` to get it."""
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._folder = BedFolder(bed_directory(name))
+        self._folder = ClusterFolder(cluster_directory(name))
 
     @classmethod
     def up(
@@ -47,49 +47,49 @@ class LocalCluster:
         new: bool = False,
         progress: Progress | None = None,
     ) -> Self:
-        """Return a bed whose nodes are Ready, built and started where needed.
+        """Return a cluster with Ready nodes, building and starting it if needed.
 
-        A bed of this name is reused as it is; `progress` is told where it differs from what was asked. Programs that
-        have stopped are started; where that does not help, what is left of the bed is cleaned away first. With `new` a
-        bed that is there is refused. Raises ClusterError; then nothing is left running, and the logs stay.
+        An existing cluster of this name is reused, and differing options are reported to `progress`. Stopped programs
+        are started. If that fails, the cluster is recreated. With `new`, an existing cluster is an error. Raises
+        ClusterError, leaving only the logs.
         """
-        options = BedOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
+        options = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
         progress = progress or QuietProgress()
-        bed = cls(name)
-        bed._refuse_kind()
-        with locked(bed.lock):
-            if new and bed.exists():  # logs alone are no bed
+        cluster = cls(name)
+        cluster._reject_kind()
+        with locked(cluster.lock):
+            if new and cluster.exists():  # a folder with only logs does not count
                 raise ClusterError(
-                    f"there is a bed {name} already; name another one, or take it down with: "
-                    f"sandberth cluster down --name {name}"
+                    f"cluster {name} already exists; choose another name, or take it down with: sandberth cluster "
+                    f"down --name {name}"
                 )
-            if bed._is_revived(progress):
-                bed._tell_reuse(options, progress)
-                return bed
-            if bed.directory.exists():
-                progress.say(f"removing what is left of bed {name}")
-                bed._remove()
-            bed._create(options, progress)
-        return bed
+            if cluster._is_revived(progress):
+                cluster._report_reuse(options, progress)
+                return cluster
+            if cluster.directory.exists():
+                progress.say(f"removing what is left of cluster {name}")
+                cluster._remove()
+            cluster._create(options, progress)
+        return cluster
 
     @classmethod
     def find(cls, name: str = "default") -> Self | None:
-        """Return the bed of this name, healthy or not; None when `up` has not made one."""
-        bed = cls(name)
-        return bed if bed.exists() else None
+        """Return the cluster of this name, healthy or not; None when `up` has not created one."""
+        cluster = cls(name)
+        return cluster if cluster.exists() else None
 
     def exists(self) -> bool:
-        """Tell whether `up` has made this bed."""
+        """Return whether `up` has created this cluster."""
         return self._state() is not None
 
     @property
     def start_command(self) -> str:
-        """How to start this bed."""
+        """How to start this cluster."""
         return f"sandberth cluster up --name {self.name}"
 
     @property
     def directory(self) -> Path:
-        """The bed's folder."""
+        """The cluster's folder."""
         return self._folder.directory
 
     @property
@@ -109,7 +109,7 @@ class LocalCluster:
 
     @property
     def audit_log(self) -> Path:
-        """The writes of Sandberth's service accounts, one audit event as JSON a line."""
+        """The writes of Sandberth's service accounts, one audit event as JSON per line."""
         return self._folder.audit_log
 
     @property
@@ -118,8 +118,8 @@ class LocalCluster:
         return RunningPrograms(self._folder, self._known_state()).server
 
     @property
-    def options(self) -> BedOptions:
-        """What the bed was made with."""
+    def options(self) -> ClusterOptions:
+        """The options that the cluster was created with."""
         return self._known_state().options
 
     @property
@@ -130,12 +130,12 @@ class LocalCluster:
         return {name: each.pid for name, each in known.items() if processes.is_running(each)}
 
     def is_complete(self) -> bool:
-        """Tell whether `up` got through with this bed; its programs may have stopped since."""
+        """Return whether `up` completed for this cluster; its programs may have stopped since."""
         state = self._state()
         return state is not None and state.complete
 
     def healthy(self) -> bool:
-        """Tell whether every program runs and the API server says that it is ready."""
+        """Return whether every program runs and the API server says that it is ready."""
         state = self._state()
         if state is None or not state.complete:
             return False
@@ -143,7 +143,7 @@ class LocalCluster:
         return running.all_run() and running.is_ready()
 
     def status(self) -> dict[str, Any]:
-        """Return the bed as plain values: `state` is up, degraded or down; `nodes` is None when nobody answers."""
+        """Return the cluster as plain values: `state` is up, degraded or down; `nodes` is None if unreachable."""
         state = self._state()
         if state is None:
             return {"name": self.name, "state": "down"}
@@ -169,22 +169,22 @@ class LocalCluster:
         }
 
     def down(self, *, keep_logs: bool = False) -> None:
-        """Stop the programs and remove the bed's folder, or all of it but the logs. Twice is fine.
+        """Stop the programs and remove the cluster's folder, or all of it but the logs. Idempotent.
 
-        Raises ClusterError for a kind bed, whose containers would go on without their folder.
+        Raises ClusterError for a kind cluster, whose containers would go on without their folder.
         """
-        self._refuse_kind()
+        self._reject_kind()
         if self.directory.exists():
             with locked(self.lock):
                 self._remove(keep_logs=keep_logs)
                 self.lock.unlink()
 
     def stop_program(self, name: str, *, crash: bool = False) -> None:
-        """Stop one program until `start_program`: in good order, or as if it crashed."""
+        """Stop one program until `start_program`: gracefully, or as if it crashed."""
         RunningPrograms(self._folder, self._known_state()).stop(name, crash=crash)
 
     def start_program(self, name: str) -> None:
-        """Start a stopped program with the same port and data; return when it answers (etcd, kube-apiserver)."""
+        """Start a stopped program with the same port and data; return when it responds (etcd, kube-apiserver)."""
         RunningPrograms(self._folder, self._known_state()).restart(name)
 
     def add_node(
@@ -198,25 +198,25 @@ class LocalCluster:
         taints: Sequence[Mapping[str, str]] = (),
         extended: Mapping[str, str] | None = None,
     ) -> None:
-        """Create a node and return when it is Ready. Raises BedApiError, with status 409 if the name is taken."""
+        """Create a node and return when it is Ready. Raises ClusterApiError, with status 409 if the name is taken."""
         self._add_nodes([node_object(name, NodeSize(cpu, memory, pods), labels, taints, extended)])
 
-    def api(self) -> BedApi:
+    def api(self) -> ClusterApi:
         """Return a connection as the administrator, to be closed by `with`."""
         return RunningPrograms(self._folder, self._known_state()).api()
 
     def environment(self, path: str, commands: Path) -> list[str]:
-        """Return the shell lines that point kubectl at this bed; `path` is the present PATH."""
+        """Return the shell lines that point kubectl at this cluster; `path` is the present PATH."""
         return shell_lines(self.kubeconfig, self.kubectl.parent, path, commands)
 
-    # How a bed comes to be.
+    # Creation.
 
-    def _create(self, options: BedOptions, progress: Progress) -> None:
-        """Make everything; on any failure, Ctrl-C included, stop it again and keep the logs."""
+    def _create(self, options: ClusterOptions, progress: Progress) -> None:
+        """Create everything; on any failure, Ctrl-C included, stop it again and keep the logs."""
         programs = ensure_programs((*programs_of(options), "kubectl"), progress)
         self._folder.logs.mkdir(parents=True, mode=0o700)
         self.directory.chmod(0o700)
-        state = BedState(options, str(self._folder.programs))
+        state = ClusterState(options, str(self._folder.programs))
         state.write(self._folder.state)
         try:
             write_certificates(self._folder)
@@ -225,7 +225,7 @@ class LocalCluster:
                 (self._folder.programs / name).symlink_to(program)
             self.kubectl.parent.mkdir()
             self.kubectl.symlink_to(programs["kubectl"])
-            with progress.step(f"starting the control plane of bed {self.name}"):
+            with progress.step(f"starting the control plane of cluster {self.name}"):
                 RunningPrograms(self._folder, state).start_all()
             if options.nodes:
                 with progress.step(f"adding {options.nodes} nodes"):
@@ -246,16 +246,16 @@ class LocalCluster:
             names = [node["metadata"]["name"] for node in nodes]
             wait_until_usable(api, names, READY_SECONDS, running.check)
 
-    # How it comes back, how it goes, and what it knows.
+    # Restart, removal and state.
 
     def _is_revived(self, progress: Progress) -> bool:
-        """Tell whether the bed is healthy, perhaps after its stopped programs were started."""
+        """Return whether the cluster is healthy, perhaps after its stopped programs were started."""
         if not self.is_complete():
             return False
         if self.healthy():
             return True
         try:
-            with progress.step(f"starting what has stopped of bed {self.name}"):
+            with progress.step(f"starting the stopped programs of cluster {self.name}"):
                 for program in programs_of(self.options):
                     self.start_program(program)
         except (ClusterError, OSError):  # OSError: the programs themselves are gone
@@ -275,15 +275,15 @@ class LocalCluster:
             elif entry.is_file():
                 entry.unlink()
 
-    def _refuse_kind(self) -> None:
+    def _reject_kind(self) -> None:
         if (self.directory / KIND_STATE_FILE).exists():
-            raise ClusterError(f"{self.name} is a kind bed; take it down first, or choose another name")
+            raise ClusterError(f"{self.name} is a kind cluster; take it down first, or choose another name")
 
-    def _tell_reuse(self, options: BedOptions, progress: Progress) -> None:
-        progress.say(f"bed {self.name} is up already")
+    def _report_reuse(self, options: ClusterOptions, progress: Progress) -> None:
+        progress.say(f"cluster {self.name} is already up")
         differences = self.options.differences(options)
         if differences:
-            progress.say(f"it is not what was asked for: {'; '.join(differences)}; run down first to change it")
+            progress.say(f"its options differ: {'; '.join(differences)}; run down first to change it")
 
     def _program_status(self, name: str, process: processes.Process | None) -> dict[str, Any]:
         running = process is not None and processes.is_running(process)
@@ -295,27 +295,27 @@ class LocalCluster:
             "log": str(self._folder.log(name)),
         }
 
-    def _state(self) -> BedState | None:
-        return BedState.read(self._folder.state)
+    def _state(self) -> ClusterState | None:
+        return ClusterState.read(self._folder.state)
 
-    def _known_state(self) -> BedState:
+    def _known_state(self) -> ClusterState:
         state = self._state()
         if state is None:
-            raise ClusterError(f"there is no bed {self.name}; start it with: {self.start_command}")
+            raise ClusterError(f"there is no cluster {self.name}; start it with: {self.start_command}")
         return state
 
     @property
     def lock(self) -> Path:
-        """The file that keeps commands on this bed apart."""
+        """The lock file that serialises commands on this cluster."""
         return self.directory.with_name(f".{self.name}.lock")  # outside the folder, which `down` removes
 
 
-def _page(state: BedState) -> str | None:
+def _page(state: ClusterState) -> str | None:
     ports = (service.page_port for service in state.services.values() if processes.is_running(service.process))
     return next((f"http://{LOOPBACK}:{port}/" for port in ports if port), None)
 
 
-def _services_run(state: BedState) -> bool:
+def _services_run(state: ClusterState) -> bool:
     return all(processes.is_running(service.process) for service in state.services.values())
 
 
@@ -324,8 +324,8 @@ def service_account_kubeconfig(
 ) -> Path:
     """Write a kubeconfig that acts as this ServiceAccount, and return its path.
 
-    The token comes from the TokenRequest API and ends after `expiration_seconds`. Raises BedApiError, with status 404
-    when the account does not exist.
+    The token comes from the TokenRequest API and ends after `expiration_seconds`. Raises ClusterApiError, with status
+    404 when the account does not exist.
     """
     with cluster.api() as api:
         answer = api.post(

@@ -1,11 +1,11 @@
-"""The bed's nodes: objects in the shape that a kubelet registers, kept alive by kwok."""
+"""The cluster's nodes: objects in the shape that a kubelet registers, kept alive by kwok."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sandberth.cluster.api import BedApi
+from sandberth.cluster.api import ClusterApi
 from sandberth.cluster.errors import ClusterError
 
 NOT_READY_TAINT = "node.kubernetes.io/not-ready"
@@ -71,17 +71,17 @@ def node_object(
 
 
 def is_usable(node: Mapping[str, Any]) -> bool:
-    """Tell whether a Node is Ready and free of the taint that every fresh one carries for a while."""
+    """Return whether a Node is Ready and free of the taint that every fresh one carries for a while."""
     conditions = node.get("status", {}).get("conditions", [])
     ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
     taints = node.get("spec", {}).get("taints", [])
     return ready and all(taint["key"] != NOT_READY_TAINT for taint in taints)
 
 
-def wait_until_usable(api: BedApi, names: Sequence[str], timeout_seconds: float, check: Callable[[], None]) -> None:
+def wait_until_usable(api: ClusterApi, names: Sequence[str], timeout_seconds: float, check: Callable[[], None]) -> None:
     """Return when all named nodes are usable. Raises ClusterError after the timeout, counting the rest.
 
-    `check` raises when waiting has become pointless: a program of the bed ended.
+    `check` raises when waiting has become pointless: a program of the cluster ended.
     """
     deadline = time.monotonic() + timeout_seconds
     while True:

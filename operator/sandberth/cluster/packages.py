@@ -29,7 +29,7 @@ class Package:
 
     @property
     def directory(self) -> Path:
-        """Where the package is unpacked; the folder is there as a whole or not at all."""
+        """Where the package is unpacked; the folder appears atomically."""
         return programs_directory() / self.file.removesuffix(".conda").removesuffix(".tar.bz2")
 
 
@@ -57,12 +57,12 @@ PACKAGES = {
     "kubeadm": _NODE,
     "helm": _HELM,
 }
-# This etcd sends no progress notifications. With them missing, a watch that starts with a list never gets its end.
+# This etcd sends no progress notifications, so the initial list of a watch would never end.
 PACKAGE_FLAGS = {"kube-apiserver": ("--feature-gates=WatchList=false",)}
 
 
 def packages_fit() -> bool:
-    """Tell whether the packages run on this machine: they need an x86-64 Linux with glibc."""
+    """Return whether the packages run on this machine: they need an x86-64 Linux with glibc."""
     return sys.platform == "linux" and platform.machine() == "x86_64" and platform.libc_ver()[0] == "glibc"
 
 
@@ -72,7 +72,7 @@ def packaged(name: str) -> Path:
 
 
 def is_packaged(program: Path) -> bool:
-    """Tell whether a program, perhaps behind a link, comes from a package."""
+    """Return whether a program, perhaps behind a link, comes from a package."""
     return program.resolve() == packaged(program.name).resolve() if program.name in PACKAGES else False
 
 

@@ -1,4 +1,4 @@
-"""The certificates and keys of one bed. Needs the package `cryptography` (the extra `cluster`)."""
+"""The certificates and keys of one cluster. Needs the package `cryptography` (the extra `cluster`)."""
 
 import ipaddress
 from datetime import UTC, datetime, timedelta
@@ -12,7 +12,7 @@ try:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 except ImportError as error:
-    raise ClusterError("the local bed needs cryptography: pip install 'sandberth[cluster]'") from error
+    raise ClusterError("the local cluster needs cryptography: pip install 'sandberth[cluster]'") from error
 
 _VALID_FOR = timedelta(days=365)
 _CLOCK_SKEW = timedelta(hours=1)

@@ -1,4 +1,4 @@
-"""Where beds and programs live on disk, and the locks that keep concurrent commands apart."""
+"""Where clusters and programs live on disk, and the locks that serialise concurrent commands."""
 
 import fcntl
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from sandberth.cluster.errors import ClusterError
 
-KIND_STATE_FILE = "kind.json"  # its presence makes the folder of a bed that of a kind bed
+KIND_STATE_FILE = "kind.json"  # marks the folder of a kind cluster
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9]{0,38}[a-z0-9])?")
 
 
@@ -24,29 +24,29 @@ def programs_directory() -> Path:
     return cache_directory() / "programs"
 
 
-def beds_directory() -> Path:
-    """Return the folder that holds one folder a bed."""
+def clusters_directory() -> Path:
+    """Return the folder that holds one folder per cluster."""
     return cache_directory() / "clusters"
 
 
-def bed_directory(name: str) -> Path:
-    """Return the folder of one bed, whether or not it exists. Raises ClusterError for a name that is none."""
-    if not is_bed_name(name):
-        raise ClusterError(f"{name!r} is no name for a bed: use 1 to 40 of a-z, 0-9 and inner dashes")
-    return beds_directory() / name
+def cluster_directory(name: str) -> Path:
+    """Return the folder of one cluster, whether or not it exists. Raises ClusterError for an invalid name."""
+    if not is_cluster_name(name):
+        raise ClusterError(f"{name!r} is not a valid cluster name: use 1 to 40 of a-z, 0-9 and inner dashes")
+    return clusters_directory() / name
 
 
-def is_bed_name(name: str) -> bool:
-    """Tell whether the name is safe as a folder and in a kubeconfig."""
+def is_cluster_name(name: str) -> bool:
+    """Return whether the name is safe as a folder and in a kubeconfig."""
     return _NAME.fullmatch(name) is not None
 
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Hold the lock file at `path`, waiting for whoever has it; it goes with the process, also when that is killed."""
+    """Wait for the lock file at `path` and hold it. The lock is released even if the process is killed."""
     path.parent.mkdir(parents=True, exist_ok=True)
     while True:
-        with path.open("w") as file:  # not inheritable, so no program of a bed keeps the lock
+        with path.open("w") as file:  # not inheritable, so no program of a cluster keeps the lock
             fcntl.flock(file, fcntl.LOCK_EX)
             if _is_file_at(path, file.fileno()):  # its last holder may remove it, as `down` does
                 yield
@@ -54,7 +54,7 @@ def locked(path: Path) -> Iterator[None]:
 
 
 def is_locked(path: Path) -> bool:
-    """Tell whether somebody holds the lock now: good for a message, not for a decision."""
+    """Return whether the lock is held now. This is racy, so use it only for messages."""
     try:
         with path.open("r") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -27,7 +27,7 @@ def candidate_ports(ephemeral: tuple[int, int]) -> range:
 
 
 class HeldPorts:
-    """Ports that nobody else can bind until they are released, one name each."""
+    """Named ports, reserved until they are released."""
 
     def __init__(self, names: Iterable[str], avoid: Collection[int], rng: random.Random) -> None:
         self._sockets: dict[str, socket.socket] = {}
@@ -44,7 +44,7 @@ class HeldPorts:
             raise
 
     def release(self, *names: str) -> None:
-        """Let go of the named ports, or of all: their program starts now. Twice is fine."""
+        """Release the named ports, or all, just before their program starts. Idempotent."""
         for name in names or tuple(self._sockets):
             held = self._sockets.pop(name, None)
             if held is not None:
@@ -52,7 +52,7 @@ class HeldPorts:
 
 
 def accepts_connections(port: int) -> bool:
-    """Tell whether a program listens on this loopback port."""
+    """Return whether a program listens on this loopback port."""
     try:
         with socket.create_connection((LOOPBACK, port), timeout=1):
             return True

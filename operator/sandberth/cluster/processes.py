@@ -1,4 +1,4 @@
-"""Programs that outlive the command which started them, told apart from whoever got their PID later."""
+"""Manages processes that outlive the command that started them, and detects PID reuse."""
 
 import os
 import signal
@@ -35,18 +35,18 @@ def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Pro
         ],
         setsid=True,
     )
-    return Process(pid, _look_up(pid).birth)  # nobody has waited for it, so its /proc entry is there
+    return Process(pid, _look_up(pid).birth)  # not reaped yet, so its /proc entry exists
 
 
 def is_running(process: Process) -> bool:
-    """Tell whether this very process lives: a zombie does not, nor does a later owner of its PID."""
+    """Return whether this process is alive; False for a zombie or a reused PID."""
     found = _look_up(process.pid)
     if found.birth != process.birth:
         return False
     if found.state == "Z":
         if found.threads > 1:
             return True  # killed, but its other threads have yet to go: they still hold its port
-        with suppress(ChildProcessError):  # not our child: its parent takes it away
+        with suppress(ChildProcessError):  # not our child: its parent reaps it
             os.waitpid(process.pid, os.WNOHANG)
         return False
     return True
@@ -75,7 +75,7 @@ def resident_bytes(process: Process) -> int:
 
 
 def _inheritable_descriptors() -> list[int]:
-    """Return what a caller's shell left open to us: a pipe held by a bed would keep its reader waiting."""
+    """Return the inherited descriptors: a pipe held by a cluster would keep its reader waiting."""
     inheritable = []
     for entry in os.listdir("/proc/self/fd"):  # noqa: PTH208  (numbers, not paths)
         with suppress(OSError):  # the descriptor of the listing itself is closed by now

@@ -1,4 +1,4 @@
-"""How a long step tells the user that it is still alive."""
+"""Progress output for long steps."""
 
 import importlib.util
 import sys
@@ -10,17 +10,17 @@ from typing import Protocol, TextIO
 
 
 class Progress(Protocol):
-    """Where `up` reports to."""
+    """Receives the progress of `up`."""
 
     def say(self, line: str) -> None:
-        """Tell one fact."""
+        """Print a message."""
 
     def step(self, label: str) -> AbstractContextManager[None]:
-        """Show that `label` is under way for as long as the context lasts."""
+        """Show that `label` is in progress for as long as the context lasts."""
 
 
 class QuietProgress:
-    """Says nothing: for tests and other callers."""
+    """Prints nothing: for tests and other callers."""
 
     def say(self, line: str) -> None:
         """Drop the line."""

@@ -1,11 +1,11 @@
-"""Which nodes of a bed Sandberth does not show yet."""
+"""Finds the nodes that Sandberth has not reported yet."""
 
-from sandberth.cluster.api import BedApi
+from sandberth.cluster.api import ClusterApi
 from sandberth.kube import names
 
 
-def unreported_nodes(api: BedApi) -> list[str]:
-    """Return the Nodes that lack the operator's view or a report; one of an earlier node of the name does not count."""
+def unreported_nodes(api: ClusterApi) -> list[str]:
+    """Return the Nodes without an operator status or a report. Reports of a replaced Node do not count."""
     nodes = api.get("/api/v1/nodes")["items"]
     found = api.get(f"/apis/{names.API_VERSION}/{names.NODECAPACITIES}")["items"]
     statuses = [each.get("status", {}) for each in found]

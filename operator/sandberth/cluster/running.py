@@ -1,4 +1,4 @@
-"""The programs of one bed as they run: started in order, watched while they start, stopped in reverse."""
+"""The programs of one cluster as they run: started in order, watched while they start, stopped in reverse."""
 
 import random
 import shutil
@@ -7,30 +7,30 @@ from collections.abc import Callable
 from pathlib import Path
 
 from sandberth.cluster import processes
-from sandberth.cluster.api import BedApi
-from sandberth.cluster.controlplane import PORT_NAMES, START_ORDER, BedFolder, arguments, write_client_configs
-from sandberth.cluster.errors import BedApiError, BedUnreachableError, ClusterError, ProgramFailedError
+from sandberth.cluster.api import ClusterApi
+from sandberth.cluster.controlplane import PORT_NAMES, START_ORDER, ClusterFolder, arguments, write_client_configs
+from sandberth.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
 from sandberth.cluster.packages import PACKAGE_FLAGS, is_packaged
-from sandberth.cluster.places import beds_directory
+from sandberth.cluster.places import clusters_directory
 from sandberth.cluster.ports import LOOPBACK, HeldPorts, accepts_connections
-from sandberth.cluster.state import BedOptions, BedState
+from sandberth.cluster.state import ClusterOptions, ClusterState
 
 READY_SECONDS = 120.0
 _POLL_SECONDS = 0.1
-_ANSWER_SECONDS = 3.0  # short: what holds our port may accept and say nothing
+_ANSWER_SECONDS = 3.0  # short, because another process on our port may never respond
 _PORT_ATTEMPTS = 5
 _ADDRESS_IN_USE = "address already in use"
 
 
-def programs_of(options: BedOptions) -> list[str]:
-    """Return the programs that run in such a bed, in the order of their start."""
+def programs_of(options: ClusterOptions) -> list[str]:
+    """Return the programs that run in such a cluster, in the order of their start."""
     return [name for name in START_ORDER if options.scheduler or name != "kube-scheduler"]
 
 
 class RunningPrograms:
-    """What runs in one bed; every start is in the state file before anything else happens."""
+    """What runs in one cluster; every start is in the state file before anything else happens."""
 
-    def __init__(self, folder: BedFolder, state: BedState) -> None:
+    def __init__(self, folder: ClusterFolder, state: ClusterState) -> None:
         self._folder = folder
         self.state = state
 
@@ -39,10 +39,10 @@ class RunningPrograms:
         """The API server's URL."""
         return f"https://{LOOPBACK}:{self.state.ports['kube-apiserver']}"
 
-    def api(self, timeout_seconds: float = 30.0) -> BedApi:
+    def api(self, timeout_seconds: float = 30.0) -> ClusterApi:
         """Return a connection as the administrator, to be closed by `with`."""
         pki = self._folder.pki
-        return BedApi(self.server, pki / "ca.crt", pki / "admin.crt", pki / "admin.key", timeout_seconds)
+        return ClusterApi(self.server, pki / "ca.crt", pki / "admin.crt", pki / "admin.key", timeout_seconds)
 
     def start_all(self) -> None:
         """Choose ports and start everything; return when the API server is ready and the controllers work."""
@@ -53,7 +53,7 @@ class RunningPrograms:
             except ProgramFailedError as error:
                 if attempt == _PORT_ATTEMPTS or _ADDRESS_IN_USE not in error.log.read_text(errors="replace"):
                     raise
-                self.stop_all()  # somebody took a port between our release and the program's bind
+                self.stop_all()  # another process took a port between our release and the program's bind
                 error.log.unlink()
                 shutil.rmtree(self._folder.directory / "etcd", ignore_errors=True)
         for name in programs_of(self.state.options):
@@ -72,7 +72,7 @@ class RunningPrograms:
             processes.stop(process)
 
     def stop(self, name: str, *, crash: bool) -> None:
-        """Stop one program; its port stays its own."""
+        """Stop one program; its port stays assigned."""
         process = self._process(name)
         if crash:
             processes.kill(process)
@@ -80,7 +80,7 @@ class RunningPrograms:
             processes.stop(process)
 
     def restart(self, name: str) -> None:
-        """Start a stopped program as it was; return when it answers, if it is one that answers."""
+        """Restart a stopped program with the same arguments. If it is a server, wait until it responds."""
         if not processes.is_running(self._process(name)):
             self._start(name)
         self._wait_until_it_answers(name)
@@ -92,16 +92,16 @@ class RunningPrograms:
                 raise ProgramFailedError(name, "is not running", self._folder.log(name))
 
     def all_run(self) -> bool:
-        """Tell whether every program that belongs to the bed runs."""
+        """Return whether every program that belongs to the cluster runs."""
         known = self.state.processes
         return all(name in known and processes.is_running(known[name]) for name in programs_of(self.state.options))
 
     def is_ready(self) -> bool:
-        """Tell whether the API server says that it is ready."""
+        """Return whether the API server says that it is ready."""
         return "kube-apiserver" in self.state.ports and self._is_there("/readyz")
 
     def _start_servers(self) -> None:
-        held = HeldPorts(PORT_NAMES, ports_of_all_beds(), random.Random())
+        held = HeldPorts(PORT_NAMES, ports_of_all_clusters(), random.Random())
         try:
             self.state.ports = held.numbers
             self.state.write(self._folder.state)
@@ -132,7 +132,7 @@ class RunningPrograms:
     def _wait(self, name: str, ready: Callable[[], bool]) -> None:
         deadline = time.monotonic() + READY_SECONDS
         while True:
-            # The program first: what answers on the port of one that has ended is somebody else.
+            # Check the process first: after it has exited, another one may respond on its port.
             if not processes.is_running(self.state.processes[name]):
                 raise ProgramFailedError(name, "ended while starting", self._folder.log(name))
             if ready():
@@ -144,19 +144,19 @@ class RunningPrograms:
     def _process(self, name: str) -> processes.Process:
         process = self.state.processes.get(name)
         if process is None:
-            raise ClusterError(f"the bed has no program {name}, only {', '.join(self.state.processes)}")
+            raise ClusterError(f"the cluster has no program {name}, only {', '.join(self.state.processes)}")
         return process
 
     def _is_there(self, path: str) -> bool:
         try:
             with self.api(_ANSWER_SECONDS) as api:
                 api.get(path)
-        except (BedApiError, BedUnreachableError, OSError):  # OSError: not even its certificates are there
+        except (ClusterApiError, ClusterUnreachableError, OSError):  # OSError: the certificates are missing
             return False
         return True
 
 
-def ports_of_all_beds() -> set[int]:
-    """Return the ports that beds own, also while their programs are stopped for a test."""
-    states = map(BedState.read, beds_directory().glob("*/state.json"))
+def ports_of_all_clusters() -> set[int]:
+    """Return the ports that clusters own, also while their programs are stopped for a test."""
+    states = map(ClusterState.read, clusters_directory().glob("*/state.json"))
     return {port for state in states if state is not None for port in state.used_ports}

@@ -1,8 +1,8 @@
-"""Sandberth in a bed: its objects installed, and operator and reporter as processes of this machine.
+"""Installs Sandberth in a local cluster and runs the operator and the reporter as local processes.
 
-Both act as their own service accounts with the shipped roles, outlive the command that starts them, and end with the
-bed. Nobody starts them again when they die: `status` says "stopped", and another `up` starts them. Their tokens last
-as long as the bed's certificates, a year; after that the API server refuses them (401), and the bed is to be made anew.
+Both use their own service accounts with the shipped roles. They outlive the command and stop with the cluster. If one
+dies, `status` shows "stopped" until the next `up`. Their tokens and the cluster's certificates expire after a year. The
+API server then returns 401, and the cluster must be recreated.
 """
 
 import json
@@ -17,16 +17,16 @@ from random import Random
 
 from sandberth.cluster import processes
 from sandberth.cluster.assets import LOCAL_OVERLAY, assets_directory
-from sandberth.cluster.controlplane import BedFolder
-from sandberth.cluster.errors import BedApiError, ClusterError, ProgramFailedError
+from sandberth.cluster.controlplane import ClusterFolder
+from sandberth.cluster.errors import ClusterApiError, ClusterError, ProgramFailedError
 from sandberth.cluster.kubectl import run_kubectl
 from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.cluster.places import locked
 from sandberth.cluster.ports import LOOPBACK, HeldPorts
 from sandberth.cluster.progress import Progress, QuietProgress
 from sandberth.cluster.reported import unreported_nodes
-from sandberth.cluster.running import ports_of_all_beds
-from sandberth.cluster.state import BedState, Service
+from sandberth.cluster.running import ports_of_all_clusters
+from sandberth.cluster.state import ClusterState, Service
 from sandberth.kube import names
 
 OPERATOR = "operator"
@@ -41,144 +41,148 @@ _PORT_ATTEMPTS = 3
 _ADDRESS_IN_USE = "address already in use"
 
 
-def start_all(bed: LocalCluster, *, interval: str, usage: str, progress: Progress | None = None) -> None:
-    """Install Sandberth and start what does not run of it; return when every node has been reported.
+def start_all(cluster: LocalCluster, *, interval: str, usage: str, progress: Progress | None = None) -> None:
+    """Install Sandberth and start its stopped services; return when every node has been reported.
 
     On any failure, Ctrl-C included, what was started here is stopped again. Raises ClusterError.
     """
     progress = progress or QuietProgress()
-    before = running(bed)
+    before = running(cluster)
     try:
         with progress.step("installing Sandberth"):
-            install(bed)
+            install(cluster)
         with progress.step("starting the operator and the reporter"):
-            start_operator(bed)
-            start_reporter(bed, interval=interval, usage=usage, progress=progress)
-            wait_until_reported(bed)
+            start_operator(cluster)
+            start_reporter(cluster, interval=interval, usage=usage, progress=progress)
+            wait_until_reported(cluster)
     except BaseException:
         for name in (REPORTER, OPERATOR):
             if name not in before:
-                stop(bed, name)
+                stop(cluster, name)
         raise
 
 
-def install(bed: LocalCluster) -> None:
+def install(cluster: LocalCluster) -> None:
     """Apply the CRDs, roles, policies and flags of the local overlay, and wait until the CRDs are served."""
-    run_kubectl(bed, "apply", "-k", str(assets_directory() / LOCAL_OVERLAY))
+    run_kubectl(cluster, "apply", "-k", str(assets_directory() / LOCAL_OVERLAY))
     plurals = (names.SANDBOXES, names.NODECAPACITIES)
     definitions = [f"customresourcedefinition/{plural}.{names.GROUP}" for plural in plurals]
-    run_kubectl(bed, "wait", "--for=condition=Established", "--timeout=30s", *definitions)
+    run_kubectl(cluster, "wait", "--for=condition=Established", "--timeout=30s", *definitions)
 
 
-def start_operator(bed: LocalCluster, *options: str) -> int:
+def start_operator(cluster: LocalCluster, *options: str) -> int:
     """Start `sandberth operator` unless it runs; return the port of its probes and metrics once it is ready.
 
-    It takes no part in an election: it is the only one here, and nobody starts it again where it loses a Lease.
+    Leader election is off: there is one replica, and nothing would restart it after a lost Lease.
     """
-    _start(bed, OPERATOR, ["--lease-duration", "0", *options])
-    return _wait_until_ready(bed, OPERATOR)
+    _start(cluster, OPERATOR, ["--lease-duration", "0", *options])
+    return _wait_until_ready(cluster, OPERATOR)
 
 
 def start_reporter(
-    bed: LocalCluster, *, interval: str = "20s", usage: str = "requests", progress: Progress | None = None
+    cluster: LocalCluster, *, interval: str = "20s", usage: str = "requests", progress: Progress | None = None
 ) -> int:
     """Start `sandberth reporter --source api` unless it runs; return the port of its probes once it is ready."""
     arguments = ["--source", "api", "--interval", interval, "--usage", usage]
-    service = _start(bed, REPORTER, arguments)
+    service = _start(cluster, REPORTER, arguments)
     if service.arguments != arguments and progress is not None:
         progress.say(f"the reporter runs with {' '.join(service.arguments)}; run down first to change it")
-    return _wait_until_ready(bed, REPORTER)
+    return _wait_until_ready(cluster, REPORTER)
 
 
-def running(bed: LocalCluster) -> set[str]:
+def running(cluster: LocalCluster) -> set[str]:
     """Return the names of the services that run."""
-    services = _state(bed).services.items()
+    services = _state(cluster).services.items()
     return {name for name, service in services if processes.is_running(service.process)}
 
 
-def stop(bed: LocalCluster, name: str) -> None:
-    """Stop a service in good order, if it runs."""
-    service = _state(bed).services.get(name)
+def stop(cluster: LocalCluster, name: str) -> None:
+    """Stop a service gracefully, if it runs."""
+    service = _state(cluster).services.get(name)
     if service is not None:
         processes.stop(service.process)
 
 
-def page_url(bed: LocalCluster) -> str:
-    """Return where the operator of a bed serves its page. Raises ClusterError where it does not."""
-    service = _service(bed, OPERATOR)
+def page_url(cluster: LocalCluster) -> str:
+    """Return the URL of the dashboard. Raises ClusterError if it is not served."""
+    service = _service(cluster, OPERATOR)
     if not processes.is_running(service.process):
-        raise ProgramFailedError(OPERATOR, "is not running", _log(bed, OPERATOR))
+        raise ProgramFailedError(OPERATOR, "is not running", _log(cluster, OPERATOR))
     if not service.page_port:
-        raise ClusterError(f"the operator of bed {bed.name} was started by an older version; take the bed down and up")
+        raise ClusterError(
+            f"the operator of cluster {cluster.name} was started by an older version; take the cluster down and up"
+        )
     return f"http://{LOOPBACK}:{service.page_port}/"
 
 
-def report_now(bed: LocalCluster) -> None:
-    """Have the reporter report all nodes at once; it returns before that is done. Raises ClusterError if it is dead."""
-    process = _service(bed, REPORTER).process
+def report_now(cluster: LocalCluster) -> None:
+    """Trigger a report of all nodes without waiting for it. Raises ClusterError if the reporter is not running."""
+    process = _service(cluster, REPORTER).process
     if not processes.is_running(process):
-        raise ProgramFailedError(REPORTER, "is not running", _log(bed, REPORTER))
+        raise ProgramFailedError(REPORTER, "is not running", _log(cluster, REPORTER))
     os.kill(process.pid, signal.SIGUSR1)
 
 
-def metrics(bed: LocalCluster, name: str = OPERATOR) -> str:
-    """Return what a service tells Prometheus. Raises ProgramFailedError where it does not answer."""
-    answer = _ask(_service(bed, name), "/metrics")
+def metrics(cluster: LocalCluster, name: str = OPERATOR) -> str:
+    """Return a service's metrics. Raises ProgramFailedError if it does not respond."""
+    answer = _ask(_service(cluster, name), "/metrics")
     if answer is None:
-        raise ProgramFailedError(name, "does not answer", _log(bed, name))
+        raise ProgramFailedError(name, "does not respond", _log(cluster, name))
     return answer[1]
 
 
-def set_flags(bed: LocalCluster, flags: Mapping[str, str]) -> None:
-    """Patch the ConfigMap, and return when the operator has the flags in force. Raises ClusterError."""
+def set_flags(cluster: LocalCluster, flags: Mapping[str, str]) -> None:
+    """Patch the ConfigMap, and return when the operator has applied the flags. Raises ClusterError."""
     patch = json.dumps({"data": dict(flags)})
-    run_kubectl(bed, "-n", names.NAMESPACE, "patch", "configmap", names.FLAGS_CONFIGMAP, "--type=merge", "-p", patch)
+    run_kubectl(
+        cluster, "-n", names.NAMESPACE, "patch", "configmap", names.FLAGS_CONFIGMAP, "--type=merge", "-p", patch
+    )
     wanted = {f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' for key, value in flags.items()}
-    if not _comes_true(lambda: wanted <= set(metrics(bed).splitlines())):
-        raise ClusterError(f"the operator has not taken over the flags after {_READY_SECONDS:.0f} s")
+    if not _comes_true(lambda: wanted <= set(metrics(cluster).splitlines())):
+        raise ClusterError(f"the operator has not applied the flags after {_READY_SECONDS:.0f} s")
 
 
-def wait_until_reported(bed: LocalCluster) -> None:
-    """Return when each Node has a NodeCapacity with a report of that very Node and a view. Raises ClusterError."""
-    with bed.api() as api:
+def wait_until_reported(cluster: LocalCluster) -> None:
+    """Wait until each current Node has a report and an operator status. Raises ClusterError."""
+    with cluster.api() as api:
 
         def check() -> bool:
             for name in (OPERATOR, REPORTER):
-                if not processes.is_running(_service(bed, name).process):
-                    raise ProgramFailedError(name, "ended", _log(bed, name))
+                if not processes.is_running(_service(cluster, name).process):
+                    raise ProgramFailedError(name, "ended", _log(cluster, name))
             return not unreported_nodes(api)
 
         if not _comes_true(check):
-            log = _log(bed, REPORTER)
+            log = _log(cluster, REPORTER)
             raise ProgramFailedError(REPORTER, f"has not reported {', '.join(unreported_nodes(api)[:3])}", log)
 
 
-def _start(bed: LocalCluster, name: str, arguments: list[str]) -> Service:
-    """Return the service as it runs now, started with these arguments if it did not."""
-    folder = BedFolder(bed.directory)
-    with locked(bed.lock):
-        known = _state(bed).services.get(name)
+def _start(cluster: LocalCluster, name: str, arguments: list[str]) -> Service:
+    """Return the running service, starting it with these arguments if needed."""
+    folder = ClusterFolder(cluster.directory)
+    with locked(cluster.lock):
+        known = _state(cluster).services.get(name)
         if known is not None and processes.is_running(known.process):
             return known
         access = folder.directory / f"{name}.kubeconfig"
         try:
-            service_account_kubeconfig(bed, names.NAMESPACE, _ACCOUNTS[name], access, TOKEN_SECONDS)
-        except BedApiError as error:
+            service_account_kubeconfig(cluster, names.NAMESPACE, _ACCOUNTS[name], access, TOKEN_SECONDS)
+        except ClusterApiError as error:
             if error.status == 404:
-                raise ClusterError(f"Sandberth is not installed in bed {bed.name}: {error}") from error
+                raise ClusterError(f"Sandberth is not installed in cluster {cluster.name}: {error}") from error
             raise
         for _ in range(_PORT_ATTEMPTS):
-            service = _spawn(bed, name, access, arguments)
-            if _answers(bed, name, service):
+            service = _spawn(cluster, name, access, arguments)
+            if _answers(cluster, name, service):
                 break
         return service
 
 
-def _spawn(bed: LocalCluster, name: str, access: Path, arguments: list[str]) -> Service:
-    folder, state = BedFolder(bed.directory), _state(bed)
-    held = HeldPorts([name, _PAGE] if name == OPERATOR else [name], ports_of_all_beds(), Random())
+def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str]) -> Service:
+    folder, state = ClusterFolder(cluster.directory), _state(cluster)
+    held = HeldPorts([name, _PAGE] if name == OPERATOR else [name], ports_of_all_clusters(), Random())
     port, page_port = held.numbers[name], held.numbers.get(_PAGE, 0)
-    # -P: a file in the folder of whoever calls us does not take the place of a module.
+    # -P keeps files in the working directory from shadowing modules.
     argv = [sys.executable, "-P", "-m", "sandberth", name, "--kubeconfig", str(access)]
     argv += ["--metrics-host", LOOPBACK, "--metrics-port", str(port), *arguments]
     if page_port:
@@ -193,9 +197,9 @@ def _spawn(bed: LocalCluster, name: str, access: Path, arguments: list[str]) -> 
     return service
 
 
-def _answers(bed: LocalCluster, name: str, service: Service) -> bool:
-    """Wait until the service answers probes: False when somebody took its port. Raises ProgramFailedError."""
-    log = _log(bed, name)
+def _answers(cluster: LocalCluster, name: str, service: Service) -> bool:
+    """Wait until the service responds to probes; False if its port is taken. Raises ProgramFailedError."""
+    log = _log(cluster, name)
 
     def ended_or_answers() -> bool:
         return not processes.is_running(service.process) or _ask(service, "/livez") is not None
@@ -206,12 +210,12 @@ def _answers(bed: LocalCluster, name: str, service: Service) -> bool:
             return False
         raise ProgramFailedError(name, "ended while starting", log)
     if not came_true:
-        raise ProgramFailedError(name, f"does not answer after {_READY_SECONDS:.0f} s", log)
+        raise ProgramFailedError(name, f"does not respond after {_READY_SECONDS:.0f} s", log)
     return True
 
 
-def _wait_until_ready(bed: LocalCluster, name: str) -> int:
-    service, log = _service(bed, name), _log(bed, name)
+def _wait_until_ready(cluster: LocalCluster, name: str) -> int:
+    service, log = _service(cluster, name), _log(cluster, name)
 
     def check() -> bool:
         if not processes.is_running(service.process):
@@ -225,7 +229,7 @@ def _wait_until_ready(bed: LocalCluster, name: str) -> int:
 
 
 def _ask(service: Service, path: str) -> tuple[int, str] | None:
-    """Return the code and the text of the answer, None when there is none; no proxy is asked."""
+    """Return the response's status and text, or None without a response. Uses no proxy."""
     connection = HTTPConnection(LOOPBACK, service.port, timeout=_ANSWER_SECONDS)
     try:
         connection.request("GET", path)
@@ -246,19 +250,23 @@ def _comes_true(claim: Callable[[], bool]) -> bool:
     return True
 
 
-def _state(bed: LocalCluster) -> BedState:
-    state = BedState.read(BedFolder(bed.directory).state)
+def _state(cluster: LocalCluster) -> ClusterState:
+    state = ClusterState.read(ClusterFolder(cluster.directory).state)
     if state is None:
-        raise ClusterError(f"there is no bed {bed.name}; start it with: sandberth cluster up --name {bed.name}")
+        raise ClusterError(
+            f"there is no cluster {cluster.name}; start it with: sandberth cluster up --name {cluster.name}"
+        )
     return state
 
 
-def _service(bed: LocalCluster, name: str) -> Service:
-    service = _state(bed).services.get(name)
+def _service(cluster: LocalCluster, name: str) -> Service:
+    service = _state(cluster).services.get(name)
     if service is None:
-        raise ClusterError(f"bed {bed.name} has no {name}; start it with: sandberth cluster up --name {bed.name}")
+        raise ClusterError(
+            f"cluster {cluster.name} has no {name}; start it with: sandberth cluster up --name {cluster.name}"
+        )
     return service
 
 
-def _log(bed: LocalCluster, name: str) -> Path:
-    return BedFolder(bed.directory).log(name)
+def _log(cluster: LocalCluster, name: str) -> Path:
+    return ClusterFolder(cluster.directory).log(name)

@@ -1,4 +1,4 @@
-"""The lines that point a user's shell at a bed."""
+"""The lines that point a user's shell at a cluster."""
 
 import shlex
 from pathlib import Path
@@ -7,8 +7,8 @@ from pathlib import Path
 def shell_lines(kubeconfig: Path, kubectl_folder: Path, path: str, commands: Path) -> list[str]:
     """Return what to `eval`; `path` is the present PATH.
 
-    The bed's kubectl comes first on PATH. The folder `commands`, where `sandberth` is, comes last: it may hold a whole
-    Python, which is not to take over.
+    The cluster's kubectl comes first on PATH. The folder `commands`, where `sandberth` is, comes last: it may hold a
+    whole Python, which must not shadow the user's.
     """
     lines = [f"export KUBECONFIG={shlex.quote(str(kubeconfig))}"]
     present = path.split(":")

@@ -1,4 +1,4 @@
-"""What a bed remembers between commands: its options, ports and processes."""
+"""The stored state of a local cluster: its options, ports and processes."""
 
 import json
 from dataclasses import asdict, dataclass, field
@@ -9,8 +9,8 @@ from sandberth.cluster.processes import Process
 
 
 @dataclass(frozen=True, slots=True)
-class BedOptions:
-    """What a bed was asked to be."""
+class ClusterOptions:
+    """The options of a local cluster."""
 
     nodes: int = 3
     node_cpu: str = "192"
@@ -19,17 +19,17 @@ class BedOptions:
     scheduler: bool = False
     audit: bool = True
 
-    def differences(self, asked: "BedOptions") -> list[str]:
-        """Return what `asked` wants otherwise, such as "nodes is 3, not 10"."""
+    def differences(self, asked: "ClusterOptions") -> list[str]:
+        """Return the differences from `asked`, such as "nodes is 3, not 10"."""
         mine, theirs = asdict(self), asdict(asked)
         return [f"{key} is {value}, not {theirs[key]}" for key, value in mine.items() if value != theirs[key]]
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """One of Sandberth's own programs in a bed: with what it was started, and where it answers probes.
+    """A Sandberth process in a local cluster, with its arguments and probe port.
 
-    `page_port` is that of the operator's page, 0 where there is none.
+    `page_port` is the dashboard's port, or 0.
     """
 
     process: Process
@@ -39,10 +39,10 @@ class Service:
 
 
 @dataclass(slots=True)
-class BedState:
-    """The state file; a bed is `complete` once `up` has got through."""
+class ClusterState:
+    """The state file; a cluster is `complete` once `up` has succeeded."""
 
-    options: BedOptions
+    options: ClusterOptions
     programs_directory: str
     complete: bool = False
     ports: dict[str, int] = field(default_factory=dict)
@@ -51,7 +51,7 @@ class BedState:
 
     @property
     def used_ports(self) -> set[int]:
-        """Return the ports that belong to the bed, also while a program is stopped."""
+        """Return the ports that belong to the cluster, also while a program is stopped."""
         of_services = {port for service in self.services.values() for port in (service.port, service.page_port) if port}
         return {*self.ports.values(), *of_services}
 
@@ -60,7 +60,7 @@ class BedState:
         """Return the stored state, None when there is none or it cannot be read (cut short by a full disk)."""
         try:
             stored = json.loads(path.read_text())
-            stored["options"] = BedOptions(**stored["options"])
+            stored["options"] = ClusterOptions(**stored["options"])
             stored["processes"] = {name: Process(**each) for name, each in stored["processes"].items()}
             services = stored.get("services", {}).items()  # absent in a file of an older version
             stored["services"] = {
@@ -71,7 +71,7 @@ class BedState:
             return None
 
     def write(self, path: Path) -> None:
-        """Store the state as a whole or not at all."""
+        """Store the state atomically."""
         unfinished = path.with_suffix(".new")
         unfinished.write_text(json.dumps(asdict(self), indent=1))
         unfinished.replace(path)

@@ -1,1 +1,1 @@
-"""The article's story on a real API server: the herd, and the two cures."""
+"""The article's benchmark on a real API server, in three accounting modes."""

@@ -35,7 +35,7 @@ def sandbox_manifest(number: int) -> dict[str, Any]:
 
 
 async def run_on_schedule(jobs: Sequence[Callable[[], Awaitable[object]]], rate: float, advance: Advance) -> float:
-    """Start job n at n / `rate` seconds, done or not the ones before it; return the worst delay of a start.
+    """Start job n at n / `rate` seconds, without waiting for earlier jobs. Return the longest start delay.
 
     Raises the first job's error, after cancelling the others.
     """
@@ -61,7 +61,7 @@ async def run_on_schedule(jobs: Sequence[Callable[[], Awaitable[object]]], rate:
 
 
 async def apply_all(client: Client, parameters: Parameters, advance: Advance) -> float:
-    """Create the Sandboxes; return by how many seconds the latest was late."""
+    """Create the Sandboxes; return the longest delay in seconds."""
 
     def job(number: int) -> Callable[[], Awaitable[object]]:
         return lambda: client.post(sandbox_path(NAMESPACE), sandbox_manifest(number))
@@ -83,14 +83,14 @@ async def wait_until_running(client: Client, count: int, advance: Advance) -> No
 
 
 async def count_all(client: Client) -> Tally:
-    """Return who runs where."""
+    """Count the Sandboxes on each node."""
     nodes = await listed(client, node_path())
     sandboxes = await listed(client, sandbox_path(NAMESPACE))
     return tally(nodes, sandboxes, await listed(client, pod_path()))
 
 
 async def delete_all(client: Client, advance: Advance) -> bool:
-    """Delete the Sandboxes; return whether they and their Pods are gone before we lost patience."""
+    """Delete the Sandboxes; return whether they and their Pods are gone before the timeout."""
     clock = asyncio.get_running_loop().time
     deadline = clock() + _GONE_SECONDS
     total = len(await listed(client, pod_path(NAMESPACE)))

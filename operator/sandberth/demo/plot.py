@@ -1,4 +1,4 @@
-"""The picture of a run: one panel a setting, one bar a node. Needs matplotlib, the extra `plot`."""
+"""The plot of a run: one panel per setting, one bar per node. Needs matplotlib, the extra `plot`."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -7,14 +7,14 @@ from typing import Any
 from sandberth.demo.parameters import Parameters
 from sandberth.demo.statistics import Outcome
 
-# Okabe and Ito's colours, told apart by every kind of colour vision.
+# The Okabe-Ito palette is colour-blind safe.
 _COLOURS = {"off": "#D55E00", "optimistic": "#0072B2", "reconciled": "#009E73"}
 _TITLES = {"off": "no accounting", "optimistic": "optimistic accounting", "reconciled": "ID reconciliation"}
 _INK, _FAINT = "#222222", "#777777"
 
 
 def save_plot(parameters: Parameters, outcomes: Sequence[Outcome], directory: Path, stem: str = "demo") -> list[Path]:
-    """Write the picture as PNG and SVG and return their paths. Raises ImportError without matplotlib."""
+    """Write the plot as PNG and SVG and return their paths. Raises ImportError without matplotlib."""
     from matplotlib import rc_context  # noqa: PLC0415
     from matplotlib.figure import Figure  # noqa: PLC0415
 

@@ -14,7 +14,7 @@ from sandberth.demo.statistics import Outcome
 
 
 def results(parameters: Parameters, outcomes: Sequence[Outcome], wrong: Sequence[str]) -> dict[str, Any]:
-    """Return what demo.json holds: `settings`, and how they came about."""
+    """Return what demo.json holds: `settings`, and the parameters of the run."""
     return {
         "settings": {outcome.setting: outcome.as_json() for outcome in outcomes},
         "nodes": list(outcomes[0].nodes) if outcomes else [],

@@ -1,4 +1,4 @@
-"""The demo's bed: nodes with something on them, Sandberth running, flags changed live, reports made when needed."""
+"""Sets up the demo's cluster with background Pods and Sandberth, and triggers reports."""
 
 import random
 import time
@@ -7,7 +7,7 @@ from typing import Any
 
 from sandberth.cluster import services
 from sandberth.cluster.display import Display
-from sandberth.cluster.errors import BedApiError, ClusterError
+from sandberth.cluster.errors import ClusterApiError, ClusterError
 from sandberth.cluster.local import LocalCluster
 from sandberth.core.quantity import format_cpu
 from sandberth.demo.burst import NAMESPACE
@@ -15,53 +15,53 @@ from sandberth.demo.parameters import Parameters
 from sandberth.kube import names
 
 FOREIGN_NAMESPACE = "demo-others"
-_PATIENCE_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 _POLL_SECONDS = 0.1
 _CAPACITIES = f"/apis/{names.API_VERSION}/{names.NODECAPACITIES}"
 
 
-def raise_stage(parameters: Parameters, display: Display) -> LocalCluster:
-    """Return a new bed on which a burst can begin. Raises ClusterError; what was started then is left to `down`."""
-    bed = LocalCluster.up(
+def start_cluster(parameters: Parameters, display: Display) -> LocalCluster:
+    """Return a new cluster ready for a burst. Raises ClusterError; the caller must then call `down`."""
+    cluster = LocalCluster.up(
         parameters.bed, nodes=parameters.nodes, node_cpu=parameters.node_cpu, audit=False, progress=display
     )
     with display.step("installing Sandberth, and one foreign pod on each node"):
-        services.install(bed)
+        services.install(cluster)
         for namespace in (NAMESPACE, FOREIGN_NAMESPACE):
-            _make_namespace(bed, namespace)
-        _make_foreign_pods(bed, parameters)
+            _make_namespace(cluster, namespace)
+        _make_foreign_pods(cluster, parameters)
     with display.step("starting the operator and the reporter"):
-        services.start_operator(bed, "--seed", str(parameters.seed))
-        services.start_reporter(bed, interval=f"{parameters.interval_seconds:g}s", usage="none")
-        services.wait_until_reported(bed)
-    return bed
+        services.start_operator(cluster, "--seed", str(parameters.seed))
+        services.start_reporter(cluster, interval=f"{parameters.interval_seconds:g}s", usage="none")
+        services.wait_until_reported(cluster)
+    return cluster
 
 
-def report_usage(bed: LocalCluster, parameters: Parameters) -> None:
-    """Have reports give what is requested as usage, which the story leaves out: who looks around sees every figure."""
-    services.stop(bed, services.REPORTER)
-    services.start_reporter(bed, interval=f"{parameters.interval_seconds:g}s", usage="requests")
+def report_usage(cluster: LocalCluster, parameters: Parameters) -> None:
+    """Report requests as usage, so that a kept cluster shows every figure. The bursts run without usage."""
+    services.stop(cluster, services.REPORTER)
+    services.start_reporter(cluster, interval=f"{parameters.interval_seconds:g}s", usage="requests")
 
 
 def foreign_sizes(parameters: Parameters) -> list[int]:
-    """Return the millicores of each node's foreign pod: 0 to the most, by the seed."""
+    """Return the millicores of each node's foreign pod: seeded random, from 0 to the maximum."""
     rng = random.Random(parameters.seed)
     return [rng.randint(0, parameters.foreign_millicores) for _ in range(parameters.nodes)]
 
 
-def refresh_reports(bed: LocalCluster) -> None:
-    """Have all nodes reported as empty of Sandboxes, and return when the operator has taken these reports in."""
-    with bed.api() as api:
+def refresh_reports(cluster: LocalCluster) -> None:
+    """Trigger reports until no node lists a Sandbox, and wait until the operator has applied them."""
+    with cluster.api() as api:
 
         def reports() -> dict[str, dict[str, Any]]:
             items = api.get(_CAPACITIES)["items"]
             return {each["metadata"]["name"]: each.get("status", {}).get("report", {}) for each in items}
 
         def renewed() -> bool:
-            before, taken = reports(), _reports_taken(bed)
-            services.report_now(bed)
+            before, taken = reports(), _reports_taken(cluster)
+            services.report_now(cluster)
             _wait(lambda: all(_version(after) > _version(before[name]) for name, after in reports().items()), _LATE)
-            _wait(lambda: _reports_taken(bed) >= taken + len(before), "the operator has not taken the reports in")
+            _wait(lambda: _reports_taken(cluster) >= taken + len(before), "the operator has not applied the reports")
             return not any(report["sandboxes"] for report in reports().values())
 
         # The reporter's own cache may be a moment behind the deletion of the last Pods.
@@ -75,21 +75,21 @@ def _version(report: dict[str, Any]) -> tuple[int, int]:
     return (report.get("epoch", 0), report.get("sequence", 0))
 
 
-def _reports_taken(bed: LocalCluster) -> int:
+def _reports_taken(cluster: LocalCluster) -> int:
     prefix = 'sandberth_reports_total{outcome="taken"} '
-    lines = services.metrics(bed).splitlines()
+    lines = services.metrics(cluster).splitlines()
     return next((int(float(line.removeprefix(prefix))) for line in lines if line.startswith(prefix)), 0)
 
 
-def _make_namespace(bed: LocalCluster, name: str) -> None:
+def _make_namespace(cluster: LocalCluster, name: str) -> None:
     """Create a namespace, and wait for the account that its pods run as."""
-    with bed.api() as api:
+    with cluster.api() as api:
         api.post("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 
         def has_account() -> bool:
             try:
                 api.get(f"/api/v1/namespaces/{name}/serviceaccounts/default")
-            except BedApiError as error:
+            except ClusterApiError as error:
                 if error.status == 404:
                     return False
                 raise
@@ -98,9 +98,9 @@ def _make_namespace(bed: LocalCluster, name: str) -> None:
         _wait(has_account, f"namespace {name} has no default service account")
 
 
-def _make_foreign_pods(bed: LocalCluster, parameters: Parameters) -> None:
+def _make_foreign_pods(cluster: LocalCluster, parameters: Parameters) -> None:
     pods = f"/api/v1/namespaces/{FOREIGN_NAMESPACE}/pods"
-    with bed.api() as api:
+    with cluster.api() as api:
         for number, millicores in enumerate(foreign_sizes(parameters)):
             container = {"name": "main", "image": "foreign", "resources": {"requests": {"cpu": format_cpu(millicores)}}}
             pod = {
@@ -120,9 +120,9 @@ def _make_foreign_pods(bed: LocalCluster, parameters: Parameters) -> None:
         )
 
 
-def _wait(claim: Callable[[], bool], complaint: str) -> None:
-    deadline = time.monotonic() + _PATIENCE_SECONDS
+def _wait(claim: Callable[[], bool], problem: str) -> None:
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     while not claim():
         if time.monotonic() > deadline:
-            raise ClusterError(f"{complaint} after {_PATIENCE_SECONDS:.0f} s")
+            raise ClusterError(f"{problem} after {_TIMEOUT_SECONDS:.0f} s")
         time.sleep(_POLL_SECONDS)

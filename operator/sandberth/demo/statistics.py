@@ -6,14 +6,14 @@ from typing import Any
 
 from sandberth.core.evenness import coefficient_of_variation
 
-HERD_CV_COUNT = 0.4
+UNEVEN_CV_COUNT = 0.4
 EVEN_CV_COUNT = 0.05
 EVEN_CV_ALLOCATED = 0.025
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What one setting led to; the sequences have one entry a node, in the order of `nodes`."""
+    """The result of one setting; the sequences have one entry per node, in the order of `nodes`."""
 
     setting: str
     nodes: tuple[str, ...]
@@ -22,8 +22,8 @@ class Outcome:
     asked: int  # Sandboxes applied
     running: int
     seconds: float  # from the first apply to the last one Running
-    applied_late_seconds: float = 0.0  # the worst that a Sandbox was sent after its time
-    faults: tuple[str, ...] = ()  # Sandboxes lost, doubled, or elsewhere than their status says
+    applied_late_seconds: float = 0.0  # the longest delay in sending a Sandbox
+    faults: tuple[str, ...] = ()  # Sandboxes that are lost, duplicated or on the wrong node
 
     @property
     def cv_count(self) -> float:
@@ -48,13 +48,13 @@ class Outcome:
         }
 
 
-def kept_pace(outcome: Outcome, rate: float) -> bool:
-    """Tell whether the burst took about as long as it was meant to; else reports came in that it was not to see."""
+def was_on_schedule(outcome: Outcome, rate: float) -> bool:
+    """Return whether the burst took about the planned time. A slower one receives extra reports."""
     return outcome.seconds <= 1.2 * outcome.asked / rate + 2.0
 
 
 def failures(outcomes: Iterable[Outcome]) -> list[str]:
-    """Return what the outcomes should have shown and did not, one line each."""
+    """Return one line for each unmet expectation."""
     found: list[str] = []
     for outcome in outcomes:
         name, spread, allocated = outcome.setting, outcome.cv_count, outcome.cv_allocated
@@ -62,8 +62,10 @@ def failures(outcomes: Iterable[Outcome]) -> list[str]:
             found.append(f"{name}: {outcome.running} of {outcome.asked} Sandboxes are Running")
         found += [f"{name}: {fault}" for fault in outcome.faults]
         if name == "off":
-            if spread < HERD_CV_COUNT:
-                found.append(f"off: no herd, the CV of the counts is {spread:.3f}, not {HERD_CV_COUNT} or more")
+            if spread < UNEVEN_CV_COUNT:
+                found.append(
+                    f"off: no overloaded nodes, the CV of the counts is {spread:.3f}, not {UNEVEN_CV_COUNT} or more"
+                )
             continue
         if spread > EVEN_CV_COUNT:
             found.append(f"{name}: the CV of the counts is {spread:.4f}, above {EVEN_CV_COUNT}")

@@ -1,4 +1,4 @@
-"""The story from the bed's start to its end: one burst for each setting, each on fresh reports."""
+"""Runs the demo: starts the cluster, runs one burst per setting on fresh reports, and stops it."""
 
 import asyncio
 import time
@@ -9,10 +9,10 @@ from sandberth.cluster.display import Display
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.interrupts import undisturbed
 from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.places import beds_directory, is_locked, locked
+from sandberth.cluster.places import clusters_directory, is_locked, locked
 from sandberth.demo import burst
 from sandberth.demo.parameters import SETTINGS, Parameters
-from sandberth.demo.stage import raise_stage, refresh_reports, report_usage
+from sandberth.demo.stage import refresh_reports, report_usage, start_cluster
 from sandberth.demo.statistics import Outcome, failures
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import cluster_access
@@ -22,53 +22,53 @@ Show = Callable[[Outcome], None]
 
 
 def tell(parameters: Parameters, display: Display, show: Show) -> tuple[list[Outcome], list[str]]:
-    """Run the story; return the outcomes and what is wrong with them. `show` is called after each burst.
+    """Run the demo and return the outcomes and failures. `show` is called after each burst.
 
-    A bed of the demo's name that is there already is replaced. With `keep` the new one stays, with the Sandboxes of the
-    last setting; else it is taken down, on errors and on Ctrl-C too. Where something is wrong, its logs stay.
-    Raises ClusterError, or an error of the API.
+    An existing cluster of the same name is replaced. With `keep` the new one stays, with the last setting's Sandboxes.
+    Otherwise it is removed, also on errors and Ctrl-C. Logs are kept after a failure. Raises ClusterError or an API
+    error.
     """
-    lock = beds_directory() / f".{parameters.bed}.demo.lock"
+    lock = clusters_directory() / f".{parameters.bed}.demo.lock"
     if is_locked(lock):
-        raise ClusterError(f"another demo is under way in bed {parameters.bed}")
+        raise ClusterError(f"another demo is running in cluster {parameters.bed}")
     with locked(lock):
         if LocalCluster(parameters.bed).directory.exists():
-            with display.step(f"taking down what an earlier run left of bed {parameters.bed}"):
+            with display.step(f"removing cluster {parameters.bed} of an earlier run"):
                 LocalCluster(parameters.bed).down()
         wrong: list[str] = []
         completed = False
         try:
-            outcomes = list(_play(parameters, display, show))
+            outcomes = list(_run_all(parameters, display, show))
             wrong = failures(outcomes) if parameters.check else []
             if parameters.keep:
-                with display.step("from here on reports carry requests as usage"):
+                with display.step("switching the reporter to report requests as usage"):
                     report_usage(LocalCluster(parameters.bed), parameters)
             completed = True
         finally:
             if not (completed and parameters.keep):
-                with undisturbed(), display.step("taking the bed down"):
+                with undisturbed(), display.step("taking the cluster down"):
                     LocalCluster(parameters.bed).down(keep_logs=not completed or bool(wrong))
             lock.unlink(missing_ok=True)
     return outcomes, wrong
 
 
-def _play(parameters: Parameters, display: Display, show: Show) -> Iterator[Outcome]:
-    bed = raise_stage(parameters, display)
+def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[Outcome]:
+    cluster = start_cluster(parameters, display)
     for position, setting in enumerate(parameters.settings):
-        with display.step(f"{setting}: setting the flags, and reporting all nodes afresh"):
-            services.set_flags(bed, SETTINGS[setting])
-            refresh_reports(bed)
-        outcome = asyncio.run(_burst(bed, parameters, setting, display))
+        with display.step(f"{setting}: setting the flags and refreshing all reports"):
+            services.set_flags(cluster, SETTINGS[setting])
+            refresh_reports(cluster)
+        outcome = asyncio.run(_burst(cluster, parameters, setting, display))
         show(outcome)
         yield outcome
         if position + 1 < len(parameters.settings):
-            asyncio.run(_clear(bed, setting, display))
+            asyncio.run(_clear(cluster, setting, display))
 
 
-async def _burst(bed: LocalCluster, parameters: Parameters, setting: str, display: Display) -> Outcome:
-    async with Client(cluster_access(bed.kubeconfig)) as client:
+async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display) -> Outcome:
+    async with Client(cluster_access(cluster.kubeconfig)) as client:
         began = time.monotonic()
-        label = f"{setting}: applying {parameters.count} Sandboxes, {parameters.rate:g} a second"
+        label = f"{setting}: applying {parameters.count} Sandboxes, {parameters.rate:g} per second"
         with display.count(label, parameters.count) as advance:
             late = await burst.apply_all(client, parameters, advance)
         with display.count(f"{setting}: waiting until all are Running", parameters.count) as advance:
@@ -89,8 +89,8 @@ async def _burst(bed: LocalCluster, parameters: Parameters, setting: str, displa
     )
 
 
-async def _clear(bed: LocalCluster, setting: str, display: Display) -> None:
-    async with Client(cluster_access(bed.kubeconfig)) as client:
+async def _clear(cluster: LocalCluster, setting: str, display: Display) -> None:
+    async with Client(cluster_access(cluster.kubeconfig)) as client:
         total = len(await burst.listed(client, sandbox_path(burst.NAMESPACE)))
         with display.count(f"{setting}: deleting them", total) as advance:
             gone = await burst.delete_all(client, advance)

@@ -1,4 +1,4 @@
-"""What the API server holds after a burst, counted from the Pods and held against the Sandboxes."""
+"""Counts the Pods after a burst and compares them with the Sandboxes."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +23,7 @@ class Tally:
 
 
 def tally(nodes: Iterable[Object], sandboxes: Sequence[Object], pods: Sequence[Object]) -> Tally:
-    """Return what these objects say; `pods` are those of all namespaces."""
+    """Count these objects; `pods` are those of all namespaces."""
     owned = [(pod, uid) for pod in pods if (uid := _sandbox_uid(pod)) is not None]
     counts: Counter[str] = Counter()
     millicores: Counter[str] = Counter()

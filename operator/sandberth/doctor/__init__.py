@@ -1,1 +1,1 @@
-"""What is wrong with an installation, and what mends it: read once, judged by functions without I/O."""
+"""Finds problems in an installation. The cluster is read once, and the checks do no I/O."""

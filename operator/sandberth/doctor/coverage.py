@@ -1,4 +1,4 @@
-"""Checks of the nodes: does each have a NodeCapacity with a report that counts, and does any take Sandboxes."""
+"""Checks that each node has a NodeCapacity with a usable report, and that some node accepts Sandboxes."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -13,7 +13,7 @@ _REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, 
 
 
 def check_coverage(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Judge NodeCapacities against Nodes."""
+    """Check NodeCapacities against Nodes."""
     check, nodes, capacities = "nodes", installation.nodes, installation.capacities
     if isinstance(nodes, Unread):
         yield skipped(check, nodes)
@@ -42,11 +42,11 @@ def _judged(check: str, nodes: Sequence[Object], capacities: Sequence[Object], n
         yield ok(check, f"all {counted(len(nodes), 'node')} are reported, {taking} take Sandboxes")
 
 
-def check_zombies(installation: Installation) -> Iterator[Finding]:
-    """Judge whether nodes report what is a Sandbox no more."""
+def check_orphans(installation: Installation) -> Iterator[Finding]:
+    """Check whether nodes report orphaned sandboxes."""
     check, capacities, sandboxes = "left running", installation.capacities, installation.sandboxes
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
-        return  # told by the checks of nodes and Sandboxes
+        return  # the node and Sandbox checks report this
     attempts = {sandbox["metadata"]["uid"]: _attempt(sandbox) for sandbox in sandboxes}
     by_node: dict[str, int] = {}
     for capacity in capacities:
@@ -58,21 +58,21 @@ def check_zombies(installation: Installation) -> Iterator[Finding]:
         nodes = some([f"{name} ({count})" for name, count in sorted(by_node.items())])
         yield warning(
             check,
-            f"{counted(sum(by_node.values()), 'program')} of Sandboxes that are no more, on {nodes}",
-            "normal for one report interval after a delete; where it stays, a Pod was force-deleted or orphaned: "
+            f"{counted(sum(by_node.values()), 'orphaned sandbox', 'orphaned sandboxes')} on {nodes}",
+            "normal for one report interval after a delete; if it persists, a Pod was force-deleted or orphaned: "
             "look for it with kubectl get pods -A --selector sandberth.dev/attempt, or restart the node",
         )
     else:
-        yield ok(check, "no node reports a Sandbox that is no more")
+        yield ok(check, "no node reports an orphaned sandbox")
 
 
 def _attempt(sandbox: Object) -> int:
-    """Return the number of the Sandbox's last attempt, 0 where its status tells none."""
+    """Return the number of the Sandbox's last attempt, 0 if its status has none."""
     return int(((sandbox.get("status") or {}).get("placement") or {}).get("attempt") or 0)
 
 
 def _is_left_over(attempt_id: str, attempts: Mapping[str, int]) -> bool:
-    """Return whether a reported attempt is of no Sandbox, or older than its last one."""
+    """Return whether a reported attempt has no Sandbox or is older than the Sandbox's last attempt."""
     uid, _, number = attempt_id.rpartition(".")
     return uid not in attempts or (number.isdecimal() and int(number) < attempts[uid])
 
@@ -83,7 +83,7 @@ def _missing(check: str, uids: dict[str, str], owned: dict[str, Object]) -> Iter
         yield error(
             check,
             f"{counted(len(missing), 'node')} without a NodeCapacity: {some(missing)}",
-            "the operator makes them at once: see the findings about it, and its log",
+            "the operator should create them immediately: see the findings about it, and its log",
         )
 
 
@@ -92,8 +92,8 @@ def _left_over(check: str, capacities: Sequence[Object], uids: dict[str, str]) -
     if names:
         yield warning(
             check,
-            f"{counted(len(names), 'NodeCapacity', 'NodeCapacities')} of no node: {some(names)}",
-            "kubectl delete nodecapacity NAME, where the garbage collector does not",
+            f"{counted(len(names), 'NodeCapacity', 'NodeCapacities')} without a node: {some(names)}",
+            "kubectl delete nodecapacity NAME, if the garbage collector does not",
         )
 
 
@@ -108,11 +108,11 @@ def _unreported(check: str, owned: dict[str, Object], uids: dict[str, str]) -> I
         what = "has a report that is too old" if reason == "Stale" else "has no report"
         whose = f"{counted(len(nodes), 'node')}: each {what} ({reason}): {some(sorted(nodes))}"
         so = "its usage no longer counts, and after ten intervals" if reason == "Stale" else "and"
-        yield judge(check, f"{whose}; {so} Sandboxes go there only where no other node takes them", _REPORTER)
+        yield judge(check, f"{whose}; {so} Sandboxes go there only if no other node fits", _REPORTER)
 
 
 def _outdated(check: str, capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
-    """Find that reports stopped altogether, which the operator cannot tell when it has stopped too."""
+    """Detect that all reports have stopped. A stopped operator cannot report that."""
     ages = []
     for report in map(_report, capacities):
         reported_at = instant(report.get("reportedAt"))
@@ -123,7 +123,7 @@ def _outdated(check: str, capacities: Sequence[Object], now: datetime) -> Iterat
         yield error(
             check,
             f"the newest report of any node is {min(ages):.0f} intervals old, by the clock of this machine, and no "
-            "operator says so",
+            "operator has reported that",
             "see the findings about operator and reporter",
         )
 
@@ -134,10 +134,10 @@ def _closed(check: str, capacities: Sequence[Object]) -> Iterator[Finding]:
         schedulable = _condition(capacity, "Schedulable")
         if schedulable.get("status") == "True":
             return
-        reasons[str(schedulable.get("reason") or "not judged yet")] += 1
+        reasons[str(schedulable.get("reason") or "not evaluated yet")] += 1
     if reasons:
-        told = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
-        yield error(check, f"no node takes Sandboxes: {told}", "kubectl get nodecapacities")
+        summary = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
+        yield error(check, f"no node takes Sandboxes: {summary}", "kubectl get nodecapacities")
 
 
 def _owners(capacity: Object) -> list[str]:

@@ -1,8 +1,8 @@
-"""All checks, in the order in which their findings are best read: what is installed, what runs, what waits."""
+"""Runs all checks in display order: installed objects, running components, pending Sandboxes."""
 
 from datetime import datetime
 
-from sandberth.doctor.coverage import check_coverage, check_zombies
+from sandberth.doctor.coverage import check_coverage, check_orphans
 from sandberth.doctor.finding import Finding
 from sandberth.doctor.installation import Installation
 from sandberth.doctor.objects import check_definitions, check_policies, check_rights, check_server
@@ -25,6 +25,6 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_node_settings(installation),
         *check_host_features(installation),
         *check_coverage(installation, now),
-        *check_zombies(installation),
+        *check_orphans(installation),
         *check_waiting(installation, now),
     ]

@@ -1,4 +1,4 @@
-"""One thing that a check found out."""
+"""The result of a check."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ _SHOWN = 5
 
 
 class Severity(StrEnum):
-    """How bad it is; a skipped check could not read what it judges."""
+    """The severity of a finding. A skipped check could not read its input."""
 
     OK = "ok"
     SKIPPED = "skipped"
@@ -18,7 +18,7 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What a check says, and what mends it; `fix` is "" where nothing is wrong."""
+    """A check's message and suggested fix; `fix` is "" if nothing is wrong."""
 
     severity: Severity
     check: str
@@ -27,17 +27,17 @@ class Finding:
 
 
 def ok(check: str, message: str) -> Finding:
-    """Return that nothing is wrong."""
+    """Return a passed check."""
     return Finding(Severity.OK, check, message)
 
 
 def warning(check: str, message: str, fix: str) -> Finding:
-    """Return what should be seen to, though Sandboxes are still placed."""
+    """Return a problem that does not prevent placement."""
     return Finding(Severity.WARNING, check, message, fix)
 
 
 def error(check: str, message: str, fix: str) -> Finding:
-    """Return what keeps Sandberth from its work."""
+    """Return a problem that stops Sandberth from working."""
     return Finding(Severity.ERROR, check, message, fix)
 
 

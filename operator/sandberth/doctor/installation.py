@@ -1,4 +1,4 @@
-"""What was read of a cluster, before it is judged."""
+"""The cluster state that the checks read."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -10,16 +10,16 @@ Object = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Unread:
-    """The API server would not show something; `why` has its words."""
+    """An object that could not be read; `why` is the API server's message."""
 
     why: str
-    is_absent: bool = False  # it said that there is no such object
+    is_absent: bool = False  # the object does not exist
     is_forbidden: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Right:
-    """One thing that an account must be allowed to do; namespace "" stands for the whole cluster."""
+    """A permission that an account needs; namespace "" means cluster-wide."""
 
     account: str
     verb: str
@@ -31,7 +31,7 @@ class Right:
 
     @property
     def text(self) -> str:
-        """The right as a person would say it: `update sandboxes/status`."""
+        """The permission as text: `update sandboxes/status`."""
         subresource = f"/{self.subresource}" if self.subresource else ""
         name = f" {self.name}" if self.name else ""
         where = f" in {self.namespace}" if self.namespace else ""
@@ -66,13 +66,13 @@ def image_of(workload: Object) -> str:
 
 
 def image_version(image: str) -> str:
-    """Return the tag of an image, "" where it has none."""
+    """Return the tag of an image, "" if it has none."""
     last = image.partition("@")[0].rpartition("/")[2]
     return last.partition(":")[2]
 
 
 def instant(text: Any) -> datetime | None:
-    """Return when that is, None for what cannot be read: not every date that the API server stores is one here."""
+    """Parse a timestamp, or return None: the API server accepts dates that Python does not."""
     try:
         moment = datetime.fromisoformat(text)
     except (TypeError, ValueError):

@@ -14,13 +14,13 @@ _INSPECTOR = "have an administrator bind the ClusterRole sandberth-inspector to 
 
 
 def skipped(check: str, unread: Unread) -> Finding:
-    """Return that a check could not read what it judges."""
+    """Return the finding of a check that could not read its input."""
     fix = _INSPECTOR if unread.is_forbidden else ""
     return Finding(Severity.SKIPPED, check, f"cannot be read: {unread.why}", fix)
 
 
 def check_server(installation: Installation) -> Iterator[Finding]:
-    """Judge the version of Kubernetes."""
+    """Check the version of Kubernetes."""
     check, server = "kubernetes", installation.server
     if isinstance(server, Unread):
         yield skipped(check, server)
@@ -36,7 +36,7 @@ def check_server(installation: Installation) -> Iterator[Finding]:
 
 
 def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
-    """Judge whether both CRDs are there, served, and those of this version."""
+    """Check that both CRDs exist, are served and match this version."""
     check = "crds"
     for name, wanted in shipped.of("CustomResourceDefinition").items():
         found = installation.definitions[name]
@@ -45,7 +45,7 @@ def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[
         elif not _is_established(found):
             yield error(check, f"{name} is not served", f"kubectl describe crd {name}")
         elif not contained(_schemas(wanted), _schemas(found)):
-            yield warning(check, f"{name} is not the one of this version", _APPLY_CRDS)
+            yield warning(check, f"{name} does not match this version", _APPLY_CRDS)
         else:
             yield ok(check, f"{name} is installed, as in this version")
 
@@ -60,7 +60,7 @@ def _schemas(definition: Object) -> Mapping[str, object]:
 
 
 def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
-    """Judge whether the admission policies are there, in force, and those of this version."""
+    """Check that the admission policies exist, are enforced and match this version."""
     check = "admission"
     good = []
     for name, wanted in shipped.of("ValidatingAdmissionPolicy").items():
@@ -70,17 +70,15 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
         if unread is not None:
             lacks = f"policy {name} is not installed" if policy is unread else f"policy {name} is not bound"
             yield (
-                error(check, f"{lacks}, so it keeps nobody out", INSTALL)
-                if unread.is_absent
-                else skipped(check, unread)
+                error(check, f"{lacks}, so it is not enforced", INSTALL) if unread.is_absent else skipped(check, unread)
             )
         elif isinstance(policy, Mapping) and isinstance(binding, Mapping):
             if "Deny" not in (binding["spec"].get("validationActions") or ()):
-                yield error(check, f"policy {name} does not deny anything: its binding says so", INSTALL)
+                yield error(check, f"policy {name} does not deny anything: its binding lacks the Deny action", INSTALL)
             elif not (
                 contained(wanted["spec"], policy["spec"]) and contained(wanted_binding.get("spec"), binding["spec"])
             ):
-                yield warning(check, f"policy {name} is not the one of this version", INSTALL)
+                yield warning(check, f"policy {name} does not match this version", INSTALL)
             else:
                 good.append(name)
     if good:
@@ -88,7 +86,7 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
 
 
 def check_rights(installation: Installation) -> Iterator[Finding]:
-    """Judge whether the programs may do what they must."""
+    """Check that the service accounts have the required permissions."""
     check, rights = "rights", installation.rights
     if isinstance(rights, Unread):
         yield skipped(check, rights)
@@ -100,4 +98,4 @@ def check_rights(installation: Installation) -> Iterator[Finding]:
             yield error(check, f"{account} may not {some(lacking)}", f"{INSTALL}; the roles are in {file}")
         else:
             count = sum(right.account == account for right in rights)
-            yield ok(check, f"{account} has all of its {count} rights")
+            yield ok(check, f"{account} has all of its {count} permissions")

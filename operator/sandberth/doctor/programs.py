@@ -10,11 +10,11 @@ from sandberth.doctor.objects import INSTALL, skipped
 from sandberth.kube import names
 from sandberth.kube.operatorpod import setting_of
 
-_STALE_LEASES = 2  # durations of the Lease; one alone may be this machine's clock
+_STALE_LEASES = 2  # Lease durations; one could be clock skew
 
 
 def check_operator(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Judge the Deployment of the operator, and whether one of its replicas leads."""
+    """Check the Deployment of the operator, and whether one of its replicas leads."""
     check, operator, where = "operator", installation.operator, installation.namespace
     logs = f"kubectl -n {where} logs deployment/{names.OPERATOR_SERVICE_ACCOUNT}"
     if isinstance(operator, Unread):
@@ -23,9 +23,9 @@ def check_operator(installation: Installation, now: datetime) -> Iterator[Findin
         elif isinstance(installation.lease, Unread):
             yield warning(
                 check,
-                f"there is neither a Deployment nor a Lease {names.OPERATOR_SERVICE_ACCOUNT} in {where}: "
-                "whether an operator runs cannot be told from here",
-                f"{INSTALL}; --namespace where it is elsewhere; on a local bed it is a process: "
+                f"there is neither a Deployment nor a Lease {names.OPERATOR_SERVICE_ACCOUNT} in {where}: cannot "
+                "determine whether an operator runs",
+                f"{INSTALL}; use --namespace if it is installed elsewhere; on a local cluster it is a process: "
                 "sandberth cluster status",
             )
             return
@@ -56,7 +56,7 @@ def _version(check: str, workload: Object) -> Iterator[Finding]:
     if version[:1].isdigit() and version != __version__:
         yield warning(
             check,
-            f"the image says version {version}, this command is {__version__}",
+            f"the image has version {version}, this command is {__version__}",
             "use the command of the version that is installed, or upgrade (docs/install.md)",
         )
 
@@ -69,8 +69,8 @@ def _is_without_election(operator: Object) -> bool:
 def _sole_leader(operator: Object) -> Iterator[Finding]:
     replicas = int(operator["spec"].get("replicas") or 0)
     if replicas > 1:
-        told = f"{replicas} replicas without an election (--lease-duration 0): each of them places"
-        yield error("leader", told, "scale it to 1 replica, or take the option away")
+        message = f"{replicas} replicas without an election (--lease-duration 0): each of them places Sandboxes"
+        yield error("leader", message, "scale it to 1 replica, or remove the option")
     elif replicas:
         yield ok("leader", "the one replica leads, there is no election (--lease-duration 0)")
 
@@ -93,7 +93,7 @@ def _check_lease(installation: Installation, now: datetime, fix: str) -> Iterato
 
 
 def check_reporters(installation: Installation) -> Iterator[Finding]:
-    """Judge the DaemonSet of the reporter, or the Deployment of the api reporter; there may be neither on a bed."""
+    """Check the DaemonSet of the reporter, or the Deployment of the api reporter; a local cluster has neither."""
     where = installation.namespace
     daemons, api = installation.reporter, installation.api_reporter
     if isinstance(daemons, Unread) and isinstance(api, Unread):
@@ -101,7 +101,7 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
             yield warning(
                 "reporter",
                 f"there is no reporter in {where}",
-                f"{INSTALL}; on a local bed it is a process: sandberth cluster status",
+                f"{INSTALL}; on a local cluster it is a process: sandberth cluster status",
             )
         else:
             yield skipped("reporter", daemons if daemons.is_forbidden else api)
@@ -109,9 +109,9 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
     if not isinstance(daemons, Unread):
         status = daemons.get("status") or {}
         wanted, ready = int(status.get("desiredNumberScheduled") or 0), int(status.get("numberReady") or 0)
-        told = f"the DaemonSet is ready on {ready} of {wanted} nodes ({image_of(daemons)})"
+        message = f"the DaemonSet is ready on {ready} of {wanted} nodes ({image_of(daemons)})"
         fix = f"kubectl -n {where} get pods -l app.kubernetes.io/name=sandberth-reporter -o wide; docs/reporter.md"
-        yield ok("reporter", told) if ready >= wanted else warning("reporter", told, fix)
+        yield ok("reporter", message) if ready >= wanted else warning("reporter", message, fix)
         yield from _version("reporter", daemons)
     if not isinstance(api, Unread):
         fix = f"kubectl -n {where} logs deployment/{names.API_REPORTER_SERVICE_ACCOUNT}; docs/reporter.md"

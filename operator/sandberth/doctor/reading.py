@@ -1,4 +1,4 @@
-"""Reads an installation: everything at once, and nothing is written. What may not be read is left to the checks."""
+"""Reads an installation with concurrent requests and writes nothing. The checks handle unreadable objects."""
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
@@ -27,7 +27,7 @@ _REVIEWS = path_of("authorization.k8s.io", "v1", "subjectaccessreviews")
 
 
 async def read_installation(client: Client, namespace: str, shipped: Shipped) -> Installation:
-    """Return what there is. Raises Unreachable, and ApiError where the credentials are not accepted (401)."""
+    """Return the installation. Raises Unreachable, and ApiError if the credentials are not accepted (401)."""
 
     def admission(plural: str, kind: str) -> Awaitable[Mapping[str, Object | Unread]]:
         return _by_name({name: path_of(_ADMISSION, "v1", plural, name=name) for name in shipped.of(kind)}, client)
@@ -93,7 +93,7 @@ async def read_stray_flags(client: Client, namespace: str) -> list[str]:
 
 
 async def _namespaces(client: Client, namespace: str) -> Sequence[Object]:
-    """Return all namespaces, or the operator's alone for a user who may not list them."""
+    """Return all namespaces, or only the operator's for a user who may not list them."""
     found = await _or_unread(list_objects(client, path_of("", "v1", "namespaces")))
     if not isinstance(found, Unread):
         return found
@@ -115,7 +115,7 @@ async def read_programs(
 
 
 async def read_served_versions(client: Client) -> list[str] | Unread:
-    """Return the versions of our API group that the server serves, none where it does not know the group."""
+    """Return the versions of our API group that the server serves, none if it does not know the group."""
     group = await _or_unread(client.get(f"/apis/{names.GROUP}"))
     if isinstance(group, Unread):
         return [] if not group.is_forbidden else group

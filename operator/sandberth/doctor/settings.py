@@ -1,4 +1,4 @@
-"""Checks of what people set: values that cannot be read or are hardly meant, and settings that nothing reads."""
+"""Checks user settings for invalid, implausible or unused values."""
 
 from collections.abc import Iterator
 from difflib import get_close_matches
@@ -12,7 +12,7 @@ from sandberth.kube.template import HOST_FEATURES, parse_host_features
 
 
 def check_flags(installation: Installation) -> Iterator[Finding]:
-    """Judge the ConfigMap of the flags."""
+    """Check the ConfigMap of the flags."""
     check, flags = "flags", installation.flags
     if isinstance(flags, Unread) and not flags.is_absent:
         yield skipped(check, flags)
@@ -30,10 +30,13 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
     for namespace in installation.stray_flags:
         yield stray_flags(namespace, installation.namespace)
     for key in reading.unknown:
-        yield warning(check, f"{short(key)} is no flag, and nothing reads it", f"sandberth flags unset {short(key)}")
+        yield warning(
+            check, f"{short(key)} is not a known flag and has no effect", f"sandberth flags unset {short(key)}"
+        )
     if not reading.problems and not reading.unknown:
         yield ok(
-            check, "all values can be read" if body is not None else "there is no ConfigMap: all are at their default"
+            check,
+            "all values are valid" if body is not None else "there is no ConfigMap: all flags have their defaults",
         )
 
 
@@ -47,7 +50,7 @@ def stray_flags(found_in: str, installed_in: str) -> Finding:
 
 
 def check_node_settings(installation: Installation) -> Iterator[Finding]:
-    """Judge the specs of the NodeCapacities."""
+    """Check the specs of the NodeCapacities."""
     for capacity in () if isinstance(installation.capacities, Unread) else installation.capacities:
         name, percent = capacity["metadata"]["name"], (capacity.get("spec") or {}).get("overcommitPercent")
         if isinstance(percent, int) and (message := low_overcommit("spec.overcommitPercent", percent)):
@@ -55,7 +58,7 @@ def check_node_settings(installation: Installation) -> Iterator[Finding]:
 
 
 def check_host_features(installation: Installation) -> Iterator[Finding]:
-    """Find allowed host features that are misspelt or stand in the wrong place."""
+    """Find allowed host features that are misspelt or set in the wrong place."""
     check = "host features"
     fix = (
         f"kubectl annotate --overwrite namespace {installation.namespace} {HOST_FEATURES_ANNOTATION}=A,B "
@@ -67,6 +70,6 @@ def check_host_features(installation: Installation) -> Iterator[Finding]:
             for key, value in (namespace["metadata"].get(f"{place}s") or {}).items():
                 if (name, place, key) == (installation.namespace, "annotation", HOST_FEATURES_ANNOTATION):
                     for word in sorted(parse_host_features(value).difference(HOST_FEATURES)):
-                        yield warning(check, f"{short(word)} is no host feature, so it allows nothing", fix)
+                        yield warning(check, f"{short(word)} is not a host feature, so it allows nothing", fix)
                 elif get_close_matches(key.lower(), [HOST_FEATURES_ANNOTATION], cutoff=0.85):
                     yield warning(check, f"the {place} {key} of namespace {name} has no effect", fix)

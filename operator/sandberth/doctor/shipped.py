@@ -46,7 +46,7 @@ class Shipped:
 
 
 def shipped(namespace: str) -> Shipped:
-    """Return what this version ships, for a namespace. Raises ClusterError where the package is not whole."""
+    """Return what this version ships, for a namespace. Raises ClusterError if the package is incomplete."""
     folder = assets_directory()
     objects: dict[str, dict[str, Object]] = {}
     for file in _FILES:
@@ -68,9 +68,9 @@ def _rights_of(role: Object, account: str, namespace: str) -> Iterator[Right]:
 
 
 def contained(part: Any, whole: Any) -> bool:
-    """Return whether all that `part` says stands in `whole`; the API server adds defaults to what was applied.
+    """Return whether `whole` contains `part`; the API server adds defaults to applied objects.
 
-    What else stands there must not narrow an admission policy: that is no default.
+    Extra fields that narrow an admission policy are not defaults, so they count as a difference.
     """
     if isinstance(part, Mapping):
         return (
@@ -82,9 +82,7 @@ def contained(part: Any, whole: Any) -> bool:
         )
     if isinstance(part, list):
         return (
-            isinstance(whole, list)
-            and len(part) == len(whole)
-            and all(map(contained, part, whole))  # their order says something, too
+            isinstance(whole, list) and len(part) == len(whole) and all(map(contained, part, whole))  # order matters
         )
     if isinstance(part, str):
         return isinstance(whole, str) and part.strip() == whole.strip()

@@ -1,4 +1,4 @@
-"""Checks of the Sandboxes: which of them wait for longer than is usual, and for what."""
+"""Finds Sandboxes that have been pending unusually long, and the reasons."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -15,12 +15,12 @@ _FIXES: dict[str, str] = {
     PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or delete Sandboxes in it",
     PlacedReason.REFUSED_BY_POLICY: "the message names the policy; correct the Sandbox or the policy",
     PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
-    PlacedReason.POD_NAME_TAKEN: "a Pod of that name is somebody else's: delete it, or name the Sandbox otherwise",
+    PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
 }
 
 
 def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Judge how long Sandboxes wait for their node."""
+    """Check how long Sandboxes wait for their node."""
     check, sandboxes = "sandboxes", installation.sandboxes
     if isinstance(sandboxes, Unread):
         yield skipped(check, sandboxes)
@@ -33,20 +33,20 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
     for reason, found in sorted(by_reason.items()):
         seconds, sandbox = max(found, key=lambda each: each[0])
         name, namespace = sandbox["metadata"]["name"], sandbox["metadata"]["namespace"]
-        told = counted(len(found), "Sandbox", "Sandboxes")
+        subject = counted(len(found), "Sandbox", "Sandboxes")
         if reason == _UNSEEN:
-            fix = "no operator works: see the findings about it"
-            yield error(check, f"{told} without any status for over a minute, first {namespace}/{name}", fix)
+            fix = "no operator is active: see the findings about it"
+            yield error(check, f"{subject} without any status for over a minute, first {namespace}/{name}", fix)
             continue
         longest = f"the longest {namespace}/{name} ({seconds:.0f} s): {_placed(sandbox).get('message')}"
         fix = _FIXES.get(reason) or f"sandberth explain sandbox/{name} -n {namespace}"
-        yield warning(check, f"{told} Pending for over a minute, {reason}; {longest}", fix)
+        yield warning(check, f"{subject} Pending for over a minute, {reason}; {longest}", fix)
     if not by_reason:
         yield ok(check, f"none of {counted(len(sandboxes), 'Sandbox', 'Sandboxes')} has waited for over a minute")
 
 
 def _waits_seconds(sandbox: Object, now: datetime) -> float:
-    """Return for how long a Sandbox has had no node, 0 where it has one or has ended."""
+    """Return for how long a Sandbox has had no node, 0 if it has one or has ended."""
     phase = (sandbox.get("status") or {}).get("phase")
     if phase not in {None, Phase.PENDING} or sandbox["metadata"].get("deletionTimestamp"):
         return 0.0

@@ -1,1 +1,1 @@
-"""What a cluster looks like to the operator: its own code on the live state, and not one write."""
+"""Runs the operator's code on the live cluster state, without writing."""

@@ -1,4 +1,4 @@
-"""Why a Sandbox is where it is, or nowhere; and what a decision would say now."""
+"""Explains why a Sandbox is on its node or pending, and computes the decision as of now."""
 
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -10,8 +10,8 @@ from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Candidate, evaluate_all
-from sandberth.inspection.look import Look
 from sandberth.inspection.obstacles import Obstacle, obstacles
+from sandberth.inspection.snapshot import ClusterSnapshot
 from sandberth.kube.errors import ApiError
 from sandberth.kube.objects import describe
 from sandberth.kube.paths import sandbox_path
@@ -25,9 +25,9 @@ class NoSuchSandbox(SandberthError):  # noqa: N818 - an answer, not a fault
 
 @dataclass(frozen=True, slots=True)
 class Now:
-    """What a decision would say now; `refusal` instead of all else where the Sandbox may not run at all.
+    """The decision as of now. Only `refusal` is set if the Sandbox may not run at all.
 
-    Of a Sandbox that has a node, this is what another one like it would find: its own room counts as taken.
+    For a placed Sandbox, this is the decision for an identical one: its own capacity counts as used.
     """
 
     requirements: Requirements | None
@@ -39,9 +39,9 @@ class Now:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """A Sandbox as it is stored, and what would happen now. `waits` is whether it has no node and is to get one.
+    """A stored Sandbox and the decision as of now. `waits` is true if it still needs a node.
 
-    `now` is None where the user may read the Sandbox and not what decides about it; `missing_right` is the refusal.
+    `now` is None if the user may read the Sandbox but not the placement inputs; `missing_right` is then the error.
     """
 
     sandbox: Sandbox
@@ -50,37 +50,39 @@ class Explanation:
     missing_right: ApiError | None = None
 
 
-async def explain(look: Look, namespace: str, name: str) -> Explanation:
-    """Return all there is to say of a Sandbox; the look is taken meanwhile.
+async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
+    """Take the snapshot and return the explanation of a Sandbox.
 
     Raises NoSuchSandbox, ApiError or Unreachable, and SandberthError for a Sandbox that cannot be read.
     """
-    sandbox = await _read(look, namespace, name)
+    sandbox = await _read(snapshot, namespace, name)
     phase = sandbox.status.phase
     waits = sandbox.status.node_name is None and not (phase is not None and phase.is_terminal)
     try:
-        await look.take()
-        return Explanation(sandbox, waits, await now_of(look, sandbox))
+        await snapshot.take()
+        return Explanation(sandbox, waits, await now_of(snapshot, sandbox))
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
         return Explanation(sandbox, waits, None, error)
 
 
-async def now_of(look: Look, sandbox: Sandbox) -> Now:
-    """Return what a decision on this Sandbox would say now. Raises ApiError or Unreachable."""
-    verdict = await look.validator.of(sandbox, SandboxMemory(look.now_s))
+async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
+    """Return the decision for this Sandbox as of now. Raises ApiError or Unreachable."""
+    verdict = await snapshot.validator.of(sandbox, SandboxMemory(snapshot.now_s))
     if verdict.requirements is None:
         return Now(None, verdict.message)
-    candidates, rejected = evaluate_all(look.fleet, verdict.requirements, parameters=look.parameters, now_s=look.now_s)
-    found = obstacles(rejected, verdict.requirements, look.parameters)
+    candidates, rejected = evaluate_all(
+        snapshot.fleet, verdict.requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
+    )
+    found = obstacles(rejected, verdict.requirements, snapshot.parameters)
     return Now(verdict.requirements, "", candidates, tuple(found), tuple(scheduler_features(sandbox.spec)))
 
 
-async def _read(look: Look, namespace: str, name: str) -> Sandbox:
-    body = await look.state.api.get(sandbox_path(namespace, name))
+async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:
+    body = await snapshot.state.api.get(sandbox_path(namespace, name))
     if body is None:
-        raise NoSuchSandbox(f"there is no Sandbox {name} in namespace {namespace}; -n names another namespace")
+        raise NoSuchSandbox(f"there is no Sandbox {name} in namespace {namespace}; use -n for another namespace")
     seen = cached_sandbox(body)
     try:
         return seen.parse()

@@ -1,6 +1,6 @@
-"""How many Sandboxes of one size would find a place.
+"""Computes how many Sandboxes of one size would fit.
 
-It is found out by placing them: the operator's own decisions, one after another, on a ledger that nobody else sees.
+It places them one by one with the operator's code, on a private ledger.
 """
 
 from collections import Counter
@@ -21,11 +21,11 @@ _PREFIX = "what-if."
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """What would become of `asked` Sandboxes.
+    """The result of placing `asked` Sandboxes.
 
-    How many fit is exact: whichever node is drawn first, each takes as many as it takes. On which node each goes is
-    chance, so `by_node` is one possible outcome. `at_once` find a place at once, the others as Sandboxes that start
-    have started: it differs from `fit` only under a cap on starting ones. `stopped` is the decision on the next one.
+    `fit` is exact, because it does not depend on the order of nodes. The choice of nodes is random, so `by_node` is one
+    possible outcome. `at_once` are placed immediately; it differs from `fit` only under a limit on starting Sandboxes.
+    `stopped` is the decision for the next one.
     """
 
     asked: int
@@ -65,7 +65,7 @@ def _pod(attempt_id: str, node_name: str, requirements: Requirements, requests: 
 
 
 def _let_start(fleet: Fleet) -> None:
-    """Have every Sandbox that starts, those that are really there too, run from here."""
+    """Mark all starting Sandboxes as running, including the real ones."""
     for account in fleet.ledger.accounts():
         for allocation in tuple(account.allocations.values()):
             if allocation.starting and allocation.attempt_id is not None:

@@ -1,4 +1,4 @@
-"""The nodes one by one, as a person wants to see them, and how even they are together."""
+"""Per-node rows for display, and the spread over the nodes."""
 
 from dataclasses import dataclass
 
@@ -10,15 +10,15 @@ from sandberth.core.fleet import Node
 from sandberth.core.placement import evaluate_all
 from sandberth.core.report import Freshness
 from sandberth.core.resources import Resources
-from sandberth.inspection.look import Look
+from sandberth.inspection.snapshot import ClusterSnapshot
 
 
 @dataclass(frozen=True, slots=True)
 class NodeRow:
-    """One node. `score` is None where it takes no Sandbox of the size asked about; `rejection` then says why.
+    """One node. `score` is None if the requested Sandbox does not fit; `rejection` is then the reason.
 
-    `accounted` is the sum that placement uses under the flags in force.
-    `in_progress` is a count that the operator alone can know: as it wrote it last, up to ten seconds ago.
+    `accounted` is the sum that placement uses with the current flags. `in_progress` comes from the operator's last
+    status write and can be ten seconds old.
     """
 
     name: str
@@ -49,12 +49,14 @@ class NodeRow:
         return 100 * self.accounted.cpu_millicores / cpu if cpu else 0.0
 
 
-def rows_of(look: Look, requirements: Requirements) -> list[NodeRow]:
-    """Return all nodes by name, each with its score for one Sandbox more like `requirements`."""
-    candidates, rejected = evaluate_all(look.fleet, requirements, parameters=look.parameters, now_s=look.now_s)
+def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
+    """Return all nodes by name, each with its score for one more Sandbox with `requirements`."""
+    candidates, rejected = evaluate_all(
+        snapshot.fleet, requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
+    )
     scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
     reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
-    rows = [_row(look, node, scores.get(uid), reasons.get(uid)) for uid, node in look.fleet.nodes.items()]
+    rows = [_row(snapshot, node, scores.get(uid), reasons.get(uid)) for uid, node in snapshot.fleet.nodes.items()]
     return sorted(rows, key=lambda row: natural(row.name))
 
 
@@ -73,12 +75,12 @@ def _parts(name: str) -> list[str]:
     return parts
 
 
-def _row(look: Look, node: Node, score: float | None, rejection: Rejection | None) -> NodeRow:
+def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: Rejection | None) -> NodeRow:
     account, facts = node.account, node.facts
-    default_percent = look.parameters.overcommit_percent
-    is_schedulable, reason = schedulable_reason(node, default_percent, look.now_s)
+    default_percent = snapshot.parameters.overcommit_percent
+    is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
     report = account.report
-    capacity = look.state.streams.capacities.by_name("", facts.name)
+    capacity = snapshot.state.streams.capacities.by_name("", facts.name)
     view = None if capacity is None or capacity.owner_node_uid != facts.uid else capacity.status.view
     return NodeRow(
         name=facts.name,
@@ -89,7 +91,7 @@ def _row(look: Look, node: Node, score: float | None, rejection: Rejection | Non
         overcommit_percent=node.overcommit_percent(default_percent),
         reported=None if report is None else report.allocated,
         used=None if report is None else report.used,
-        accounted=account.accounted(look.parameters.view, look.now_s),
+        accounted=account.accounted(snapshot.parameters.view, snapshot.now_s),
         requested=Resources(account.requested_cpu, account.requested_memory),
         unconfirmed=account.unconfirmed_size(),
         unconfirmed_count=account.unconfirmed(),
@@ -97,8 +99,8 @@ def _row(look: Look, node: Node, score: float | None, rejection: Rejection | Non
         sandboxes=account.sandboxes,
         starting=account.starting,
         pods=len(account.allocations),
-        report_age_seconds=account.report_age_seconds(look.now_s),
-        freshness=account.freshness(look.now_s),
+        report_age_seconds=account.report_age_seconds(snapshot.now_s),
+        freshness=account.freshness(snapshot.now_s),
         score=score,
         rejection=rejection,
     )

@@ -1,4 +1,4 @@
-"""What keeps nodes from taking a Sandbox: by reason, the nearest to taking it first, and what would have to change."""
+"""Explains why nodes cannot take a Sandbox and what must change, grouped by reason."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,9 +16,9 @@ _EXAMPLES = 3
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """One reason, on how many nodes, and which: those nearest to taking the Sandbox, at most three.
+    """One reason, its node count, and up to three nodes that are closest to fitting.
 
-    `lacking` tells of the first of them what is in the way there, with figures; `remedy` what would help.
+    `lacking` gives the figures for the first of them. `remedy` is the suggested fix.
     """
 
     reason: Rejection
@@ -31,7 +31,7 @@ class Obstacle:
 def obstacles(
     rejected: Mapping[Rejection, Sequence[Node]], requirements: Requirements, parameters: Parameters
 ) -> list[Obstacle]:
-    """Return what is in the way of `requirements`, the reason that keeps out most nodes first."""
+    """Return the obstacles to `requirements`, starting with the one that excludes the most nodes."""
     found = []
     for reason, nodes in rejected.items():
         lack = _LACKS.get(reason, _no_lack)
@@ -47,7 +47,7 @@ def obstacles(
 
 
 class Lack(NamedTuple):
-    """What one node lacks: how much, to compare nodes by, and in words; `is_hopeless` where it lacks it when empty."""
+    """A node's shortfall, as a sortable amount and as text. `is_hopeless` if even the empty node is too small."""
 
     amount: float
     text: str
@@ -100,7 +100,7 @@ def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -
 def _amount(taken: int, asked: int, limit: int, spelt: Callable[[int], str], what: str) -> Lack:
     lacking = taken + asked - limit
     text = f"lacks {spelt(max(0, lacking))} of {what}: {spelt(taken)} of {spelt(limit)} are taken"
-    return Lack(lacking, text) if asked <= limit else Lack(lacking, f"{text}, and all of it would not do", True)
+    return Lack(lacking, text) if asked <= limit else Lack(lacking, f"{text}, and even the total is too small", True)
 
 
 def _pods(node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
@@ -115,7 +115,7 @@ def _sandboxes(node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
 
 def _starting(node: Node, _ask: Requirements, parameters: Parameters) -> Lack:
     limit = node.settings.max_starting or parameters.starting_cap or 0
-    return Lack(node.account.starting - limit, f"has {node.account.starting} Sandboxes that start, its cap is {limit}")
+    return Lack(node.account.starting - limit, f"has {node.account.starting} starting Sandboxes, its limit is {limit}")
 
 
 def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
@@ -162,28 +162,28 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.OPERATING_SYSTEM: _operating_system,
     Rejection.HOST_PORT: _ports,
 }
-_ROOM = "room comes when a Sandbox or another Pod on such a node ends, or with a node more; or ask for less"
+_FREE_CAPACITY = "wait for a Sandbox or another Pod on such a node to end, add a node, or request less"
 _MORE_OVERCOMMIT = "; or raise best-of-k-max-overcommit (sandberth flags)"
-_TOO_LARGE = "ask for less, or add a larger node: not even an empty one has that much"
+_TOO_LARGE = "request less, or add a larger node: even an empty one is too small"
 _REMEDIES: Mapping[Rejection, str] = {
     Rejection.NODE_NOT_READY: "the node must become Ready: kubectl describe node {node}",
     Rejection.CORDONED: "kubectl uncordon {node}",
-    Rejection.DISABLED: "take spec.unschedulable out of the NodeCapacity {node}",
-    Rejection.NO_ALLOCATABLE_CPU: "its kubelet must say how much CPU it gives to Pods: kubectl describe node {node}",
-    Rejection.TAINTED: "tolerate the taint in podTemplate.spec.tolerations, or take it from the node",
-    Rejection.NODE_SELECTOR: "label a node so, or change spec.placement.nodeSelector",
-    Rejection.NODE_AFFINITY: "change the required node affinity of podTemplate.spec.affinity, or label a node so",
-    Rejection.ARCHITECTURE: "a node of that architecture, or change spec.placement.architecture",
+    Rejection.DISABLED: "remove spec.unschedulable from the NodeCapacity {node}",
+    Rejection.NO_ALLOCATABLE_CPU: "its kubelet must report allocatable CPU: kubectl describe node {node}",
+    Rejection.TAINTED: "tolerate the taint in podTemplate.spec.tolerations, or remove it from the node",
+    Rejection.NODE_SELECTOR: "add the label to a node, or change spec.placement.nodeSelector",
+    Rejection.NODE_AFFINITY: "change the required node affinity of podTemplate.spec.affinity, or label a node to match",
+    Rejection.ARCHITECTURE: "add a node of that architecture, or change spec.placement.architecture",
     Rejection.OPERATING_SYSTEM: "add a node with that operating system, or set podTemplate.spec.os.name",
-    Rejection.VOLUME: "the volume that the Sandbox claims can be mounted elsewhere only: room must come there",
-    Rejection.EXCLUDED: "such a node is tried again when something on it changes, and after growing pauses",
-    Rejection.OVERCOMMIT: _ROOM + _MORE_OVERCOMMIT,
-    Rejection.CPU: _ROOM,
-    Rejection.MEMORY: _ROOM,
-    Rejection.EPHEMERAL_STORAGE: _ROOM,
-    Rejection.EXTENDED: _ROOM,
+    Rejection.VOLUME: "the Sandbox's volume can be mounted only on other nodes: free capacity there",
+    Rejection.EXCLUDED: "such a node is retried when it changes, and with backoff",
+    Rejection.OVERCOMMIT: _FREE_CAPACITY + _MORE_OVERCOMMIT,
+    Rejection.CPU: _FREE_CAPACITY,
+    Rejection.MEMORY: _FREE_CAPACITY,
+    Rejection.EPHEMERAL_STORAGE: _FREE_CAPACITY,
+    Rejection.EXTENDED: _FREE_CAPACITY,
     Rejection.PODS: "a Pod on such a node must end, or its kubelet allow more (maxPods)",
     Rejection.HOST_PORT: "the Pod that has the port must end, or ask for another port",
-    Rejection.STARTING: "comes by itself as those start; maxStarting of the NodeCapacity {node} raises the cap",
+    Rejection.STARTING: "wait for those Sandboxes to start, or raise maxStarting of the NodeCapacity {node}",
     Rejection.MAX_SANDBOXES: "a Sandbox there must end, or raise maxSandboxes of the NodeCapacity {node}",
 }

@@ -1,1 +1,1 @@
-"""The production core in virtual time: what a cluster would do, in seconds, on any machine, the same every time."""
+"""Runs the production core in virtual time, with the same result on any machine."""

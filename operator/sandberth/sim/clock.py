@@ -1,4 +1,4 @@
-"""Virtual time: a heap of what is to happen, in microseconds; what is due at once happens in the order it was asked."""
+"""Virtual time: an event heap in microseconds. Simultaneous events run in the order of scheduling."""
 
 import heapq
 from collections.abc import Callable
@@ -23,16 +23,16 @@ class Clock:
         return self.now_us / MICROSECONDS
 
     def at(self, at_us: int, act: Callable[[Any], None], subject: Any = None) -> None:
-        """Let `act(subject)` happen at `at_us`, or as soon as time allows."""
+        """Schedule `act(subject)` for `at_us`, or for now if that has passed."""
         self._asked += 1
         heapq.heappush(self._events, (at_us, self._asked, act, subject))
 
     def after(self, delay_us: int, act: Callable[[Any], None], subject: Any = None) -> None:
-        """Let `act(subject)` happen `delay_us` from now."""
+        """Schedule `act(subject)` for `delay_us` from now."""
         self.at(self.now_us + delay_us, act, subject)
 
     def run(self, end_us: int, busy: Callable[[], bool], tick: Callable[[float], None] | None) -> None:
-        """Let everything happen up to `end_us`, and longer while `busy()`."""
+        """Run all events up to `end_us`, and longer while `busy()`."""
         events, count = self._events, 0
         while events:
             if events[0][0] > end_us and not busy():

@@ -82,4 +82,4 @@ def parse_times(text: str) -> Distribution:
             if kind == "uniform" and numbers[0] > numbers[1]:
                 raise ValueError(f"{text!r} ends before it begins")
             return Distribution(kind, *numbers)
-    raise ValueError(f"{text!r} is no time in seconds such as 1, 0.5-2, exp:60 or lognormal:1,0.5")
+    raise ValueError(f"{text!r} is not a time in seconds such as 1, 0.5-2, exp:60 or lognormal:1,0.5")

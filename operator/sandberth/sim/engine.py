@@ -1,4 +1,4 @@
-"""One run of one view, from the first sandbox to what it came to."""
+"""Runs one simulation in one accounting mode."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -8,8 +8,8 @@ from sandberth.core.views import View
 from sandberth.sim.distributions import MICROSECONDS
 from sandberth.sim.lifecycle import Lifecycle
 from sandberth.sim.measures import averaged
+from sandberth.sim.nodeevents import NodeEvents
 from sandberth.sim.settings import Settings
-from sandberth.sim.weather import Weather
 from sandberth.sim.world import Tally, World
 
 Tick = Callable[[float], None]
@@ -17,7 +17,7 @@ Tick = Callable[[float], None]
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The spread at one time, for the picture."""
+    """The spread at one time, for the plot."""
 
     seconds: float
     cv_count: float
@@ -26,30 +26,30 @@ class Moment:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What one run came to; `counts` are the sandboxes of each node at the end."""
+    """The result of one run; `counts` are the sandboxes of each node at the end."""
 
     view: View
     run: int
     evenness: Evenness
     counts: tuple[int, ...]
     tally: Tally
-    history: tuple[Moment, ...] = ()  # of the first run alone
+    history: tuple[Moment, ...] = ()  # only for the first run
 
 
 def simulate(settings: Settings, view: View, run: int, tick: Tick | None = None) -> Outcome:
-    """Let one run happen; `tick` is told the seconds of virtual time now and then.
+    """Run one simulation. `tick` periodically receives the virtual time in seconds.
 
-    A run ends after its duration; where sandboxes live for ever, not before every one that has a place runs.
+    A run ends after its duration. With unlimited lifetimes, it continues until every placed sandbox runs.
     """
     world = World(settings, view, run)
     lifecycle = Lifecycle(world)
     observer = _Observer(world)
-    Weather(world, lifecycle).start()
+    NodeEvents(world, lifecycle).start()
     lifecycle.start()
     observer.start()
     live_for_ever = settings.lifetime.is_zero
     world.clock.run(round(settings.duration * MICROSECONDS), lambda: live_for_ever and world.tally.starting > 0, tick)
-    final = observer.look()
+    final = observer.sample()
     return Outcome(
         view,
         run,
@@ -61,7 +61,7 @@ def simulate(settings: Settings, view: View, run: int, tick: Tick | None = None)
 
 
 class _Observer:
-    """Looks at the true nodes, every second where that is wanted."""
+    """Samples the true nodes, every second if requested."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -75,7 +75,7 @@ class _Observer:
         elif after_s is not None:
             self._world.clock.at(round(after_s * MICROSECONDS), self._second)
 
-    def look(self) -> Evenness:
+    def sample(self) -> Evenness:
         nodes = [node for node in self._world.nodes if node.is_up]
         seen = evenness([len(node.present) for node in nodes], [node.allocated_fraction for node in nodes])
         is_new = not self.history or self.history[-1].seconds < self._world.clock.now_s
@@ -84,7 +84,7 @@ class _Observer:
         return seen
 
     def _second(self, _: None) -> None:
-        seen = self.look()
+        seen = self.sample()
         after_s = self._world.settings.measure_after
         if after_s is not None and self._world.clock.now_s >= after_s:
             self.looks.append(seen)

@@ -1,8 +1,8 @@
-"""The life of every sandbox: asked for, placed, created, perhaps ended by itself, deleted, and seen to be gone.
+"""The sandbox lifecycle: request, placement, create, optional exit, delete, and observed removal.
 
-A create is registered by its node at 0.9 of its latency and answered at 1.0, so that a report can overtake the answer.
-A delete takes effect at 0.9 of its latency. With a watch on Pods the operator learns what happened some time later;
-without, it learns of ends by the answers to its deletes, and by a read that a report without the sandbox prompts.
+The node registers a create at 0.9 of its latency and responds at 1.0, so a report can overtake the response. A delete
+takes effect at 0.9 of its latency. With a Pod watch, the operator sees changes after a delay. Without one, it relies on
+delete responses, and reads a Pod if a report omits it.
 """
 
 from collections import deque
@@ -20,7 +20,7 @@ from sandberth.sim.world import World
 
 RETRY_US = 100_000
 NOWHERE: frozenset[str] = frozenset()
-Wish = tuple[Request, int, frozenset[str]]  # number of the attempt, nodes not to try
+PendingRequest = tuple[Request, int, frozenset[str]]  # number of the attempt, nodes not to try
 
 
 class Lifecycle:
@@ -35,10 +35,10 @@ class Lifecycle:
         self._share_delays = world.stream("share delays")
         self._requests = requests(world.settings, world.run)
         self._asks: dict[int, Requirements] = {}
-        self._waiting: deque[Wish] = deque()
+        self._waiting: deque[PendingRequest] = deque()
 
     def start(self) -> None:
-        """Let the first sandbox be asked for."""
+        """Schedule the first request."""
         self._next_request()
 
     # --- placing ---
@@ -52,19 +52,19 @@ class Lifecycle:
         self._tally.asked += 1
         self._place((request, 1, NOWHERE))
 
-    def _place(self, wish: Wish) -> None:
-        if not self._try(wish):
-            self._wait(wish)
+    def _place(self, pending: PendingRequest) -> None:
+        if not self._try(pending):
+            self._wait(pending)
 
-    def _wait(self, wish: Wish) -> None:
+    def _wait(self, pending: PendingRequest) -> None:
         self._tally.refused += 1
         if not self._waiting:
             self._clock.after(RETRY_US, self._try_waiting)
-        self._waiting.append(wish)
+        self._waiting.append(pending)
         self._tally.waiting += 1
 
     def _try_waiting(self, _now: None) -> None:
-        """Try those that wait, oldest first; what is as large as one that found no room finds none either."""
+        """Retry waiting sandboxes, oldest first. Skip those at least as large as one that did not fit."""
         smallest_refused: int | None = None
         for _ in range(len(self._waiting)):
             request, number, _excluded = self._waiting.popleft()
@@ -78,8 +78,8 @@ class Lifecycle:
         if self._waiting:
             self._clock.after(RETRY_US, self._try_waiting)
 
-    def _try(self, wish: Wish) -> bool:
-        request, number, excluded = wish
+    def _try(self, pending: PendingRequest) -> bool:
+        request, number, excluded = pending
         world = self._world
         owner = request.number % len(world.replicas)
         attempt_id = f"{request.number}.{number}"
@@ -128,7 +128,7 @@ class Lifecycle:
             self._tally.waiting += 1
         else:
             took_us = self._clock.now_us - (attempt.answer_us - attempt.request.create_us)
-            # Full nodes that refuse at once would do so in turn, without end where that takes no time.
+            # With zero latency, full nodes would otherwise reject it in an endless loop.
             proceed = self._wait if attempt.refused and took_us < RETRY_US else self._place
             proceed((attempt.request, attempt.number + 1, excluded))
 
@@ -187,7 +187,7 @@ class Lifecycle:
         if attempt.orphaned or (attempt.refused and self._watch is None):
             self._end_seen(attempt)
         elif self._watch is None:
-            owner.pod_seen(attempt)  # the answer itself says that it runs
+            owner.pod_seen(attempt)  # the response itself says that it runs
         self._world.compare(attempt.node)
 
     def _shared(self, sight: tuple[Attempt, Replica]) -> None:
@@ -215,7 +215,7 @@ class Lifecycle:
             self._place_again(attempt)
 
     def forget(self, attempt: Attempt) -> None:
-        """Let every replica that would know see that the attempt's Pod has ended."""
+        """Notify the replicas that can observe it that the attempt's Pod has ended."""
         attempt.end_seen = True
         attempt.node.unseen_ends.pop(attempt.attempt_id, None)
         for replica in self._watchers(attempt):
@@ -246,7 +246,7 @@ class Lifecycle:
         self._world.compare(attempt.node)
 
     def lose(self, attempt: Attempt) -> None:
-        """The attempt ends with its node, and nobody knows yet."""
+        """End the attempt with its node, unnoticed by the operator."""
         self._tally.failed += 1
         self._tally.starting += attempt.present
         attempt.present, attempt.lost = False, True
@@ -268,7 +268,7 @@ class Lifecycle:
         return [replicas[attempt.owner]]
 
     def _see_later(self, attempt: Attempt, see: Callable[[Attempt], None]) -> None:
-        """Let the watch show it, in the order in which things happened to the Pod."""
+        """Schedule a watch event, preserving the order of the Pod's events."""
         assert self._watch is not None  # noqa: S101
         at_us = max(self._clock.now_us + self._watch.draw(self._watch_delays), attempt.shown_at_us)
         attempt.shown_at_us = at_us

@@ -1,4 +1,4 @@
-"""Several looks at how even a fleet is, and several runs, in a few numbers."""
+"""Aggregates the spread over samples and runs."""
 
 import math
 from collections.abc import Sequence
@@ -7,11 +7,11 @@ from sandberth.core.evenness import Evenness
 
 
 def averaged(looks: Sequence[Evenness]) -> Evenness:
-    """Return the mean of several looks."""
+    """Return the mean of several samples."""
     return Evenness(
-        math.fsum(look.cv_count for look in looks) / len(looks),
-        math.fsum(look.cv_allocated for look in looks) / len(looks),
-        math.fsum(look.max_over_mean for look in looks) / len(looks),
+        math.fsum(sample.cv_count for sample in looks) / len(looks),
+        math.fsum(sample.cv_allocated for sample in looks) / len(looks),
+        math.fsum(sample.max_over_mean for sample in looks) / len(looks),
     )
 
 

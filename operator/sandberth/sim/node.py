@@ -67,7 +67,7 @@ class TrueNode:
 
     @property
     def allocated_fraction(self) -> float:
-        """The share of its CPU that is taken; above 1 where it is overcommitted."""
+        """The share of its CPU that is taken; above 1 if it is overcommitted."""
         return (self.noise_millicores + self.sandbox_cpu) / self.cpu_millicores
 
     @property
@@ -80,7 +80,7 @@ class TrueNode:
 
     @property
     def foreign_pod(self) -> PodAllocation | None:
-        """The Pod of somebody else that makes the noise."""
+        """The foreign Pod that causes the background load."""
         if not self.noise_millicores:
             return None
         size = Resources(self.noise_millicores, 0)

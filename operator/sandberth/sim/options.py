@@ -53,11 +53,11 @@ def views(text: str) -> tuple[View, ...]:
     names = list(dict.fromkeys(part.strip() for part in text.split(",")))
     for name in names:
         if name not in list(View):
-            raise ValueError(f"{name!r} is none of {', '.join(View)}, all")
+            raise ValueError(f"{name!r} is not one of {', '.join(View)}, all")
     return tuple(View(name) for name in names)
 
 
 def _number(text: str, least: float, most: float) -> float:
     if not re.fullmatch(r"[0-9]*\.?[0-9]+", text.strip()) or not least <= float(text) <= most:
-        raise ValueError(f"{text!r} is no number from {least:g} to {most:g}")
+        raise ValueError(f"{text!r} is not a number from {least:g} to {most:g}")
     return float(text)

@@ -1,4 +1,7 @@
-"""The picture of a simulation: a histogram of each view, side by side, and the CV over time. Needs matplotlib."""
+"""The plot of a simulation: a histogram of each accounting mode, side by side, and the CV over time.
+
+Needs matplotlib.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -8,7 +11,7 @@ from sandberth.core.views import View
 from sandberth.sim.engine import Outcome
 from sandberth.sim.settings import Settings
 
-# Okabe and Ito's colours, told apart by every kind of colour vision.
+# The Okabe-Ito palette is colour-blind safe.
 _COLOURS = {
     View.METRICS: "#D55E00",
     View.IN_PROGRESS: "#E69F00",
@@ -22,7 +25,7 @@ MAX_POINTS = 120
 
 
 def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> None:
-    """Draw the first run of each view. Raises ImportError without matplotlib, OSError where it cannot write."""
+    """Draw the first run of each view. Raises ImportError without matplotlib, OSError if it cannot write."""
     from matplotlib import rc_context  # noqa: PLC0415
     from matplotlib.figure import Figure  # noqa: PLC0415
 
@@ -81,9 +84,9 @@ def _write_count(panel: Any, position: int, count: int, most: int) -> None:
 
 
 def _draw_history(panel: Any, outcomes: Sequence[Outcome]) -> None:
-    """Draw the honest measure over time; of two views that lie on one another the second is dashed."""
+    """Draw the CV of allocated/capacity over time. Of two overlapping lines, the second is dashed."""
     for number, outcome in enumerate(outcomes):
-        start_s = 0.03 * outcome.history[-1].seconds  # nearly empty nodes say nothing, and would set the scale
+        start_s = 0.03 * outcome.history[-1].seconds  # nearly empty nodes would distort the scale
         moments = [moment for moment in outcome.history if moment.seconds > start_s]
         moments = moments[:: 1 + len(moments) // MAX_POINTS]
         panel.plot(

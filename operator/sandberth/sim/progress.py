@@ -1,4 +1,4 @@
-"""A bar on stderr for long work; nothing where nobody is looking."""
+"""A progress bar on stderr, shown only on a terminal."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def progress_bar(label: str) -> Iterator[Callable[[float], None]]:
-    """Draw a bar while the context lasts, as the given function is told the share that is done."""
+    """Draw a bar within the context. The yielded function sets the completed fraction."""
     if not sys.stderr.isatty():
         yield lambda _share: None
         return

@@ -33,7 +33,7 @@ class Replica:
             self.ledger.pod_observed(node.foreign_pod)
 
     def node_vanished(self, node: TrueNode) -> None:
-        """See that a Node is gone, and the Pod of somebody else with it."""
+        """Remove a Node and its foreign Pod."""
         if node.foreign_pod is not None:
             self.ledger.pod_ended(node.foreign_pod.pod_uid, None, node.name)
         self.fleet.forget_node(node.uid)
@@ -41,7 +41,7 @@ class Replica:
         del self._indices[node.uid]
 
     def choose(self, attempt_id: str, requirements: Requirements, excluded: frozenset[str], now_s: float) -> int | None:
-        """Place one attempt and return the index of its node, or None where there is no room."""
+        """Place one attempt and return the index of its node, or None if no node fits."""
         decision = place(
             self.fleet,
             attempt_id,
@@ -54,7 +54,7 @@ class Replica:
         return None if decision.chosen is None else self._indices[decision.chosen.node.facts.uid]
 
     def report_arrived(self, report: Report, now_s: float) -> None:
-        """Read a report, as it comes."""
+        """Apply a report."""
         self.fleet.accept_report(report, now_s)
 
     def pod_seen(self, attempt: Attempt) -> None:

@@ -1,6 +1,6 @@
-"""All runs of a simulation, on as many processes as there are, and what they come to: the JSON of `simulate`.
+"""Executes all runs of a simulation in parallel and builds the JSON of `simulate`.
 
-A run depends on its settings, view and number alone, so the result is the same for any number of processes.
+A run depends only on its settings, mode and number, so the result is the same for any number of processes.
 """
 
 import os
@@ -65,7 +65,7 @@ def _in_turn(tasks: list[Task], progress: Progress) -> Iterator[Outcome]:
 
 
 def as_json(settings: Settings, outcomes: list[Outcome]) -> dict[str, Any]:
-    """Return everything that a simulation came to."""
+    """Return all results of a simulation."""
     views = {view: [outcome for outcome in outcomes if outcome.view is view] for view in settings.accounting}
     return {
         "parameters": settings.as_json(),

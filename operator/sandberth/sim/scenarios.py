@@ -24,11 +24,11 @@ _STORM: dict[str, Any] = {
     "projected_usage": True,
 }
 
-# Name -> in what it differs from the article's benchmark: 500 sandboxes in 25 s on 10 nodes that report at 20 s.
+# Name -> differences from the article's benchmark: 500 sandboxes in 25 s on 10 nodes that report at 20 s.
 _DIFFERENCES: dict[str, dict[str, Any]] = {
     "article": {},
     "BenchmarkPlacementDistribution": {},  # its name in the article
-    "no-reports": {"heartbeat": None},  # but for the first
+    "no-reports": {"heartbeat": None},  # except the initial one
     "burst": {"burst": 500, "rate": 0, "create_latency": fixed(1)},
     "churn": _CHURN,
     "storm": _STORM,

@@ -1,4 +1,4 @@
-"""What a simulation is made of. Times are in seconds; None stands for "none" or "never".
+"""Simulation settings. Times are in seconds; None stands for "none" or "never".
 
 The fields are the options of `sandberth simulate`; their defaults are the scenario `article`.
 """
@@ -38,7 +38,7 @@ class Settings:
     exit_watch_delay: Distribution | None = _SOON  # None: no watch on Pods
     usage_ratio: float = 1
     replicas: int = 1
-    share_delay: Distribution | None = None  # None: replicas see each other's sandboxes in reports alone
+    share_delay: Distribution | None = None  # None: replicas see each other's sandboxes only in reports
     node_failures: int = 0  # nodes that fail in a run, each once
     failure_detection: float = 40
     node_repair: float = 60
@@ -64,7 +64,7 @@ class Settings:
 
     @property
     def interval_seconds(self) -> float:
-        """What a report says of its own period."""
+        """The interval that reports declare."""
         mean = self.heartbeat.mean if self.heartbeat is not None else 0.0
         return mean or DEFAULT_INTERVAL_SECONDS
 
@@ -74,7 +74,7 @@ class Settings:
         return self.burst + round(self.sandboxes_per_second * self.duration)
 
     def parameters(self, view: View) -> Parameters:
-        """Return the knobs of a decision in `view`."""
+        """Return the placement parameters for `view`."""
         return Parameters(
             sample_size=self.sample_size,
             overcommit_percent=self.overcommit,

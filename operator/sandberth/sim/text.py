@@ -1,4 +1,4 @@
-"""What a simulation came to, as text: a table of the measures, and the article's histogram of each view."""
+"""Simulation results as text: a table of measures, and the article's histogram for each mode."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -12,14 +12,14 @@ MAX_BARS = 40
 WIDTH = 100  # of the table, so that no column is cut
 LEGEND = (
     "CV COUNT: spread of the sandboxes per node, the article's measure. CV ALLOC.: spread of the share of each node\n"
-    "that is taken, by whomever: the honest one, because an exact balancer also levels what else runs there.\n"
+    "that any Pod has allocated: the fairer one, because an exact balancer also levels what else runs there.\n"
     "CV is standard deviation / mean. UNDER: events after which the view counted less on a node than it held or might\n"
-    "still get. OVER: the most CPU that it ever counted too much on a node. REFUSED: sandboxes without room at first."
+    "still get. OVER: the most CPU that it ever counted too much on a node. REFUSED: sandboxes without a node at first."
 )
 
 
 def table(results: dict[str, Any], runs: int) -> "Table":
-    """Return one row a view; mean and 95th percentile are over the runs."""
+    """Return one row per view; mean and 95th percentile are over the runs."""
     from rich.table import Table  # noqa: PLC0415
 
     made = Table(box=None, header_style="bold", pad_edge=False)
@@ -46,7 +46,7 @@ def _spread(values: dict[str, float], several: bool) -> list[str]:
 
 
 def histograms(results: dict[str, Any]) -> str:
-    """Return the first run of every view, a bar a node; of a large fleet, the fullest nodes and the emptiest."""
+    """Return the first run of every view, a bar per node; of a large fleet, the fullest nodes and the emptiest."""
     most = max(values["max"] for values in results.values())
     return "\n\n".join(f"{view}\n{_bars(values['counts'], most)}" for view, values in results.items())
 

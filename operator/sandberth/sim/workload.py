@@ -1,4 +1,4 @@
-"""What will be asked of a cluster, drawn before anything is placed: every view of a run gets the very same."""
+"""Generates the workload before any placement, so that every mode of a run gets the same one."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ def stream(seed: int, run: int, name: str) -> Random:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One sandbox that somebody asks for; times in microseconds, None = never."""
+    """One requested sandbox; times in microseconds, None = never."""
 
     number: int
     at_us: int
@@ -28,7 +28,7 @@ class Request:
 
 
 def requests(settings: Settings, run: int) -> Iterator[Request]:
-    """Yield what is asked for in the order of time."""
+    """Yield the requests in time order."""
     sizes = stream(settings.seed, run, "sizes")
     latencies = stream(settings.seed, run, "latencies")
     lifetimes = stream(settings.seed, run, "lifetimes")

@@ -16,8 +16,8 @@ class Tally:
     """Counts of one run. `undercount` counts events after which a replica counted a node too low."""
 
     asked: int = 0
-    waiting: int = 0  # sandboxes without room
-    starting: int = 0  # sandboxes that have a place and do not run yet, or no more
+    waiting: int = 0  # sandboxes that fit on no node
+    starting: int = 0  # placed sandboxes that are not running
     ended: int = 0
     refused: int = 0
     failed: int = 0  # attempts that ended with their node

@@ -1,1 +1,1 @@
-"""The kind bed: real kubelets in containers of this machine's Docker."""
+"""The kind cluster: real kubelets in containers of this machine's Docker."""

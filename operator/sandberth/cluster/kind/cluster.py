@@ -1,7 +1,7 @@
-"""The kind bed: a control plane and workers in containers of this machine's Docker, with real kubelets.
+"""The kind cluster: a control plane and workers in containers of this machine's Docker, with real kubelets.
 
-A bed outlives the command that starts it. Its containers, volumes, network and fence go with `down`; the programs and
-images that it was made of are a cache and stay.
+A cluster outlives the command that starts it. `down` removes its containers, volumes, network and firewall rule.
+Programs and images stay cached.
 """
 
 import base64
@@ -15,17 +15,17 @@ from typing import Any, Self
 
 import yaml
 
-from sandberth.cluster.api import BedApi
-from sandberth.cluster.errors import BedApiError, BedUnreachableError, ClusterError, ProgramFailedError
+from sandberth.cluster.api import ClusterApi
+from sandberth.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
 from sandberth.cluster.interrupts import undisturbed
 from sandberth.cluster.kind import hostsettings
 from sandberth.cluster.kind.docker import Docker, find_docker
 from sandberth.cluster.kind.loading import load_images
-from sandberth.cluster.kind.network import BedNetwork
+from sandberth.cluster.kind.network import ClusterNetwork
 from sandberth.cluster.kind.nodeimage import AUTO, NODE_FILES, REGISTRY_IMAGE, ensure_node_image
 from sandberth.cluster.kind.privileges import kind_environment
 from sandberth.cluster.kind.state import KindState
-from sandberth.cluster.places import KIND_STATE_FILE, bed_directory, beds_directory, cache_directory, locked
+from sandberth.cluster.places import KIND_STATE_FILE, cache_directory, cluster_directory, clusters_directory, locked
 from sandberth.cluster.programs import ensure_programs
 from sandberth.cluster.progress import Progress, QuietProgress
 from sandberth.cluster.shell import shell_lines
@@ -40,49 +40,48 @@ _SYSTEM = "/api/v1/namespaces/kube-system/pods"
 
 
 class KindCluster:
-    """One bed: use `up` or `find` to get it."""
+    """One cluster: use `up` or `find` to get it."""
 
     def __init__(self, name: str, docker: Docker | None = None) -> None:
         self.name = name
-        self.cluster = f"sandberth-{name}"  # kind's name for it; a user's own clusters are called otherwise
-        self.directory = bed_directory(name)
+        self.cluster = f"sandberth-{name}"  # kind's name; the prefix avoids the user's own clusters
+        self.directory = cluster_directory(name)
         self._docker = docker
 
     @classmethod
     def up(
         cls, name: str = "default", *, workers: int = 2, image: str = AUTO, progress: Progress | None = None
     ) -> Self:
-        """Return a bed whose nodes are Ready, built and started where needed.
+        """Return a cluster with Ready nodes, building and starting it if needed.
 
-        A healthy bed of this name is reused as it is; `progress` is told where it differs from what was asked. Stopped
-        nodes are started; where that does not help, what is left of the bed is cleaned away first. Raises
-        ClusterError; then nothing is left running, and the logs stay.
+        A healthy cluster of this name is reused, and differing options are reported to `progress`. Stopped nodes are
+        started. If that fails, the cluster is recreated. Raises ClusterError, leaving only the logs.
         """
         progress = progress or QuietProgress()
-        bed = cls(name, find_docker())
+        cluster = cls(name, find_docker())
         if len(name) > _LONGEST_NAME:
-            raise ClusterError(f"{name} is too long for a kind bed: {_LONGEST_NAME} characters at the most")
-        if (bed.directory / "state.json").exists():
-            raise ClusterError(f"{name} is a local bed; take it down first, or choose another --name")
-        with locked(bed.lock):
-            if bed._is_revived(progress):
-                bed._tell_reuse(workers, progress)
-                return bed
-            if bed.directory.exists() or bed.containers():
-                progress.say(f"removing what is left of bed {name}")
-                bed._remove(keep_logs=False)
-            bed._create(workers, image, progress)
-        return bed
+            raise ClusterError(f"{name} is too long for a kind cluster: {_LONGEST_NAME} characters at the most")
+        if (cluster.directory / "state.json").exists():
+            raise ClusterError(f"{name} is a local cluster; take it down first, or choose another --name")
+        with locked(cluster.lock):
+            if cluster._is_revived(progress):
+                cluster._report_reuse(workers, progress)
+                return cluster
+            if cluster.directory.exists() or cluster.containers():
+                progress.say(f"removing what is left of cluster {name}")
+                cluster._remove(keep_logs=False)
+            cluster._create(workers, image, progress)
+        return cluster
 
     @classmethod
     def find(cls, name: str = "default") -> Self | None:
-        """Return the bed of this name, healthy or not; None when `up` has not made one."""
-        bed = cls(name)
-        return bed if bed.exists() else None
+        """Return the cluster of this name, healthy or not; None when `up` has not created one."""
+        cluster = cls(name)
+        return cluster if cluster.exists() else None
 
     @property
     def docker(self) -> Docker:
-        """This machine's Docker. Raises ClusterError where it does not answer."""
+        """This machine's Docker. Raises ClusterError if it does not respond."""
         if self._docker is None:
             self._docker = find_docker()
         return self._docker
@@ -94,17 +93,17 @@ class KindCluster:
 
     @property
     def kubectl(self) -> Path:
-        """The bed's kubectl, alone in its folder so that the folder can go on PATH."""
+        """The cluster's kubectl, alone in its folder so that the folder can go on PATH."""
         return self.directory / "bin" / "kubectl"
 
     @property
     def logs(self) -> Path:
-        """What kind and the nodes of a failed start said."""
+        """The logs of kind, and of the nodes after a failed start."""
         return self.directory / "logs"
 
     @property
     def lock(self) -> Path:
-        """The file that keeps commands on this bed apart."""
+        """The lock file that serialises commands on this cluster."""
         return self.directory.with_name(f".{self.name}.lock")  # outside the folder, which `down` removes
 
     @property
@@ -113,9 +112,9 @@ class KindCluster:
         return self._known_state().server
 
     @property
-    def network(self) -> BedNetwork:
+    def network(self) -> ClusterNetwork:
         """The network of the nodes."""
-        return BedNetwork(self.docker, self.cluster)
+        return ClusterNetwork(self.docker, self.cluster)
 
     @property
     def control_plane(self) -> str:
@@ -123,11 +122,11 @@ class KindCluster:
         return f"{self.cluster}-control-plane"
 
     def exists(self) -> bool:
-        """Tell whether `up` has made this bed; Docker is not asked."""
+        """Return whether `up` has created this cluster; Docker is not asked."""
         return (self.directory / KIND_STATE_FILE).exists()
 
     def containers(self, *, running_only: bool = False) -> list[str]:
-        """Return the containers of the nodes, which are called like their Nodes, the control plane first."""
+        """Return the containers of the nodes, which are named after their Nodes, the control plane first."""
         arguments = ["ps", "--filter", f"label={_LABEL}={self.cluster}", "--format", "{{.Names}}"]
         return sorted(self.docker.lines(*arguments, *([] if running_only else ["--all"])))
 
@@ -139,16 +138,16 @@ class KindCluster:
         """Load images of this machine's Docker into every running node that lacks them. Raises ClusterError."""
         nodes = self.containers(running_only=True)
         if not nodes:
-            raise ClusterError(f"no node of bed {self.name} runs; start it with: {self.start_command}")
+            raise ClusterError(f"no node of cluster {self.name} runs; start it with: {self.start_command}")
         load_images(self.docker, nodes, images, progress or QuietProgress())
 
-    def api(self, timeout_seconds: float = 30.0) -> BedApi:
+    def api(self, timeout_seconds: float = 30.0) -> ClusterApi:
         """Return a connection as the administrator, to be closed by `with`."""
         pki = self.directory / "pki"
-        return BedApi(self.server, pki / "ca.crt", pki / "admin.crt", pki / "admin.key", timeout_seconds)
+        return ClusterApi(self.server, pki / "ca.crt", pki / "admin.crt", pki / "admin.key", timeout_seconds)
 
     def healthy(self) -> bool:
-        """Tell whether every node's container runs, the API server answers, and every Node is Ready."""
+        """Return whether every node's container runs, the API server responds, and every Node is Ready."""
         state = self._state()
         if state is None or not state.complete or len(self.containers(running_only=True)) != state.nodes + 1:
             return False
@@ -156,7 +155,7 @@ class KindCluster:
         return nodes is not None and len(nodes) == state.nodes + 1 and all(map(_is_ready, nodes))
 
     def status(self) -> dict[str, Any]:
-        """Return the bed as plain values: `state` is up, degraded or down; `nodes` is None when nobody answers."""
+        """Return the cluster as plain values: `state` is up, degraded or down; `nodes` is None if unreachable."""
         state = self._state()
         if state is None:
             return {"name": self.name, "state": "down"}
@@ -175,25 +174,28 @@ class KindCluster:
         }
 
     def down(self, *, keep_logs: bool = False) -> None:
-        """Remove the containers with their volumes, the network, the fence and the bed's folder. Twice is fine."""
+        """Remove the containers with their volumes, the network, the firewall rule and the cluster's folder.
+
+        Idempotent.
+        """
         if self.directory.exists() or self.containers():  # its cache may have been removed under it
             with locked(self.lock):
                 self._remove(keep_logs=keep_logs)
                 self.lock.unlink()
 
     def environment(self, path: str, commands: Path) -> list[str]:
-        """Return the shell lines that point kubectl at this bed; `path` is the present PATH."""
+        """Return the shell lines that point kubectl at this cluster; `path` is the present PATH."""
         return shell_lines(self.kubeconfig, self.kubectl.parent, path, commands)
 
     @property
     def start_command(self) -> str:
-        """How to start this bed."""
+        """How to start this cluster."""
         return f"sandberth cluster up --provider kind --name {self.name}"
 
-    # How a bed comes to be.
+    # Creation.
 
     def _create(self, workers: int, wanted_image: str, progress: Progress) -> None:
-        """Make everything; on any failure, Ctrl-C included, remove it again and keep the logs."""
+        """Create everything; on any failure, Ctrl-C included, remove it again and keep the logs."""
         self.network.check()
         image = ensure_node_image(self.docker, wanted_image, progress)
         programs = ensure_programs(("kind", "kubectl"), progress)
@@ -204,11 +206,11 @@ class KindCluster:
         try:
             with _host_lock():
                 hostsettings.remember(hostsettings.note_path())
-                hostsettings.make_room(self.docker, image, progress)
+                hostsettings.raise_limits(self.docker, image, progress)
             self.kubectl.parent.mkdir()
             self.kubectl.symlink_to(programs["kubectl"])
             self.network.create(progress)
-            with progress.step(f"starting bed {self.name}: a control plane, {workers} workers"):
+            with progress.step(f"starting cluster {self.name}: a control plane, {workers} workers"):
                 self._run_kind(programs["kind"], state)
             if image == REGISTRY_IMAGE:
                 self._fence_nodes()
@@ -239,10 +241,10 @@ class KindCluster:
                 argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment, check=False
             )
         if done.returncode != 0:
-            raise ProgramFailedError("kind", f"ended with {done.returncode}", log)
+            raise ProgramFailedError("kind", f"exited with code {done.returncode}", log)
 
     def _fence_nodes(self) -> None:
-        """Set the fence in nodes whose image does not bring it; a node that is started again is without."""
+        """Set the firewall in nodes whose image lacks it. A node loses it on restart."""
         script = (NODE_FILES / "fence").read_text()
         for node in self.containers():
             self.docker.run("exec", "--interactive", node, "bash", "-s", text=script)
@@ -264,7 +266,7 @@ class KindCluster:
         return str(cluster["server"])
 
     def _is_working(self) -> bool:
-        """Tell whether the Nodes are usable and everything that runs in kube-system is Ready."""
+        """Return whether the Nodes are usable and everything that runs in kube-system is Ready."""
         nodes = self._nodes()
         expected = self._known_state().nodes + 1
         if nodes is None or len(nodes) != expected or not all(map(_is_ready, nodes)):
@@ -279,20 +281,22 @@ class KindCluster:
             try:
                 if claim():
                     return
-            except (BedApiError, BedUnreachableError):
+            except (ClusterApiError, ClusterUnreachableError):
                 pass  # the API server of a fresh control plane goes away once or twice
             if time.monotonic() > deadline:
-                raise ClusterError(f"the nodes of bed {self.name} are not Ready after {seconds:.0f} s; see {self.logs}")
+                raise ClusterError(
+                    f"the nodes of cluster {self.name} are not Ready after {seconds:.0f} s; see {self.logs}"
+                )
             time.sleep(_POLL_SECONDS)
 
-    # How it comes back, how it goes, and what it knows.
+    # Restart, removal and state.
 
     def _is_revived(self, progress: Progress) -> bool:
-        """Tell whether the bed is healthy, perhaps after its stopped nodes were started."""
+        """Return whether the cluster is healthy, perhaps after its stopped nodes were started."""
         state = self._state()
         if state is None or not state.complete:
             return False
-        self.network.create(progress)  # the fence does not outlive a reboot, after which nodes may start by themselves
+        self.network.create(progress)  # a reboot removes the firewall rule, but may restart the nodes
         stopped = sorted(set(self.containers()) - set(self.containers(running_only=True)))
         if stopped:
             with progress.step(f"starting {', '.join(stopped)}"):
@@ -324,11 +328,13 @@ class KindCluster:
         else:
             shutil.rmtree(self.directory, ignore_errors=True)
         with _host_lock():
-            if not any(beds_directory().glob(f"*/{KIND_STATE_FILE}")):
+            if not any(clusters_directory().glob(f"*/{KIND_STATE_FILE}")):
                 image = state.image if state else ""
                 failed = hostsettings.restore(hostsettings.note_path(), self.docker, image)
                 if failed:
-                    raise ClusterError(f"bed {self.name} is down, but put back by hand: sysctl -w {' '.join(failed)}")
+                    raise ClusterError(
+                        f"cluster {self.name} is down; restore these settings manually: sysctl -w {' '.join(failed)}"
+                    )
 
     def _save_logs(self) -> None:
         for node in self.containers():
@@ -336,20 +342,18 @@ class KindCluster:
                 for command in (["logs", node], ["exec", node, "journalctl"]):
                     subprocess.run([str(self.docker.program), *command], stdout=output, stderr=output, check=False)
 
-    def _tell_reuse(self, workers: int, progress: Progress) -> None:
-        progress.say(f"bed {self.name} is up already")
+    def _report_reuse(self, workers: int, progress: Progress) -> None:
+        progress.say(f"cluster {self.name} is already up")
         present = self._known_state().nodes
         if present != workers:
-            progress.say(
-                f"it is not what was asked for: nodes is {present}, not {workers}; run down first to change it"
-            )
+            progress.say(f"its options differ: nodes is {present}, not {workers}; run down first to change it")
 
     def _nodes(self) -> list[dict[str, Any]] | None:
-        """Return the Nodes, None when the API server does not answer."""
+        """Return the Nodes, None when the API server does not respond."""
         try:
             with self.api(_ANSWER_SECONDS) as api:
                 items: list[dict[str, Any]] = api.get("/api/v1/nodes")["items"]
-        except (BedApiError, BedUnreachableError, OSError):  # OSError: not even its certificates are there
+        except (ClusterApiError, ClusterUnreachableError, OSError):  # OSError: the certificates are missing
             return None
         return items
 
@@ -359,12 +363,12 @@ class KindCluster:
     def _known_state(self) -> KindState:
         state = self._state()
         if state is None:
-            raise ClusterError(f"there is no kind bed {self.name}; start it with: {self.start_command}")
+            raise ClusterError(f"there is no kind cluster {self.name}; start it with: {self.start_command}")
         return state
 
 
 def _is_ready(thing: dict[str, Any]) -> bool:
-    """Tell whether a Node or a Pod has the condition Ready."""
+    """Return whether a Node or a Pod has the condition Ready."""
     conditions = thing.get("status", {}).get("conditions", [])
     return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
 

@@ -19,7 +19,7 @@ from sandberth.cluster.progress import Progress
 SUITE = "bookworm"
 _SEARCH_PATH = "ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _UNNEEDED = ("var/cache/apt", "var/lib/apt/lists", "var/log", "usr/share/doc", "usr/share/man", "usr/share/locale")
-_RECIPE = "2"  # raise it when the same packages are to give another image
+_RECIPE = "2"  # increase it to force a new image from the same packages
 _TAIL_LINES = 5
 
 
@@ -37,7 +37,7 @@ def ensure_debian(docker: Docker, subject: str, packages: tuple[str, ...], progr
     debootstrap, mirror = find_debootstrap(), _mirror()
     with (
         progress.step(f"installing Debian with {len(packages)} packages for {subject} (debootstrap; once)"),
-        locked(cache_directory() / "debian.lock"),  # another one writes the same downloads
+        locked(cache_directory() / "debian.lock"),  # concurrent builds share the downloads
     ):
         downloads = cache_directory() / "debian"
         downloads.mkdir(parents=True, exist_ok=True)
@@ -61,19 +61,19 @@ def ensure_debian(docker: Docker, subject: str, packages: tuple[str, ...], progr
 
 
 def find_debootstrap() -> str:
-    """Return the program. Raises ClusterError where it is missing or may not be used."""
+    """Return the program. Raises ClusterError if it is missing or may not be used."""
     if os.geteuid() != 0:
-        raise ClusterError("no image registry answers, and building the node image (debootstrap) needs root")
+        raise ClusterError("no image registry is reachable, and building the node image (debootstrap) needs root")
     found = shutil.which("debootstrap", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is None:
         raise ClusterError(
-            "no image registry answers, and building the node image needs debootstrap: apt-get install debootstrap"
+            "no image registry is reachable, and building the node image needs debootstrap: apt-get install debootstrap"
         )
     return found
 
 
 def _mirror() -> list[str]:
-    """Return the mirror of this machine's apt for the suite; nothing, for debootstrap's default, where it has none."""
+    """Return this machine's apt mirror for the suite, or nothing to use debootstrap's default."""
     found = subprocess.run(
         ["apt-get", "indextargets", "--format", "$(REPO_URI)", f"Codename: {SUITE}"],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Sandberth in a kind bed, the way its users run it: the image on the nodes, the manifests applied."""
+"""Deploys Sandberth to a kind cluster as users do: loads the image and applies the manifests."""
 
 import time
 from collections.abc import Callable
@@ -33,57 +33,57 @@ class Sample:
     node: str
 
 
-def deploy(bed: KindCluster, progress: Progress, *, build: bool = True) -> None:
+def deploy(cluster: KindCluster, progress: Progress, *, build: bool = True) -> None:
     """Build the image (or take it as it is), load it, apply the overlay; return when all nodes are reported.
 
     Raises ClusterError.
     """
     if build:
-        build_image(bed.docker, progress)
-    elif not bed.docker.has_image(DEFAULT_TAG):
+        build_image(cluster.docker, progress)
+    elif not cluster.docker.has_image(DEFAULT_TAG):
         raise ClusterError(f"Docker has no image {DEFAULT_TAG}; leave out --no-build, or build it first")
-    bed.load([DEFAULT_TAG], progress)
-    identity = bed.docker.run("image", "inspect", "--format", "{{.Id}}", DEFAULT_TAG).strip()
+    cluster.load([DEFAULT_TAG], progress)
+    identity = cluster.docker.run("image", "inspect", "--format", "{{.Id}}", DEFAULT_TAG).strip()
     with progress.step("installing Sandberth"):
-        programs = apply_overlay(bed, identity)
+        programs = apply_overlay(cluster, identity)
         for program in programs:
             timeout = f"--timeout={_READY_SECONDS:.0f}s"
-            run_kubectl(bed, "--namespace", names.NAMESPACE, "rollout", "status", program, timeout)
-        wait_until_reported(bed)
+            run_kubectl(cluster, "--namespace", names.NAMESPACE, "rollout", "status", program, timeout)
+        wait_until_reported(cluster)
 
 
-def apply_overlay(bed: KindCluster, image_identity: str) -> list[str]:
+def apply_overlay(cluster: KindCluster, image_identity: str) -> list[str]:
     """Apply the overlay and return its programs, such as "deployment/sandberth-operator".
 
     The tag of the image stays the same when the image changes; the annotation is what makes a new one roll out.
     """
-    objects = list(yaml.safe_load_all(run_kubectl(bed, "kustomize", str(assets_directory() / OVERLAY))))
+    objects = list(yaml.safe_load_all(run_kubectl(cluster, "kustomize", str(assets_directory() / OVERLAY))))
     programs = [each for each in objects if each["kind"] in _PROGRAMS]
     for program in programs:
         metadata = program["spec"]["template"].setdefault("metadata", {})
         metadata.setdefault("annotations", {})[_IMAGE_ANNOTATION] = image_identity
     definitions = [each for each in objects if each["kind"] == "CustomResourceDefinition"]
-    run_kubectl(bed, "apply", "--filename=-", text=yaml.safe_dump_all(definitions))
+    run_kubectl(cluster, "apply", "--filename=-", text=yaml.safe_dump_all(definitions))
     established = [f"customresourcedefinition/{each['metadata']['name']}" for each in definitions]
-    run_kubectl(bed, "wait", "--for=condition=Established", "--timeout=30s", *established)
-    run_kubectl(bed, "apply", "--filename=-", text=yaml.safe_dump_all(objects))
+    run_kubectl(cluster, "wait", "--for=condition=Established", "--timeout=30s", *established)
+    run_kubectl(cluster, "apply", "--filename=-", text=yaml.safe_dump_all(objects))
     return [f"{each['kind'].lower()}/{each['metadata']['name']}" for each in programs]
 
 
-def wait_until_reported(bed: KindCluster) -> None:
-    """Return when each Node has a NodeCapacity with a report of that very Node. Raises ClusterError in the end."""
-    with bed.api() as api:
+def wait_until_reported(cluster: KindCluster) -> None:
+    """Return when each Node has a NodeCapacity with a report of the current Node. Raises ClusterError on timeout."""
+    with cluster.api() as api:
         if not _comes_true(lambda: not unreported_nodes(api)):
             late = ", ".join(unreported_nodes(api)[:3])
-            raise ClusterError(f"nobody reports {late}; see the pods in {names.NAMESPACE}")
+            raise ClusterError(f"no report for {late}; see the pods in {names.NAMESPACE}")
 
 
-def apply_samples(bed: KindCluster, progress: Progress) -> list[Sample]:
+def apply_samples(cluster: KindCluster, progress: Progress) -> list[Sample]:
     """Apply the sample Sandboxes and return them once they all run. Raises ClusterError."""
     file = assets_directory() / SAMPLES
     wanted = [each["metadata"]["name"] for each in yaml.safe_load_all(file.read_text())]
-    with progress.step(f"starting {len(wanted)} sample Sandboxes"), bed.api() as api:
-        run_kubectl(bed, "apply", "--namespace=default", "--filename", str(file))
+    with progress.step(f"starting {len(wanted)} sample Sandboxes"), cluster.api() as api:
+        run_kubectl(cluster, "apply", "--namespace=default", "--filename", str(file))
 
         def samples() -> list[Sample]:
             items = api.get(f"/apis/{names.API_VERSION}/namespaces/default/{names.SANDBOXES}")["items"]

@@ -1,4 +1,4 @@
-"""Docker's command line: found, asked whether its daemon answers, and run with its complaints in one line."""
+"""Finds and runs the Docker CLI, with one-line errors."""
 
 import os
 import shutil
@@ -13,11 +13,11 @@ _ANSWER_SECONDS = 10.0
 
 
 class DockerError(ClusterError):
-    """Docker refused a command."""
+    """Docker rejected a command."""
 
 
 class Docker:
-    """A Docker whose daemon has answered: `find_docker` gives one."""
+    """A Docker CLI with a reachable daemon; see `find_docker`."""
 
     def __init__(self, program: Path) -> None:
         self.program = program
@@ -29,7 +29,7 @@ class Docker:
         stdin: IO[bytes] | int = subprocess.DEVNULL,
         timeout_seconds: float | None = None,
     ) -> str:
-        """Return what the command prints. Raises DockerError with the last line of its complaint."""
+        """Return what the command prints. Raises DockerError with the last line of its error message."""
         argv = [str(self.program), *arguments]
         try:
             if text is not None:
@@ -39,14 +39,16 @@ class Docker:
             else:
                 answer = subprocess.run(argv, stdin=stdin, capture_output=True, check=False, timeout=timeout_seconds)
         except subprocess.TimeoutExpired as error:
-            raise DockerError(f"docker {arguments[0]} gave no answer within {timeout_seconds:.0f} s") from error
+            raise DockerError(f"docker {arguments[0]} did not respond within {timeout_seconds:.0f} s") from error
         output = answer.stdout.decode(errors="replace")
         if answer.returncode != 0:
-            raise DockerError(f"docker {' '.join(arguments[:2])} failed: {_complaint(answer.stderr) or output.strip()}")
+            raise DockerError(
+                f"docker {' '.join(arguments[:2])} failed: {_error_line(answer.stderr) or output.strip()}"
+            )
         return output
 
     def succeeds(self, *arguments: str, timeout_seconds: float | None = None) -> bool:
-        """Tell whether the command ends with 0."""
+        """Return whether the command ends with 0."""
         try:
             self.run(*arguments, timeout_seconds=timeout_seconds)
         except DockerError:
@@ -54,7 +56,7 @@ class Docker:
         return True
 
     def has_image(self, name: str) -> bool:
-        """Tell whether an image of this name is here; nothing is pulled."""
+        """Return whether an image of this name is here; nothing is pulled."""
         return self.succeeds("image", "inspect", name)
 
     def lines(self, *arguments: str) -> list[str]:
@@ -63,7 +65,7 @@ class Docker:
 
 
 def find_docker(environment: Mapping[str, str] = os.environ) -> Docker:
-    """Return a Docker that answers. Raises ClusterError that says what to install or to start."""
+    """Return a working Docker. Raises ClusterError that says what to install or to start."""
     found = shutil.which("docker", path=environment.get("PATH"))
     if found is None:
         raise ClusterError(
@@ -75,16 +77,16 @@ def find_docker(environment: Mapping[str, str] = os.environ) -> Docker:
         docker.run("version", "--format", "{{.Server.Version}}", timeout_seconds=_ANSWER_SECONDS)
     except DockerError as error:
         raise ClusterError(
-            f"Docker is installed but its daemon does not answer ({error}): start it (systemctl start docker, or "
-            "service docker start) and see that you may use it, or use --provider local"
+            f"Docker is installed but its daemon does not respond ({error}): start it (systemctl start docker, or "
+            "service docker start) and check your permissions, or use --provider local"
         ) from error
     if docker.run("--version").startswith("podman"):
         raise ClusterError("--provider kind needs Docker, and this docker is Podman: use --provider local")
     return docker
 
 
-def _complaint(said: bytes) -> str:
+def _error_line(said: bytes) -> str:
     """Return the last line that is not Docker's pointer to its help."""
     lines = [line.strip() for line in said.decode(errors="replace").splitlines()]
-    told = [line for line in lines if line and not line.startswith(("See 'docker", "Run 'docker"))]
-    return told[-1] if told else ""
+    errors = [line for line in lines if line and not line.startswith(("See 'docker", "Run 'docker"))]
+    return errors[-1] if errors else ""

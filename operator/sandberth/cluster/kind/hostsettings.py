@@ -1,8 +1,8 @@
-"""What a kind bed changes on this machine outside its containers, remembered so that it can be put back.
+"""Saves and restores the host settings that a kind cluster changes.
 
-A kubelet sets three kernel settings that no namespace holds, and one that beds soon exhaust is raised. They are noted
-before the first kind bed of this cache starts and put back when the last one goes, unless somebody else has changed
-them meanwhile. A reboot puts them back too, but nodes that start again after it set them again.
+A kubelet sets three kernel settings that are not namespaced, and this module raises one limit. They are saved before
+the first kind cluster of this cache starts. They are restored after the last one is removed, unless they were changed
+meanwhile. A reboot also restores them, but restarted nodes set them again.
 """
 
 import json
@@ -14,9 +14,9 @@ from sandberth.cluster.kind.docker import Docker, DockerError
 from sandberth.cluster.places import cache_directory
 from sandberth.cluster.progress import Progress
 
-# A node holds about 15, and the kernel's 128 are for all that root runs: the kubelets of a third bed would not start.
+# A node uses about 15 of the 128 that all root processes share, so a third cluster's kubelets would not start.
 _WATCHERS, _ENOUGH_WATCHERS = "fs/inotify/max_user_instances", 1024
-SETTINGS = {  # and what a bed makes of them
+SETTINGS = {  # setting -> value while a cluster runs
     "kernel/panic": "10",
     "kernel/panic_on_oops": "1",
     "vm/overcommit_memory": "1",
@@ -32,7 +32,7 @@ def note_path() -> Path:
 
 
 def remember(note: Path, system: Path = _SYSTEM, modules: Path = _MODULES) -> None:
-    """Note the present settings, unless they are noted already."""
+    """Save the current settings, unless they are already saved."""
     noted = _read(note) or {"settings": {}, "modules": modules.exists()}
     for name in SETTINGS:
         noted["settings"].setdefault(name, (system / name).read_text().strip())
@@ -40,20 +40,20 @@ def remember(note: Path, system: Path = _SYSTEM, modules: Path = _MODULES) -> No
     note.write_text(json.dumps(noted, indent=1))
 
 
-def make_room(docker: Docker, image: str, progress: Progress, system: Path = _SYSTEM) -> None:
-    """Raise what the nodes would run out of, and say so."""
+def raise_limits(docker: Docker, image: str, progress: Progress, system: Path = _SYSTEM) -> None:
+    """Raise the limit that the nodes would exhaust, and report the change."""
     present = int((system / _WATCHERS).read_text())
     if present >= _ENOUGH_WATCHERS:
         return
     setting = f"{_WATCHERS.replace('/', '.')}={_ENOUGH_WATCHERS}"
     if _write(system / _WATCHERS, str(_ENOUGH_WATCHERS), docker, image):
-        progress.say(f"while there are kind beds, this machine has {setting} (it was {present})")
+        progress.say(f"while there are kind clusters, this machine has {setting} (it was {present})")
     else:
         progress.say(f"kubelets may find too many open files; then, as root: sysctl -w {setting}")
 
 
 def restore(note: Path, docker: Docker, image: str, system: Path = _SYSTEM, modules: Path = _MODULES) -> list[str]:
-    """Put back what was noted and drop the note; return what could not be put back."""
+    """Restore the saved settings and delete the file. Return the settings that failed."""
     noted = _read(note)
     failed = []
     if noted is not None:
@@ -78,7 +78,7 @@ def _read(note: Path) -> dict[str, Any] | None:
 def _write(path: Path, value: str, docker: Docker, image: str) -> bool:
     try:
         path.write_text(value)
-    except PermissionError:  # not root, but whoever may use Docker may do this
+    except PermissionError:  # without root, a Docker container can write it
         script = f"echo {value} > {path}"
         try:
             docker.run("run", "--rm", "--privileged", "--network=none", "--entrypoint=sh", image, "-c", script)

@@ -32,7 +32,7 @@ _GLIBC_MINORS = range(36, 4, -1)  # of Debian 12; a wheel for an older one works
 def build_image(docker: Docker, progress: Progress, tag: str = DEFAULT_TAG, base: str | None = None) -> str:
     """Build the image and return its identity (sha256:...). Raises ClusterError, also outside a checkout.
 
-    `base` None takes the official Python image where a registry answers, and otherwise Debian's Python.
+    `base` None takes the official Python image if a registry is reachable, and otherwise Debian's Python.
     """
     if not (_CHECKOUT / "Dockerfile").is_file():
         raise ClusterError("the image is built from a checkout of Sandberth, and this is an installed package")
@@ -50,7 +50,7 @@ def build_image(docker: Docker, progress: Progress, tag: str = DEFAULT_TAG, base
         docker.run("build", "--tag", tag, *options, str(context))
     identity = _identity(docker, tag)
     if before not in (None, identity):
-        docker.succeeds("rmi", before)  # it has lost its name; refused where it has another one or is in use
+        docker.succeeds("rmi", before)  # now untagged; fails if it has another tag or is in use
     return identity
 
 
@@ -106,7 +106,7 @@ def _fill(context: Path, site: Path) -> None:
 
 
 def _revision() -> str:
-    """Return the commit of the checkout, marked where files differ from it; "unknown" without git."""
+    """Return the commit of the checkout, marked if files differ from it; "unknown" without git."""
     argv = ["git", "-C", str(_CHECKOUT), "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False) if shutil.which("git") else None
     return done.stdout.strip() if done is not None and done.returncode == 0 else "unknown"

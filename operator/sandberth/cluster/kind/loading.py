@@ -1,4 +1,4 @@
-"""Images from this machine's Docker into the nodes of a bed."""
+"""Images from this machine's Docker into the nodes of a cluster."""
 
 import tempfile
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ _DEFAULT_REGISTRY = "docker.io"
 
 
 def load_images(docker: Docker, nodes: Sequence[str], images: Sequence[str], progress: Progress) -> None:
-    """Load each image into each node that does not have this very one yet. Raises ClusterError."""
+    """Load each image into each node that does not have this version yet. Raises ClusterError."""
     for image in images:
         if not docker.has_image(image):
             raise ClusterError(f"Docker has no image {image}; build it, or docker pull it, first")
@@ -37,9 +37,9 @@ def load_images(docker: Docker, nodes: Sequence[str], images: Sequence[str], pro
 
 
 def holds(listing: str, name: str, identity: str) -> bool:
-    """Tell from `ctr images list` whether `name` is the image `identity`.
+    """Determine from `ctr images list` whether `name` is the image `identity`.
 
-    The runtime files each image under its names and under its identity ("sha256:..."), all with one digest.
+    The runtime stores each image under its names and under its identity ("sha256:..."), all with one digest.
     """
     digests = {words[0]: words[2] for words in map(str.split, listing.splitlines()) if len(words) > 2}
     found = digests.get(name)
@@ -47,7 +47,7 @@ def holds(listing: str, name: str, identity: str) -> bool:
 
 
 def full_name(image: str) -> str:
-    """Return the name as a container runtime files it: with a registry, a folder and a tag."""
+    """Return the name as a container runtime stores it: with a registry, a folder and a tag."""
     first, slash, _ = image.partition("/")
     if not slash:
         image = f"library/{image}"

@@ -1,7 +1,7 @@
-"""The network of a bed's nodes, and the fence around it on this machine's side.
+"""The network of a cluster's nodes, and its firewall on the host.
 
-The fence inside each node (node/fence) answers what its pods and programs try; this one stands outside, where nothing
-in a node can change it, and holds for every node image.
+The firewall inside each node (node/fence) rejects connections from its Pods and programs. Nodes cannot change the
+host's firewall, and it works with every node image.
 """
 
 import hashlib
@@ -16,41 +16,41 @@ from sandberth.cluster.progress import Progress
 _CHAIN = "DOCKER-USER"  # Docker's own place for rules that come before its own
 
 
-class BedNetwork:
-    """One bed's bridge network."""
+class ClusterNetwork:
+    """One cluster's bridge network."""
 
     def __init__(self, docker: Docker, cluster: str) -> None:
         self._docker = docker
         self.name = cluster
-        # Of a known name, so that a rule can be about it; an interface has 15 characters at the most.
+        # A firewall rule needs a known interface name, of at most 15 characters.
         self.bridge = f"sb-{hashlib.sha256(cluster.encode()).hexdigest()[:10]}"
 
     def check(self) -> None:
-        """Raise ClusterError where this machine lacks what the fence is made with."""
+        """Raise ClusterError if the firewall needs iptables and it is missing."""
         if os.geteuid() == 0:
             _iptables_program()
 
     def create(self, progress: Progress) -> None:
-        """Make the network unless it is there, and the fence before anything runs in it."""
+        """Create the network if needed, and its firewall rule before anything runs in it."""
         if not self._docker.succeeds("network", "inspect", self.name):
             option = f"com.docker.network.bridge.name={self.bridge}"
             self._docker.run("network", "create", "--driver=bridge", "--opt", option, self.name)
         if os.geteuid() != 0:
-            progress.say("without root there is no fence on this machine's side, only those inside the nodes")
+            progress.say("without root there is no firewall on the host, only inside the nodes")
         elif not _has_chain():
-            progress.say(f"Docker has no chain {_CHAIN} here, so there are only the fences inside the nodes")
+            progress.say(f"Docker has no chain {_CHAIN} here, so there are only the firewalls inside the nodes")
         elif not self.is_fenced():
             _iptables("--insert", *self._rule())
 
     def remove(self) -> None:
-        """Remove the fence and the network, as far as they are there."""
+        """Remove the firewall rule and the network if they exist."""
         while os.geteuid() == 0 and self.is_fenced():
             _iptables("--delete", *self._rule())
         if self._docker.succeeds("network", "inspect", self.name):
             self._docker.run("network", "rm", self.name)
 
     def is_fenced(self) -> bool:
-        """Tell whether new connections from the bed to beyond this machine are refused here. Needs root."""
+        """Return whether new connections from the cluster to beyond this machine are rejected here. Needs root."""
         program = _iptables_program()
         done = subprocess.run([program, "--wait", "--check", *self._rule()], capture_output=True, check=False)
         return done.returncode == 0
@@ -61,7 +61,7 @@ class BedNetwork:
 
 
 def _has_chain() -> bool:
-    """Tell whether this machine's Docker asks for rules of others; Docker Desktop's is another machine."""
+    """Return whether Docker has a chain for user rules here. Docker Desktop runs in a separate machine."""
     argv = [_iptables_program(), "--wait", "--numeric", "--list", _CHAIN]
     return subprocess.run(argv, capture_output=True, check=False).returncode == 0
 
@@ -70,11 +70,11 @@ def _iptables(*arguments: str) -> None:
     argv = [_iptables_program(), "--wait", *arguments]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     if done.returncode != 0:
-        raise ClusterError(f"the fence of the bed cannot be set: {' '.join(done.stderr.split())}")
+        raise ClusterError(f"the firewall of the cluster cannot be set: {' '.join(done.stderr.split())}")
 
 
 def _iptables_program() -> str:
     found = shutil.which("iptables", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is None:
-        raise ClusterError("the fence around a kind bed needs iptables: apt-get install iptables")
+        raise ClusterError("the firewall around a kind cluster needs iptables: apt-get install iptables")
     return found

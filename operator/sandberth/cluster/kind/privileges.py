@@ -1,4 +1,4 @@
-"""The docker that kind calls: the real one, or host/docker before it where "privileged" asks for too much."""
+"""Selects the docker that kind calls: the real one, or the wrapper host/docker if privileged mode fails."""
 
 import os
 from collections.abc import Mapping
@@ -13,8 +13,8 @@ _PROXIES = ("http_proxy", "https_proxy", "no_proxy", "ftp_proxy", "all_proxy")
 def kind_environment(
     docker: Docker, image: str, network: str, commands: Path, environment: Mapping[str, str] = os.environ
 ) -> dict[str, str]:
-    """Return the environment for kind; `commands` is the bed's folder for what comes first on its PATH."""
-    # kind would hand the proxies of this machine on to its nodes, which have no business with them.
+    """Return the environment for kind; `commands` is the cluster's folder for what comes first on its PATH."""
+    # kind would pass the host's proxies to its nodes, which must not use them.
     wanted = {key: value for key, value in environment.items() if key.lower() not in _PROXIES}
     wanted |= {"KIND_EXPERIMENTAL_PROVIDER": "docker", "KIND_EXPERIMENTAL_DOCKER_NETWORK": network}
     if privileged_works(docker, image):
@@ -27,7 +27,7 @@ def kind_environment(
 
 
 def privileged_works(docker: Docker, image: str) -> bool:
-    """Tell whether a container may have every capability; the surest way is to ask for it."""
+    """Return whether a container may have every capability, by trying it."""
     try:
         docker.run("run", "--rm", "--privileged", "--network=none", "--entrypoint=true", image)
     except DockerError as error:

@@ -1,4 +1,4 @@
-"""What a kind bed remembers between commands."""
+"""The stored state of a kind cluster."""
 
 import json
 from dataclasses import asdict, dataclass
@@ -8,7 +8,7 @@ from typing import Self
 
 @dataclass(slots=True)
 class KindState:
-    """The state file; a bed is `complete` once `up` has got through."""
+    """The state file; a cluster is `complete` once `up` has succeeded."""
 
     nodes: int
     image: str
@@ -25,7 +25,7 @@ class KindState:
             return None
 
     def write(self, path: Path) -> None:
-        """Store the state as a whole or not at all."""
+        """Store the state atomically."""
         unfinished = path.with_suffix(".new")
         unfinished.write_text(json.dumps(asdict(self), indent=1))
         unfinished.replace(path)

@@ -1,4 +1,4 @@
-"""A Sandbox that nobody has applied: of a size, or from a file."""
+"""Builds the Sandbox for `what-if` from a size or a file."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -17,12 +17,12 @@ from sandberth.kube.sandbox import Sandbox, SandboxSpec
 _NAME = "what-if"
 
 
-class BadWish(SandberthError):  # noqa: N818 - what was asked for makes no sense
-    """What was asked for is no Sandbox that could be applied; the text names the field."""
+class InvalidManifest(SandberthError):  # noqa: N818 - what was asked for makes no sense
+    """The input is not a valid Sandbox. The message names the field."""
 
 
 def sized(cpu: str, memory: str, node_selector: Mapping[str, str], namespace: str) -> Sandbox:
-    """Return a Sandbox of a bare image of this size. Raises BadWish."""
+    """Return a Sandbox of a bare image of this size. Raises InvalidManifest."""
     spec = {
         "image": _NAME,
         "resources": {"cpu": cpu, "memory": memory},
@@ -32,31 +32,31 @@ def sized(cpu: str, memory: str, node_selector: Mapping[str, str], namespace: st
 
 
 def manifest_of(text: str, namespace: str) -> dict[str, Any]:
-    """Return the one Sandbox of a file; `namespace` stands in where it names none. Raises BadWish."""
+    """Return the one Sandbox of a file; `namespace` is the default namespace. Raises InvalidManifest."""
     try:
         found = [document for document in _objects(read_documents(text)) if _is_sandbox(document)]
     except ValueError as error:
-        raise BadWish(f"no YAML: {error}") from error
+        raise InvalidManifest(f"invalid YAML: {error}") from error
     if any("apiVersion" not in document for document in found):
-        raise BadWish(f"apiVersion is missing; it is {names.API_VERSION}{paste_hint(text)}")
+        raise InvalidManifest(f"apiVersion is missing; it is {names.API_VERSION}{paste_hint(text)}")
     if len(found) != 1:
-        raise BadWish(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}{paste_hint(text)}")
+        raise InvalidManifest(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}{paste_hint(text)}")
     metadata = found[0].get("metadata") or {}
     if not isinstance(metadata, Mapping):
-        raise BadWish("metadata is not a map")
+        raise InvalidManifest("metadata is not a map")
     named = {"name": _NAME, **_without_nulls(metadata), "namespace": metadata.get("namespace") or namespace}
     if namespace and named["namespace"] != namespace:
-        raise BadWish(f"metadata.namespace is {named['namespace']}, but --namespace is {namespace}")
+        raise InvalidManifest(f"metadata.namespace is {named['namespace']}, but --namespace is {namespace}")
     manifest = {**found[0], "metadata": named}
     try:
         sandbox_of(manifest)
-    except BadWish as error:
-        raise BadWish(f"{error}{paste_hint(text)}") from error
+    except InvalidManifest as error:
+        raise InvalidManifest(f"{error}{paste_hint(text)}") from error
     return manifest
 
 
 def sandbox_of(manifest: Mapping[str, Any]) -> Sandbox:
-    """Return the model of a manifest. Raises BadWish, like kubectl also for a field that there is not."""
+    """Return the model of a manifest. Raises InvalidManifest, also for an unknown field, like kubectl."""
     body = _without_nulls({"metadata": manifest["metadata"], "spec": manifest.get("spec")})
     unknown = sorted(manifest.keys() - {"apiVersion", "kind", "metadata", "spec", "status"})
     try:
@@ -69,21 +69,21 @@ def sandbox_of(manifest: Mapping[str, Any]) -> Sandbox:
         fix = (
             "devices belong under spec.resources.extended" if is_device else "see `kubectl explain sandbox --recursive`"
         )
-        raise BadWish(f"unknown field {', '.join(unknown)}; {fix}")
+        raise InvalidManifest(f"unknown field {', '.join(unknown)}; {fix}")
     return _sandbox(body)
 
 
 async def check_with_server(client: Client, manifest: Mapping[str, Any]) -> None:
-    """Have the API server check a manifest in a dry run, if the user may create Sandboxes. Raises BadWish."""
+    """Have the API server check a manifest in a dry run, if the user may create Sandboxes. Raises InvalidManifest."""
     namespace = manifest["metadata"]["namespace"] or client.access.namespace
     body = {**manifest, "metadata": {**manifest["metadata"], "namespace": namespace, "resourceVersion": ""}}
     try:
         await client.post(sandbox_path(namespace), body, {"dryRun": "All", "fieldValidation": "Strict"})
     except TypeError as error:
-        raise BadWish(f"it cannot be sent as JSON: {error}") from error
+        raise InvalidManifest(f"it cannot be sent as JSON: {error}") from error
     except ApiError as error:
         if error.reason in {"Invalid", "BadRequest"}:
-            raise BadWish(error.message) from error
+            raise InvalidManifest(error.message) from error
         if error.is_transient:
             raise
 
@@ -96,7 +96,7 @@ def _without_nulls(value: Any) -> Any:
 
 
 def in_namespace(sandbox: Sandbox, namespace: str) -> Sandbox:
-    """Return the Sandbox as one of this namespace, where it has none yet."""
+    """Return the Sandbox with this namespace, unless it already has one."""
     if sandbox.namespace:
         return sandbox
     return sandbox.model_copy(update={"metadata": sandbox.metadata.model_copy(update={"namespace": namespace})})
@@ -121,4 +121,4 @@ def _sandbox(body: Mapping[str, Any]) -> Sandbox:
     try:
         return Sandbox.from_object(body)
     except ValidationError as error:
-        raise BadWish(describe(error)) from error
+        raise InvalidManifest(describe(error)) from error

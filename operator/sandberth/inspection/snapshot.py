@@ -1,8 +1,7 @@
-"""One look at a cluster: everything listed at once, and taken in by the operator's own parts.
+"""A snapshot of a cluster: lists all objects and applies them to the operator's cache.
 
-What comes of it is what an operator would know that starts now: the same fleet, ledger and flags. It lacks what only a
-running one remembers: creates that are not answered yet, nodes that refused a Sandbox, ends of Pods that reports still
-list, and flags that were good before they were not.
+It has the same fleet, ledger and flags as a newly started operator. It lacks a running operator's memory: creates
+without a response, nodes that rejected a Sandbox, ended Pods that reports still list, and last good flag values.
 """
 
 import asyncio
@@ -34,15 +33,15 @@ from sandberth.kube.pods import PodFacts
 _PAGE_SIZE = 2_000
 
 
-class Look:
-    """The state of a cluster as it was read last; nothing is known before `take`."""
+class ClusterSnapshot:
+    """The cluster state as last read; empty before `take`."""
 
     def __init__(self, client: Client, operator_namespace: str = names.NAMESPACE, *, seed: int | None = None) -> None:
         metrics = Metrics()
         self.state = State(Settings(namespace=operator_namespace), Api(client, metrics), metrics, rng=Random(seed))
         self.validator = Validator(self.state)
         self.reading = Reading(Flags())
-        self.has_flags = True  # whether there is a ConfigMap of them
+        self.has_flags = True  # whether the ConfigMap exists
         self.now_s = self.state.now_s()
         self._client = client
         streams, handlers = self.state.streams, EventHandlers(self.state, self._first_seen_s)
@@ -66,23 +65,23 @@ class Look:
 
     @property
     def parameters(self) -> Parameters:
-        """The flags as a decision takes them."""
+        """The flags as placement parameters."""
         return self.state.flags.parameters
 
     @property
     def flag_problems(self) -> list[str]:
-        """What of the ConfigMap is not in force, a line each: there the operator may have what was good before."""
+        """One line for each ConfigMap problem. The operator may still use an earlier valid value."""
         if not self.has_flags:
             where = f"{self.state.settings.namespace}/{names.FLAGS_CONFIGMAP}"
-            missing = f"there is no ConfigMap {where}, so every flag is taken as its default"
-            return [f"{missing}; --operator-namespace says where Sandberth is installed"]
+            missing = f"there is no ConfigMap {where}, so every flag has its default"
+            return [f"{missing}; set --operator-namespace to Sandberth's namespace"]
         return [
-            f"flag {problem.claim}; taken as its default here, the operator keeps the last good value"
+            f"flag {problem.claim}; this command uses the default, the operator keeps the last good value"
             for problem in self.reading.problems
         ]
 
     def without_pod(self) -> int:
-        """Return how many Sandboxes are to get a Pod and have none: they wait, or are being placed."""
+        """Return how many Sandboxes still need a Pod: they wait, or are being placed."""
         over = {Phase.SUCCEEDED, Phase.FAILED}
         waiting = [
             seen
@@ -97,7 +96,7 @@ class Look:
         self.state.ledger.rebuild_optimistic_sums()
 
     async def refresh(self) -> None:
-        """Read again what is not followed. Raises ApiError or Unreachable."""
+        """Reread the objects that are not watched. Raises ApiError or Unreachable."""
         try:
             await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_flags())
         finally:
@@ -106,7 +105,7 @@ class Look:
 
     @asynccontextmanager
     async def following(self) -> AsyncIterator[None]:
-        """Follow Sandboxes and Pods meanwhile; Nodes, NodeCapacities and flags change with `refresh`."""
+        """Watch Sandboxes and Pods within the context; Nodes, NodeCapacities and flags change with `refresh`."""
         following = [asyncio.create_task(stream.run()) for stream in (self._sandboxes, self._pods)]
         try:
             yield
@@ -141,9 +140,9 @@ class Look:
         self.state.flags = self.reading.flags
 
     def _first_seen_s(self, report: Report) -> float:
-        """Return since when a report is known, in our own monotonic time, by the clock of whoever wrote it.
+        """Convert a report's own timestamp to local monotonic time.
 
-        The operator goes by its own clock alone; who has just come has nothing else to go by.
+        The operator uses the time at which it received the report, but a new process does not know that.
         """
         reported_at = moment(report.reported_at)
         age = 0.0 if reported_at is None else max(0.0, self.state.wall_s() - reported_at.timestamp())

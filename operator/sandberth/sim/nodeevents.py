@@ -1,4 +1,4 @@
-"""What nodes do by themselves: they report, in step or not, and some of them fail and come back."""
+"""Simulates node reports, failures and recoveries."""
 
 from sandberth.core.report import Report
 from sandberth.sim.distributions import MICROSECONDS
@@ -7,7 +7,7 @@ from sandberth.sim.node import Attempt, TrueNode
 from sandberth.sim.world import World
 
 
-class Weather:
+class NodeEvents:
     """Reports and failures of one run."""
 
     def __init__(self, world: World, lifecycle: Lifecycle) -> None:
@@ -19,7 +19,7 @@ class Weather:
         self._delays = world.stream("report delays")
 
     def start(self) -> None:
-        """Bring all nodes up, each with one report at the start, and plan what comes."""
+        """Bring all nodes up, each with one report at the start, and schedule later events."""
         for node in self._world.nodes:
             self._appear(node)
         heartbeat = self._heartbeat
@@ -73,7 +73,7 @@ class Weather:
         self._arrive((node, self._snapshot(node)))
 
     def _fail(self, node: TrueNode) -> None:
-        """A node dies with all that runs on it; nobody knows yet."""
+        """Fail a node with all its sandboxes, unnoticed by the operator."""
         node.is_up = False
         for attempt in node.assigned.values():
             self._lifecycle.lose(attempt)

@@ -1,4 +1,4 @@
-"""What `sandberth cluster` does with a kind bed."""
+"""The `sandberth cluster` commands for kind."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
 
 
 class TimedProgress:
-    """Passes everything on, and remembers how long each step took."""
+    """Forwards progress and records the duration of each step."""
 
     def __init__(self, shown: "Progress") -> None:
         self._shown = shown
         self.steps: list[tuple[str, float]] = []
 
     def say(self, line: str) -> None:
-        """Tell one fact."""
+        """Print a message."""
         self._shown.say(line)
 
     def step(self, label: str) -> AbstractContextManager[None]:
-        """Show the step, and note its time when it has got through."""
+        """Show the step, and record its duration if it succeeds."""
         return self._timed(label)
 
     @contextmanager
@@ -39,7 +39,7 @@ class TimedProgress:
 
 
 def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool, samples: bool) -> None:
-    """Start the bed, put Sandberth into it, and say where what runs and how long each step took."""
+    """Start the cluster, install Sandberth, and print what runs and how long each step took."""
     with one_line_errors(), interruptible():
         from sandberth.cluster.interrupts import undisturbed  # noqa: PLC0415
         from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
@@ -54,30 +54,30 @@ def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool,
         running: list[Sample] = []
         with ThreadPoolExecutor(1) as pool:
             image = pool.submit(build_image, find_docker(), QuietProgress()) if operator and build else None
-            bed = KindCluster.up(name, workers=workers, image=node_image, progress=progress)
+            cluster = KindCluster.up(name, workers=workers, image=node_image, progress=progress)
             try:
                 if image is not None:
-                    with progress.step("building the image of Sandberth, beside that"):
+                    with progress.step("building the Sandberth image in parallel"):
                         image.result()
                 if operator:
-                    deploy(bed, progress, build=False)
+                    deploy(cluster, progress, build=False)
                     if samples:
-                        running = apply_samples(bed, progress)
-            except KeyboardInterrupt:  # after an error the bed stays, to be looked at
+                        running = apply_samples(cluster, progress)
+            except KeyboardInterrupt:  # after an error the cluster is kept for debugging
                 if not was_there:
                     with undisturbed():
-                        bed.down()
+                        cluster.down()
                 raise
-        status = bed.status()
+        status = cluster.status()
     typer.echo("\n".join(["", *time_lines(progress.steps, time.monotonic() - began), ""]))
     typer.echo("\n".join(container_lines(status, status["nodes"])))
     if running:
         typer.echo("\n".join(["", *sample_lines(running)]))
     selector = "" if name == "default" else f" --name {name}"
-    typer.echo(f"\nbed {name} is up at {bed.server}")
+    typer.echo(f"\ncluster {name} is up at {cluster.server}")
     typer.echo(f'point your shell at it:  eval "$({this_command()} cluster env{selector})"')
     if operator:
-        typer.echo("look at it:              kubectl get nodecapacities,sandboxes -A -o wide")
+        typer.echo("inspect it:              kubectl get nodecapacities,sandboxes -A -o wide")
     typer.echo(f"stop it:                 {this_command()} cluster down{selector}")
 
 
@@ -97,7 +97,7 @@ def build() -> None:
 
 
 def image(tag: str, base: str | None) -> None:
-    """Build the image of Sandberth and say how large it is. Raises ClusterError."""
+    """Build the Sandberth image and print its size. Raises ClusterError."""
     from sandberth.cluster.kind.docker import find_docker  # noqa: PLC0415
     from sandberth.cluster.kind.image import build_image  # noqa: PLC0415
     from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
@@ -109,16 +109,16 @@ def image(tag: str, base: str | None) -> None:
 
 
 def load(name: str, images: Sequence[str]) -> None:
-    """Load images of this machine's Docker into the bed. Raises ClusterError."""
+    """Load images of this machine's Docker into the cluster. Raises ClusterError."""
     from sandberth.cluster.errors import ClusterError  # noqa: PLC0415
     from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
     from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
-    bed = KindCluster.find(name)
-    if bed is None:
-        raise ClusterError(f"there is no kind bed {name}; start it with: {KindCluster(name).start_command}")
-    bed.load(images, progress_for_stderr())
-    typer.echo(f"every running node of bed {name} has {', '.join(images)}")
+    cluster = KindCluster.find(name)
+    if cluster is None:
+        raise ClusterError(f"there is no kind cluster {name}; start it with: {KindCluster(name).start_command}")
+    cluster.load(images, progress_for_stderr())
+    typer.echo(f"every running node of cluster {name} has {', '.join(images)}")
 
 
 def time_lines(steps: Sequence[tuple[str, float]], total_seconds: float) -> list[str]:
@@ -142,5 +142,5 @@ def container_lines(report: dict[str, Any], nodes: dict[str, int] | None) -> lis
     lines += [f"{each['name']:<{width}}  {'running' if each['running'] else 'stopped'}" for each in containers]
     if report["state"] != "up" or nodes is None:
         selector = "" if report["name"] == "default" else f" --name {report['name']}"
-        lines += ["", f"start what is stopped with: {this_command()} cluster up --provider kind{selector}"]
+        lines += ["", f"start the stopped nodes with: {this_command()} cluster up --provider kind{selector}"]
     return lines

@@ -1,0 +1,83 @@
+"""A cluster to measure on, for one benchmark: kube-scheduler and Sandberth on the same nodes."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from sandberth.bench.background import background_millicores, simulate_background
+from sandberth.cluster import services
+from sandberth.cluster.display import Display
+from sandberth.cluster.interrupts import undisturbed
+from sandberth.cluster.kubectl import run_kubectl
+from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
+from sandberth.cluster.places import clusters_directory
+from sandberth.cluster.processes import is_running
+from sandberth.cluster.state import ClusterState
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterPlan:
+    """The cluster that a benchmark makes for itself."""
+
+    name: str
+    nodes: int = 100
+    node_cpu: str = "192"
+    background: tuple[float, float] | None = None  # range of cores that each node uses outside its Pods
+    interval_seconds: float = 20.0
+    flags: Mapping[str, str] = field(default_factory=dict)
+    seed: int = 0
+    keep: bool = False
+    as_tenant: bool = False  # subject to flow control; administrators are exempt
+
+
+@contextmanager
+def raised(plan: ClusterPlan, display: Display) -> Iterator[LocalCluster]:
+    """Yield a new cluster for a benchmark, and remove it afterwards unless the plan keeps it.
+
+    Raises ClusterError, also if a cluster of that name exists. That cluster is not touched.
+    """
+    cluster = LocalCluster.up(
+        plan.name, nodes=plan.nodes, node_cpu=plan.node_cpu, scheduler=True, audit=False, new=True, progress=display
+    )
+    completed = False
+    try:
+        with display.step("installing Sandberth, and starting the operator and the reporter"):
+            services.install(cluster)
+            if plan.background is not None:
+                simulate_background(cluster, background_millicores(plan.nodes, *plan.background, plan.seed))
+            usage = "requests" if plan.background is None else "metrics"
+            services.start_operator(cluster, "--seed", str(plan.seed))
+            services.start_reporter(cluster, interval=f"{plan.interval_seconds:g}s", usage=usage)
+            services.wait_until_reported(cluster)
+            if plan.flags:
+                services.set_flags(cluster, plan.flags)
+        yield cluster
+        completed = True
+    finally:
+        if not (completed and plan.keep):
+            with undisturbed(), display.step("taking the cluster down"):
+                cluster.down(keep_logs=not completed)
+
+
+def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
+    """Return the administrator's credentials, or for a tenant those of a service account with equal permissions."""
+    if not plan.as_tenant:
+        return cluster.kubeconfig
+    namespace, account = "default", "bench"
+    run_kubectl(cluster, "create", "serviceaccount", account, "--namespace", namespace)
+    binding = ("--clusterrole=cluster-admin", f"--serviceaccount={namespace}:{account}")
+    run_kubectl(cluster, "create", "clusterrolebinding", account, *binding)
+    return service_account_kubeconfig(cluster, namespace, account, cluster.directory / f"{account}.kubeconfig")
+
+
+def programs_of_cluster(server: str) -> dict[str, int]:
+    """Return name -> PID for this user's local cluster at this URL; empty if there is none."""
+    for path in clusters_directory().glob("*/state.json"):
+        state = ClusterState.read(path)
+        if state is None or "kube-apiserver" not in state.ports:
+            continue
+        if server.endswith(f":{state.ports['kube-apiserver']}") and "127.0.0.1" in server:
+            found = dict(state.processes) | {name: each.process for name, each in state.services.items()}
+            return {name: process.pid for name, process in found.items() if is_running(process)}
+    return {}
