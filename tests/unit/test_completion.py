@@ -8,7 +8,7 @@ import pytest
 
 from sandberth.cli.completion import program_name
 
-FOR_KUBECTL = "from sandberth.cli.completion import complete_for_kubectl; complete_for_kubectl()"
+FOR_KUBECTL = "from sandberth.cli.root import complete_for_kubectl; complete_for_kubectl()"
 TRY = """
 source "$1"; shift
 COMP_WORDS=("$@"); COMP_CWORD=$(( $# - 1 ))

@@ -56,15 +56,13 @@ def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the
     typer.echo(script)
 
 
-def complete_for_kubectl() -> None:
+def print_kubectl_completions(app: typer.Typer) -> None:
     """Print the completions of `app` for the words after `kubectl sandberth`.
 
     Each line has a completion, a tab and a description, as for fish. The last line is a directive.
     """
     import io  # noqa: PLC0415
     from contextlib import redirect_stdout, suppress  # noqa: PLC0415
-
-    from sandberth.cli.root import app  # noqa: PLC0415
 
     *whole, begun = sys.argv[1:] or [""]
     line = f"{shlex.join(['sandberth', *whole])} {begun and shlex.quote(begun)}"

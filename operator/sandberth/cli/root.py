@@ -92,3 +92,8 @@ def main() -> None:
     except (KeyboardInterrupt, typer.Abort):
         code = 130
     sys.exit(code)
+
+
+def complete_for_kubectl() -> None:
+    """Run `kubectl_complete-sandberth`, which kubectl calls to complete `kubectl sandberth`."""
+    completion.print_kubectl_completions(app)
