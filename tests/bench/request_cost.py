@@ -54,7 +54,7 @@ def a_candidate(node: str) -> dict[str, Any]:
 STATUS = {  # of a Sandbox that runs, as the operator writes it
     "phase": "Running",
     "conditions": [
-        a_condition("Placed", "Placed", "node-1 has the lowest load of 3 compared: score 0.0625, reconciled view"),
+        a_condition("Placed", "Placed", "node-1 has the lowest load of 3 compared: score 0.0625, reconciled mode"),
         a_condition("Ready", "PodReady"),
     ],
     "nodeName": "node-1",

@@ -189,7 +189,7 @@ def test_a_namespace_of_others_is_refused_and_left_alone(bench: Bench, objects: 
     code, _, errors = bench.run("--namespace", home, "--count", "1")
 
     assert code == 1
-    assert f"namespace {home} holds pods of others, theirs among them" in errors
+    assert f"namespace {home} contains other pods, such as theirs" in errors
     assert objects.get("Pod", "theirs", home) is not None
     objects.delete("Pod", "theirs", home)
 

@@ -198,7 +198,7 @@ def test_doctor_tells_illnesses_with_their_cure(
     assert any(
         "policy hostfeatures.sandberth.dev does not deny" in each["message"] for each in finding(result, "admission")
     )
-    assert any(re.search(rf"of no node: .*{stray}", each["message"]) for each in finding(result, "nodes"))
+    assert any(re.search(rf"without a node: .*{stray}", each["message"]) for each in finding(result, "nodes"))
     assert "fix: sandberth flags set best-of-k-alpha=VALUE" in table.stdout
 
 
@@ -242,7 +242,7 @@ def plugin(cluster: LocalCluster, tmp_path: Path) -> Command:
     """Run kubectl with the plugin on its PATH, as an installation puts it there."""
     scripts = {
         "kubectl-sandberth": "from sandberth.cli import main as run",
-        "kubectl_complete-sandberth": "from sandberth.cli.completion import complete_for_kubectl as run",
+        "kubectl_complete-sandberth": "from sandberth.cli.root import complete_for_kubectl as run",
     }
     for name, line in scripts.items():
         (tmp_path / name).write_text(f"#!{sys.executable}\n{line}\nrun()\n")

@@ -13,7 +13,7 @@ import pytest
 from sandberth.cluster import processes, services
 from sandberth.cluster.display import QuietDisplay
 from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.state import BedState
+from sandberth.cluster.state import ClusterState
 from sandberth.demo.parameters import Parameters
 from sandberth.demo.results import results
 from sandberth.demo.statistics import Outcome, failures
@@ -67,7 +67,7 @@ def test_a_bed_comes_with_a_working_sandberth_and_leaves_nothing_behind(spare: s
     running = programs(spare)
     assert running["operator"]["running"]
     assert running["reporter"]["running"]
-    state = BedState.read(bed.directory / "state.json")
+    state = ClusterState.read(bed.directory / "state.json")
     assert state is not None
 
     down = sandberth("cluster", "down", "--name", spare)
@@ -84,7 +84,7 @@ def test_up_gives_a_bed_what_it_lacks_and_its_reporter_reports_at_once_when_told
     assert services.running(bed) == set()
 
     services.start_all(bed, interval="1h", usage="none")
-    state = BedState.read(bed.directory / "state.json")
+    state = ClusterState.read(bed.directory / "state.json")
     assert state is not None
     operator, reporter = state.services["operator"], state.services["reporter"]
     processes.kill(operator.process)
@@ -94,7 +94,7 @@ def test_up_gives_a_bed_what_it_lacks_and_its_reporter_reports_at_once_when_told
 
     services.start_all(bed, interval="1h", usage="none")
 
-    state = BedState.read(bed.directory / "state.json")
+    state = ClusterState.read(bed.directory / "state.json")
     assert state is not None
     assert state.services["operator"].process != operator.process
     assert state.services["reporter"] == reporter

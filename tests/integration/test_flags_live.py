@@ -260,9 +260,7 @@ def test_sandberth_flags_shows_every_value_its_source_and_what_is_wrong(
     for result in (table, as_json):
         assert result.returncode == 0
         assert "best-of-k-max-overcommit=lots: must be a whole number" in result.stderr
-        assert (
-            "best-of-k-sampel-size is no flag that Sandberth knows (best-of-k-sample-size, perhaps?)" in result.stderr
-        )
+        assert "best-of-k-sampel-size is not a known flag (did you mean best-of-k-sample-size?)" in result.stderr
 
 
 def test_flags_set_and_unset_take_effect_and_a_dry_run_changes_nothing(
@@ -302,7 +300,10 @@ def test_flags_set_makes_the_configmap_where_there_is_none(
     ("arguments", "text"),
     [
         (("set", "best-of-k-alpha=much"), "best-of-k-alpha=much: must be a whole number"),
-        (("set", "best-of-k-alpha=10", "best-of-k-sampel-size=5"), "is no flag (best-of-k-sample-size, perhaps?)"),
+        (
+            ("set", "best-of-k-alpha=10", "best-of-k-sampel-size=5"),
+            "is not a known flag (did you mean best-of-k-sample-size?)",
+        ),
         (("set", "best-of-k-alpha"), "'best-of-k-alpha' is not KEY=VALUE"),
         (("--namespace", "x", "set", "best-of-k-alpha=10"), "write --namespace behind set"),
     ],

@@ -227,7 +227,7 @@ def test_a_user_who_may_read_no_node_is_told_what_was_recorded(
     assert result.returncode == 0, result.stderr
     assert "NoEligibleNode" in result.stdout
     assert "NodeSelectorMismatch" in result.stdout
-    assert "cannot be told" in result.stdout
+    assert "Cannot compute the current decision" in result.stdout
     assert "the ClusterRole sandberth-inspector allows it" in result.stdout
 
 

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from sandberth.cluster import controlplane, running
-from sandberth.cluster.errors import BedApiError, ProgramFailedError
+from sandberth.cluster.errors import ClusterApiError, ProgramFailedError
 from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.cluster.nodes import is_usable
 from sandberth.cluster.ports import HeldPorts
-from sandberth.cluster.state import BedState
+from sandberth.cluster.state import ClusterState
 from tests.integration.bed import wait_for
 
 pytestmark = pytest.mark.integration
@@ -92,7 +92,7 @@ def read(bed: LocalCluster, path: str) -> Any:
     try:
         with bed.api() as api:
             return api.get(path)
-    except BedApiError as error:
+    except ClusterApiError as error:
         if error.status == 404:
             return None
         raise
@@ -138,7 +138,7 @@ def target_of(link: Path) -> str:
 
 
 def test_two_beds_started_at_once_share_no_port(beds: tuple[LocalCluster, LocalCluster]) -> None:
-    states = [BedState.read(bed.directory / "state.json") for bed in beds]
+    states = [ClusterState.read(bed.directory / "state.json") for bed in beds]
 
     ports = [port for state in states if state for port in state.ports.values()]
     assert len(ports) == len(set(ports)) == 6
@@ -286,7 +286,7 @@ def test_a_service_account_may_do_only_what_rbac_allows_and_its_writes_are_audit
 
 
 def test_a_token_for_an_account_that_is_not_there_is_refused(bed: LocalCluster, tmp_path: Path) -> None:
-    with pytest.raises(BedApiError) as refused:
+    with pytest.raises(ClusterApiError) as refused:
         service_account_kubeconfig(bed, "default", "nobody", tmp_path / "config")
 
     assert refused.value.status == 404

@@ -107,7 +107,7 @@ def test_a_node_without_reports_is_second_choice_and_the_message_says_so(berths:
 
     assert placed["status"] == "True"
     assert placed["reason"] == "Placed"
-    assert placed["message"].startswith(f"{node} has the lowest load of 1 compared: score 0.0625, optimistic view")
+    assert placed["message"].startswith(f"{node} has the lowest load of 1 compared: score 0.0625, optimistic mode")
     assert "no fresh report" in placed["message"]
 
 

@@ -93,7 +93,7 @@ def test_misplaced_and_unlikely_settings_are_reported(sandberth, kubectl, object
 
     stray = f"{home}/sandberth-flags has no effect"
     assert stray in shown
-    for words in (stray, "hostpath is no host feature", f"namespace {home} has no effect", "set 400", "set 200"):
+    for words in (stray, "hostpath is not a host feature", f"namespace {home} has no effect", "set 400", "set 200"):
         assert words in found
 
 

@@ -135,12 +135,12 @@ def test_it_shows_a_node_that_is_closed_and_flags_as_they_change(
             expect(visitor.page.locator("#shut")).to_have_text("1 cordoned")
             objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"data": {key: "true"}}, names.NAMESPACE)
             expect(visitor.row(key).get_by_text("true", exact=True)).to_be_visible()
-            expect(visitor.page.locator("#accounting")).to_have_text("reconciled view")
+            expect(visitor.page.locator("#accounting")).to_have_text("reconciled mode")
         finally:
             objects.patch("Node", "node-0", {"spec": {"unschedulable": None}})
             objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"data": {key: None}}, names.NAMESPACE)
         expect(visitor.row("node-0").get_by_text("open", exact=True)).to_be_visible()
-        expect(visitor.page.locator("#accounting")).to_have_text("optimistic view")
+        expect(visitor.page.locator("#accounting")).to_have_text("optimistic mode")
 
 
 def test_a_sandbox_without_room_is_told_once_with_its_reasons(browser: Browser, berth: Berth, boxes: Boxes) -> None:

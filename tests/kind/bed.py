@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import yaml
 
-from sandberth.cluster.api import BedApi
-from sandberth.cluster.errors import BedApiError, BedUnreachableError
+from sandberth.cluster.api import ClusterApi
+from sandberth.cluster.errors import ClusterApiError, ClusterUnreachableError
 from sandberth.cluster.kind.cluster import KindCluster
 from sandberth.cluster.kind.docker import Docker
 from sandberth.kube import names
@@ -101,7 +101,7 @@ class KindBed:
         """The containers, and the Nodes, of the workers."""
         return self.cluster.workers()
 
-    def api(self) -> BedApi:
+    def api(self) -> ClusterApi:
         """Return a connection as the administrator, to be closed by `with`."""
         return self.cluster.api()
 
@@ -157,7 +157,7 @@ class KindBed:
         """Return an object, None when there is none."""
         try:
             found: Object = self.read(f"{path_of(kind, namespace)}/{name}")
-        except BedApiError as error:
+        except ClusterApiError as error:
             if error.status == 404:
                 return None
             raise
@@ -174,7 +174,7 @@ class KindBed:
             self._reading.api = self.api()
         try:
             return self._reading.api.get(path)
-        except BedUnreachableError:  # the server closes a connection that was idle for long
+        except ClusterUnreachableError:  # the server closes a connection that was idle for long
             return self._reading.api.get(path)
 
     def phase(self, sandbox: str, namespace: str = "default") -> str:
@@ -244,6 +244,6 @@ def new_namespace(bed: KindBed) -> Iterator[str]:
     try:
         yield name
     finally:
-        with bed.api() as api, suppress(BedApiError):  # there may be no Sandboxes any more, nor the namespace
+        with bed.api() as api, suppress(ClusterApiError):  # there may be no Sandboxes any more, nor the namespace
             api.request("DELETE", path_of(names.SANDBOX_KIND, name))  # first: no Pod is made again
             api.request("DELETE", f"/api/v1/namespaces/{name}")

@@ -4,7 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sandberth.cluster.errors import BedApiError
+from sandberth.cluster.errors import ClusterApiError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube import names
@@ -134,7 +134,7 @@ def flags_in_force(bed: KindBed) -> dict[str, set[str]]:
         path = f"/api/v1/namespaces/{names.NAMESPACE}/pods/{pod['metadata']['name']}:8080/proxy/metrics"
         try:
             metrics: str = bed.read(path)
-        except BedApiError:  # of a Pod that went a moment ago
+        except ClusterApiError:  # of a Pod that went a moment ago
             continue
         for line in metrics.splitlines():
             if line.startswith("sandberth_flag{") and line.endswith(" 1.0"):

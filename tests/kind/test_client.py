@@ -97,7 +97,7 @@ def test_an_image_without_env_runs_commands_that_cannot_be_killed(client: Client
 
         with sandbox.process(["/bin/sh", "-c", "echo piecewise"]) as process:
             assert b"".join(chunk.data for chunk in process) == b"piecewise\n"
-        with pytest.raises(ExecTimeout, match="may run on") as raised:
+        with pytest.raises(ExecTimeout, match="may still be running") as raised:
             sandbox.exec(["/bin/sh", "-c", "while :; do :; done"], timeout=1)
 
     assert not raised.value.killed

@@ -85,6 +85,6 @@ def test_the_leaders_page_is_forwarded_and_the_next_leader_followed(bed: KindBed
 
         bed.kubectl("delete", "pod", *WHERE, first)
 
-        assert "Now from Pod" in process.stdout.readline()
+        assert "Now forwarding to Pod" in process.stdout.readline()
         bed.wait(lambda: role_at(url) == "leading", "the page of the next leader, at the same address")
         assert leader(bed) != first

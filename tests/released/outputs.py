@@ -26,7 +26,7 @@ from sandberth.bench.summary import Reading, Readings, summarize
 from sandberth.cli.root import app
 from sandberth.cluster.processes import Process
 from sandberth.cluster.running import RunningPrograms
-from sandberth.cluster.state import BedOptions, BedState
+from sandberth.cluster.state import ClusterOptions, ClusterState
 from tests.unit.bench_builders import a_record, a_run
 
 TYPES = {
@@ -245,7 +245,7 @@ def _a_bed():
         folder = Path(cache) / "sandberth/clusters/default"
         folder.mkdir(parents=True)
         ended = Process(2**22 + 1, "never")
-        state = BedState(BedOptions(), "/programs", True, {"kube-apiserver": 1}, {"kube-apiserver": ended})
+        state = ClusterState(ClusterOptions(), "/programs", True, {"kube-apiserver": 1}, {"kube-apiserver": ended})
         state.write(folder / "state.json")
         with patch.multiple(RunningPrograms, is_ready=lambda _: True, api=lambda _: Api()):
             yield

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 
-from sandberth.bench.bed import BedPlan, programs_of_bed, raised
+from sandberth.bench.localcluster import ClusterPlan, programs_of_cluster, raised
 from sandberth.bench.processes import cpu_seconds, resident_bytes
 from sandberth.cluster import services
 from sandberth.cluster.display import display_for_stderr
@@ -101,7 +101,7 @@ def tell(what: str, value: str) -> None:
 
 async def steady(bed: LocalCluster) -> None:
     """Tell what the programs need while nothing happens but reports."""
-    programs = programs_of_bed(bed.server)
+    programs = programs_of_cluster(bed.server)
     used = cpu_seconds(programs)
     await asyncio.sleep(REST_SECONDS)
     after, memory = cpu_seconds(programs), resident_bytes(programs)
@@ -144,7 +144,7 @@ async def measure(bed: LocalCluster, many: int) -> None:
         informer = Informer(client, pod_path(NAMESPACE), cluster.pods, decode_pod)
         watching = asyncio.create_task(informer.run())
         seen: list[int] = []
-        looking = asyncio.create_task(peak(programs_of_bed(bed.server)[services.OPERATOR], seen))
+        looking = asyncio.create_task(peak(programs_of_cluster(bed.server)[services.OPERATOR], seen))
         began = time.monotonic()
         await cluster.fill(many)
         seconds = time.monotonic() - began
@@ -154,7 +154,7 @@ async def measure(bed: LocalCluster, many: int) -> None:
         looking.cancel()
         await restart(bed, cluster)
         seen.clear()
-        looking = asyncio.create_task(peak(programs_of_bed(bed.server)[services.OPERATOR], seen))
+        looking = asyncio.create_task(peak(programs_of_cluster(bed.server)[services.OPERATOR], seen))
         await storm(bed, cluster)
         await steady(bed)
         tell("operator, largest memory after the restart", f"{max(seen) / MIB:.0f} MiB")
@@ -176,7 +176,7 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--sandboxes", type=int, default=10_000)
     given = parser.parse_args()
-    with raised(BedPlan("scale", given.nodes), display_for_stderr()) as bed:
+    with raised(ClusterPlan("scale", given.nodes), display_for_stderr()) as bed:
         asyncio.run(measure(bed, given.sandboxes))
     return 0
 

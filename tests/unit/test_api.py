@@ -43,7 +43,7 @@ async def test_an_answer_that_is_no_object_leaves_the_outcome_open(
 ) -> None:
     server.answer(answer)
 
-    with pytest.raises(Unreachable, match="no object"):
+    with pytest.raises(Unreachable, match="not an object"):
         await request_of(api)
 
 

@@ -103,7 +103,7 @@ def test_a_row_tells_reported_unconfirmed_and_in_progress_apart(look: ClusterSna
     assert (row.reported and row.reported.cpu_millicores, row.accounted.cpu_millicores) == (2000, 2000)
     assert (row.unconfirmed.cpu_millicores, row.unconfirmed_count, row.in_progress) == (1500, 1, 3)
     assert (row.sandboxes, row.starting, row.pods) == (2, 1, 3)
-    assert row.score == (100 * (1000 + 2000) + 50 * 400) / (400 * 4000), "the metrics view"
+    assert row.score == (100 * (1000 + 2000) + 50 * 400) / (400 * 4000), "the metrics mode"
 
 
 def test_a_node_that_takes_nothing_has_a_reason_instead_of_a_score(look: ClusterSnapshot) -> None:

@@ -44,7 +44,7 @@ async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(
     ):
         resync.access._now_s = lambda now_s=now_s: now_s
         server.answer(answer)
-        await resync._look_at(resync._streams[-1], is_round=True)
+        await resync._resync(resync._streams[-1], is_round=True)
         answers.append((operator._readiness_problem() or "ready").partition(":")[0])
 
     assert answers == ["ready", "ready", "sandboxes cannot be read", "ready"]

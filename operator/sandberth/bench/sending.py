@@ -12,6 +12,7 @@ from sandberth.bench.target import Resource, Target
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
+from sandberth.kube.retries import backoff_seconds, retry_after_seconds
 
 _TRIES = 5
 _PAUSE_SECONDS = 0.2
@@ -98,5 +99,5 @@ async def delete_object(client: Client, resource: Resource, namespace: str, name
 
 
 def _pause(error: SandberthError, attempt: int) -> float:
-    asked = error.retry_after_seconds if isinstance(error, ApiError) else None
-    return min(asked or _PAUSE_SECONDS * 2 ** (attempt - 1), _LONGEST_PAUSE_SECONDS)
+    backoff = backoff_seconds(attempt, first=_PAUSE_SECONDS, longest=_LONGEST_PAUSE_SECONDS)
+    return min(retry_after_seconds(error) or backoff, _LONGEST_PAUSE_SECONDS)

@@ -117,7 +117,7 @@ def _build(docker: Docker, name: str, progress: Progress) -> None:
         _write_archives(programs, names, libraries, context / "images")
         docker.run("build", "--tag", name, "--build-arg", f"BASE={base}", str(context))
     for other in docker.lines("images", "--format", "{{.Repository}}:{{.Tag}}", _REPOSITORY):
-        if other != name:  # a gigabyte that nobody asks for again; one that a bed still runs is refused
+        if other != name:  # an outdated image takes a gigabyte; Docker keeps one that a cluster still uses
             docker.succeeds("rmi", other)
 
 

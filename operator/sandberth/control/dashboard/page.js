@@ -142,7 +142,7 @@ function entry(p) {
     body.append(table);
   }
   if (passed.length && p.node !== null) body.append(make("p", "quiet", `Passed over: ${passed.map(([why, n]) => `${n} ${why}`).join(", ")}`));
-  body.append(make("p", "quiet", `Attempt ${p.attempt}, ${p.view} view`));
+  body.append(make("p", "quiet", `Attempt ${p.attempt}, ${p.view} mode`));
   details.append(summary, body); li.append(details); li.dataset.number = p.number;
   return li;
 }
@@ -163,7 +163,7 @@ $("older").addEventListener("click", () => { $("entries").classList.add("all"); 
 // --- flags, figures ---
 function drawFlags(flags, view) {
   const key = JSON.stringify(flags);
-  put($("view"), `The score uses the ${view} view`);
+  put($("view"), `The score uses the ${view} mode`);
   if ($("flag-rows").dataset.key === key) return;
   $("flag-rows").dataset.key = key;
   $("flag-rows").replaceChildren(...flags.map(flag => {
@@ -190,7 +190,7 @@ function draw(s) {
   const held = nodes.reduce((m, n) => m + n.held, 0), all = nodes.reduce((m, n) => m + n.limit, 0);
   put($("held"), whole.format(Math.round(held / 1000))); put($("limit"), all ? `${percent(held / all)} of ${whole.format(Math.round(all / 1000))}` : "");
   put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "nothing is placed" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
-  $("accounting").hidden = false; put($("accounting"), `${s.view} view`);
+  $("accounting").hidden = false; put($("accounting"), `${s.view} mode`);
   const role = s.process.role;
   $("role").hidden = false; $("role").dataset.tone = role === "leading" ? "good" : "warn";
   put($("role"), role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);

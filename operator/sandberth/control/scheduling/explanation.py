@@ -62,7 +62,7 @@ def placed_message(
         count = decision.compared
         tied = sum(candidate.score == chosen.score for candidate in decision.candidates)
         how = "lowest load" if tied == 1 else f"lowest load (as {tied - 1} more, chosen by chance)"
-        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} view"]
+        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} mode"]
     if decision.preferred is False:
         why = decision.preferred_rejection or "there is no such node"
         parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")
