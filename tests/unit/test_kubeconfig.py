@@ -316,3 +316,8 @@ def test_files_saved_on_windows_are_read(tmp_path, encoding):
     (tmp_path / "token").write_text("secret\r\n", encoding)
 
     assert from_kubeconfig(file).tokens.token() == "secret"
+
+
+@pytest.mark.parametrize("token", ["12e3", "089", "n"])
+def test_an_unquoted_word_stays_text(tmp_path, token):
+    assert from_kubeconfig(a_kubeconfig(tmp_path, user={"token": token})).tokens.token() == token

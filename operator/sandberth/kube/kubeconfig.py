@@ -167,7 +167,7 @@ def from_kubeconfig(*files: Path, context: str | None = None, load: Loader = cre
 
 def _document(file: Path) -> Mapping[str, Any]:
     try:
-        document = next(iter(read_documents(text := text_of(file.read_bytes()))), None) or {}
+        document = next(iter(read_documents(text := text_of(file.read_bytes()), numbers=False)), None) or {}
     except OSError as error:
         raise KubeconfigError(str(file), f"cannot be read: {error.strerror}") from error
     except ValueError as error:
