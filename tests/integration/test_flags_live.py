@@ -305,7 +305,7 @@ def test_flags_set_makes_the_configmap_where_there_is_none(
             "is not a known flag (did you mean best-of-k-sample-size?)",
         ),
         (("set", "best-of-k-alpha"), "'best-of-k-alpha' is not KEY=VALUE"),
-        (("--namespace", "x", "set", "best-of-k-alpha=10"), "write --namespace behind set"),
+        (("--namespace", "x", "set", "best-of-k-alpha=10"), "write --namespace after set"),
     ],
 )
 def test_what_the_operator_would_not_take_is_not_written(

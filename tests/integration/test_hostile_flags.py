@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from docs.site.flags import installed
 from sandberth.flags import KEYS
 from sandberth.flags import Flags as FlagValues
 from sandberth.kube import names
@@ -211,5 +212,5 @@ def test_sandboxes_are_placed_while_every_flag_is_wrong_also_after_a_restart(
     boxes.apply("after")
     boxes.has_phase("Running", "after")
 
-    assert _in_force(operator) == FlagValues().by_key()  # it has never known another good value
+    assert _in_force(operator) == installed()  # it has never known another good value
     assert operator.says("best-of-k-alpha=¿?", "it stays at 50")

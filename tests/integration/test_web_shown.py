@@ -258,7 +258,7 @@ def test_an_operator_that_went_and_one_that_came_again_are_told_apart(browser: B
         visitor.shoot("away")
         server.start()
         visitor.is_live()
-        expect(visitor.page.locator("#notice")).to_contain_text(re.compile(r"away from [\d:]+ to [\d:]+\.$"))
+        expect(visitor.page.locator("#notice")).to_contain_text(re.compile(r"unreachable from [\d:]+ to [\d:]+\.$"))
         server.stop()
         expect(visitor.page.locator("#link")).to_contain_text("Disconnected")
         server.show(moment | {"process": moment["process"] | {"started": "life-2"}})

@@ -34,11 +34,15 @@ NOTHING = {
 }
 
 
-def test_a_bare_sandbox_has_no_token_no_capability_and_no_way_to_privileges(bed: KindBed, namespace: str) -> None:
-    bed.apply(a_sandbox(), namespace)
+@pytest.mark.parametrize(("fields", "bounding_set"), [({}, 0b11001011), ({"runAs": "NonRoot"}, 0)])
+def test_a_bare_sandbox_has_no_token_no_further_capability_and_no_way_to_privileges(
+    bed, namespace, fields, bounding_set
+):
+    bed.apply(a_sandbox(**fields), namespace)
     bed.wait_for_phase("box", namespace=namespace)
 
-    assert json.loads(bed.exec("box", "python3", "-c", LOOK, namespace=namespace)) == NOTHING
+    found = json.loads(bed.exec("box", "python3", "-c", LOOK, namespace=namespace))
+    assert found == NOTHING | {"capabilities": [0, 0, 0, bounding_set, 0]}  # this image's own user is not root
 
 
 def test_a_template_that_says_nothing_is_as_restricted(bed: KindBed, namespace: str) -> None:

@@ -130,6 +130,7 @@ def labelled(sandbox: Object, app: str) -> Object:
     return sandbox | {"spec": sandbox["spec"] | {"podTemplate": template}}
 
 
+@pytest.mark.alone  # the number of attempts is exact only while nothing else happens on the workers
 def test_two_that_keep_apart_run_on_two_nodes_although_both_prefer_one(bed: KindBed, namespace: str) -> None:
     preferred, other = bed.workers
     term = {"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": HOSTNAME}
@@ -144,7 +145,8 @@ def test_two_that_keep_apart_run_on_two_nodes_although_both_prefer_one(bed: Kind
     assert bed.node_of("first", namespace) == preferred
     assert bed.node_of("second", namespace) == other == node_of_pod(bed, "second", namespace)
     second = bed.get(names.SANDBOX_KIND, "second", namespace) or {}
-    assert second["status"]["placement"]["attempt"] == 2, "the node that Best-of-K chose was tried first"
+    events = [event["message"] for event in bed.list("Event", namespace)]
+    assert second["status"]["placement"]["attempt"] == 2, f"the preferred node is tried first, and once: {events}"
 
 
 def test_a_topology_spread_is_kept(bed: KindBed, namespace: str) -> None:
