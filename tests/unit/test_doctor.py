@@ -12,6 +12,7 @@ from sandberth.doctor.finding import Finding, Severity
 from sandberth.doctor.installation import Installation, Object, Unread, image_version
 from sandberth.doctor.shipped import contained, shipped
 from sandberth.kube import names
+from tests.unit.test_flags import SHIPPED as SHIPPED_FLAGS
 
 BOXES, REPORTS = "sandboxes.sandberth.dev", "reports.sandberth.dev"
 NOW = datetime(2030, 1, 1, 12, tzinfo=UTC)
@@ -76,7 +77,7 @@ def an_installation(**changes: Any) -> Installation:
         reporter=a_workload(),
         api_reporter=ABSENT,
         lease=a_lease(),
-        flags={"data": {"best-of-k-alpha": "60"}},
+        flags=SHIPPED_FLAGS | {"data": {"best-of-k-alpha": "60"}},
         nodes=[a_node("a"), a_node("b")],
         capacities=[a_capacity("a"), a_capacity("b")],
         sandboxes=[],
@@ -166,8 +167,21 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ),
         ({"reporter": ABSENT}, "warning", "reporter", "there is no reporter", "apply"),
         ({"reporter": a_workload(wanted=3)}, "warning", "reporter", "ready on 2 of 3 nodes", "docs/reporter.md"),
-        ({"flags": {"data": {"best-of-k-alpha": "x"}}}, "error", "flags", "must be a whole number", "flags set best"),
-        ({"flags": {"data": {"bar": "x"}}}, "warning", "flags", "bar is not a known flag", "flags unset bar"),
+        (
+            {"flags": SHIPPED_FLAGS | {"data": {"best-of-k-alpha": "x"}}},
+            "error",
+            "flags",
+            "must be a whole number",
+            "flags set best",
+        ),
+        (
+            {"flags": SHIPPED_FLAGS | {"data": {"bar": "x"}}},
+            "warning",
+            "flags",
+            "bar is not a known flag",
+            "flags unset bar",
+        ),
+        ({"flags": {"data": {}}}, "warning", "flags", "accounting is off", "accounting=true"),
         ({"nodes": [a_node(n) for n in "abc"]}, "error", "nodes", "1 node without a NodeCapacity: c", "operator"),
         ({"nodes": [a_node("a")]}, "warning", "nodes", "1 NodeCapacity without a node: b", "kubectl delete"),
         (

@@ -562,6 +562,7 @@ async def test_a_resource_that_no_node_lists_goes_to_kube_scheduler_and_its_pod_
 
     assert "nodeName" not in bench.pod()["spec"]
     assert bench.pod()["spec"]["nodeSelector"] == {"kubernetes.io/os": "linux"}
+    assert bench.status()["resources"] == {"cpu": "1", "memory": "1Gi"}
     assert "no node lists example.com/gpu" in bench.status()["conditions"][0]["message"]
 
     bench.pod()["metadata"]["deletionTimestamp"] = "2039-01-01T00:00:00Z"

@@ -47,7 +47,7 @@ class State:
 
     body: Mapping[str, Any] | None  # None: there is no ConfigMap
     event_messages: tuple[str, ...] = ()  # messages of its Events about invalid flags, the newest first
-    strays: tuple[str, ...] = ()  # warnings about ConfigMaps of flags in other namespaces
+    warnings: tuple[str, ...] = ()
 
     @property
     def data(self) -> dict[str, str]:
@@ -118,7 +118,7 @@ def show_flags(
         typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
         typer.echo(f"sandberth: {printable(key)} is not a known flag{_meant(key)}", err=True)
-    for warning in filter(None, (reading.warning, *state.strays)):
+    for warning in filter(None, (reading.warning, *state.warnings)):
         typer.echo(f"sandberth: {warning}", err=True)
     flags = described(state, reading)
     document = {
@@ -291,14 +291,15 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
 async def _state(client: "Client", namespace: str) -> State:
     """Return the ConfigMap. If a value is invalid, include its Events if they are readable."""
     from sandberth.doctor.reading import read_stray_flags  # noqa: PLC0415
-    from sandberth.doctor.settings import stray_flags  # noqa: PLC0415
+    from sandberth.doctor.settings import lost_annotation, stray_flags  # noqa: PLC0415
     from sandberth.kube.errors import ApiError  # noqa: PLC0415
     from sandberth.kube.listing import list_objects  # noqa: PLC0415
     from sandberth.kube.paths import path_of  # noqa: PLC0415
 
     body = await _configmap(client, namespace)
-    strays = [stray_flags(found_in, namespace) for found_in in await read_stray_flags(client, namespace)]
-    state = State(body, strays=tuple(f"{each.message}; {each.fix}" for each in strays))
+    warnings = [stray_flags(found_in, namespace) for found_in in await read_stray_flags(client, namespace)]
+    warnings += lost_annotation(body)
+    state = State(body, warnings=tuple(f"{each.message}; {each.fix}" for each in warnings))
     if not _reading(state).problems:
         return state
     selector = f"involvedObject.kind=ConfigMap,involvedObject.name={names.FLAGS_CONFIGMAP},reason={names.INVALID_FLAG}"
@@ -311,7 +312,7 @@ async def _state(client: "Client", namespace: str) -> State:
             raise
         return state
     events.sort(key=lambda event: int(event["metadata"]["resourceVersion"]), reverse=True)
-    return State(state.body, tuple(str(event.get("message")) for event in events), state.strays)
+    return State(state.body, tuple(str(event.get("message")) for event in events), state.warnings)
 
 
 async def _configmap(client: "Client", namespace: str) -> dict[str, Any] | None:

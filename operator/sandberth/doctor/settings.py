@@ -3,12 +3,15 @@
 from collections.abc import Iterator
 from difflib import get_close_matches
 
+from sandberth.core.views import View
 from sandberth.doctor.finding import Finding, error, ok, warning
-from sandberth.doctor.installation import Installation, Unread
+from sandberth.doctor.installation import Installation, Object, Unread
 from sandberth.doctor.objects import skipped
-from sandberth.flags import OVERCOMMIT, low_overcommit, read_configmap, short
+from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, read_configmap, short
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
 from sandberth.kube.template import HOST_FEATURES, parse_host_features
+
+_OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
 
 
 def check_flags(installation: Installation) -> Iterator[Finding]:
@@ -27,6 +30,7 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         )
     if reading.warning:
         yield warning(check, reading.warning, f"sandberth flags set {OVERCOMMIT}=PERCENT")
+    yield from lost_annotation(body)
     for namespace in installation.stray_flags:
         yield stray_flags(namespace, installation.namespace)
     for key in reading.unknown:
@@ -37,6 +41,19 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         yield ok(
             check,
             "all values are valid" if body is not None else "there is no ConfigMap: all flags have their defaults",
+        )
+
+
+def lost_annotation(body: Object | None) -> Iterator[Finding]:
+    """Warn if accounting is off although no key says so. `kubectl apply` of another file removes the annotation."""
+    if body is None or _OPTIMISTIC in (body.get("data") or {}):
+        return
+    reading = read_configmap(body)
+    if reading.flags.view is View.METRICS and not reading.installed:
+        yield warning(
+            "flags",
+            f"accounting is off, so bursts pile up on few nodes: the ConfigMap lacks {INSTALLED_ANNOTATION}",
+            f"sandberth flags set {_OPTIMISTIC}=true best-of-k-projected-usage=true",
         )
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
@@ -39,7 +40,9 @@ def obstacles(
         lacks.sort(key=lambda each: (each[0].is_hopeless, each[0].amount, each[1]))
         nearest, _, name = lacks[0]
         remedy = _REMEDIES[reason].format(node=name)
-        if nearest.is_hopeless:
+        if nearest.amount == inf:
+            remedy = "check the name of the resource, or add a node or a driver that provides it"
+        elif nearest.is_hopeless:
             remedy = _TOO_LARGE + (_MORE_OVERCOMMIT if reason is Rejection.OVERCOMMIT else "")
         examples = tuple(example for _, _, example in lacks[:_EXAMPLES])
         found.append(Obstacle(reason, len(nodes), examples, nearest.text and f"{name} {nearest.text}", remedy))
@@ -90,6 +93,9 @@ def _storage(node: Node, requirements: Requirements, _parameters: Parameters) ->
 
 
 def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    listed = node.facts.allocatable.extended
+    if absent := [name for name, amount in requirements.requests.extended if amount and name not in listed]:
+        return Lack(inf, f"has no {', '.join(absent)}", is_hopeless=True)
     lacks = [
         _amount(node.account.requested_extended[name], amount, node.facts.allocatable.extended.get(name, 0), str, name)
         for name, amount in requirements.requests.extended

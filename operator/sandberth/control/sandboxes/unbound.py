@@ -8,6 +8,7 @@ from sandberth.control.sandboxes.memory import LONGEST_EXCLUSION_SECONDS, Exclus
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
+from sandberth.core.fit import Requirements
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import pause_seconds
@@ -46,7 +47,8 @@ class Unbound:
             message = f"the Pod waits for kube-scheduler to bind it to any node{said}"
             if unlisted := self._state.fleet.unlisted(pod.requests):
                 message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
-            await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message)
+            size = Requirements(pod.nominal, pod.requests)
+            await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
             return True
         why = await self._reason_to_give_up(work, pod)
         if why is None:

@@ -61,7 +61,7 @@ def placed_message(
     else:
         count = decision.compared
         tied = sum(candidate.score == chosen.score for candidate in decision.candidates)
-        how = "lowest load" if tied == 1 else f"lowest load (as {tied - 1} more, chosen by chance)"
+        how = "lowest load" if tied == 1 else f"lowest load (tied with {tied - 1} more)"
         parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} mode"]
     if decision.preferred is False:
         why = decision.preferred_rejection or "there is no such node"
