@@ -111,3 +111,19 @@ def test_a_program_whose_main_thread_ended_runs_until_its_last_thread_has(log: P
 
     assert running_without_main_thread
     assert not processes.is_running(process)
+
+
+def test_a_python_without_setsid_starts_programs_in_their_own_group(tmp_path, monkeypatch):
+    real = os.posix_spawn
+
+    def spawn(*arguments, **options):
+        if "setsid" in options:
+            raise NotImplementedError
+        return real(*arguments, **options)
+
+    monkeypatch.setattr(os, "posix_spawn", spawn)
+    process = processes.start(["/bin/sleep", "30"], tmp_path / "log", {})
+    group = os.getpgid(process.pid)
+    processes.kill(process)
+
+    assert group == process.pid

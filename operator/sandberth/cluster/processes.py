@@ -6,6 +6,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +24,8 @@ class Process:
 
 def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Process:
     """Start a program in a session of its own, its output appended to `log`; it survives us and our Ctrl-C."""
-    pid = os.posix_spawn(
+    spawn = partial(
+        os.posix_spawn,
         argv[0],
         list(argv),
         dict(environment),
@@ -33,8 +35,11 @@ def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Pro
             (os.POSIX_SPAWN_DUP2, 1, 2),
             *((os.POSIX_SPAWN_CLOSE, number) for number in _inheritable_descriptors()),
         ],
-        setsid=True,
     )
+    try:
+        pid = spawn(setsid=True)
+    except NotImplementedError:  # Pythons built for an old glibc, such as conda's; a process group also escapes Ctrl-C
+        pid = spawn(setpgroup=0)
     return Process(pid, _look_up(pid).birth)  # not reaped yet, so its /proc entry exists
 
 

@@ -40,9 +40,8 @@ def manifest_of(text: str, namespace: str) -> dict[str, Any]:
     if any("apiVersion" not in document for document in found):
         raise InvalidManifest(f"apiVersion is missing; it is {names.API_VERSION}{paste_hint(text)}")
     if len(found) != 1:
-        raise InvalidManifest(
-            f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}; check kind and apiVersion{paste_hint(text)}"
-        )
+        fix = paste_hint(text) or "; check kind and apiVersion"
+        raise InvalidManifest(f"it must hold one Sandbox of {names.API_VERSION}, not {len(found)}{fix}")
     metadata = found[0].get("metadata") or {}
     if not isinstance(metadata, Mapping):
         raise InvalidManifest("metadata is not a map")
