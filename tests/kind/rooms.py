@@ -69,9 +69,9 @@ def free(bed: KindBed, node: str) -> Resources:
     return allocatable(bed, node) - described(bed, node)
 
 
-def pods_of_kubelet(bed: KindBed, node: str) -> list[Object]:
+def pods_of_kubelet(bed: KindBed, node: str, endpoint: str = "pods") -> list[Object]:
     """Return the Pods that a kubelet itself knows of."""
-    pods: list[Object] = bed.read(f"/api/v1/nodes/{node}/proxy/pods")["items"] or []
+    pods: list[Object] = bed.read(f"/api/v1/nodes/{node}/proxy/{endpoint}")["items"] or []
     return pods
 
 
@@ -85,6 +85,7 @@ def wait_until_quiet(bed: KindBed, namespace: str, node: str = "") -> None:
     def others() -> list[str]:
         pods = [pod for pod in bed.list("Pod") if pod["spec"].get("nodeName") in nodes]
         pods += [pod for each in nodes for pod in pods_of_kubelet(bed, each)]
+        pods += [pod for each in nodes for pod in pods_of_kubelet(bed, each, "runningpods/")]
         spaces = (pod["metadata"]["namespace"] for pod in pods)
         return [space for space in spaces if space.startswith("t-") and space != namespace]
 

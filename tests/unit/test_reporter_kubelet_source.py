@@ -145,6 +145,18 @@ async def test_a_sandbox_that_the_kubelet_lists_no_more_counts_for_as_long_as_it
     assert bench.kubelet.asked_what_runs == 3
 
 
+async def test_the_partial_list_of_a_restarted_kubelet_does_not_lower_the_report() -> None:
+    bench = Bench()
+    bench.kubelet.held = tuple(a_pod(uid=uid, attempt_id=None, owner_uid=None) for uid in ("reporter", "younger"))
+    bench.kubelet.runs = {"reporter", "younger"}
+    await bench.tick()
+
+    bench.kubelet.held = bench.kubelet.held[:1]
+    await bench.tick()
+
+    assert (bench.server.report["sequence"], bench.server.report["pods"]) == (2, 2)
+
+
 async def test_a_kubelet_that_does_not_tell_what_runs_is_believed_in_what_it_lists() -> None:
     bench = Bench()
     await bench.tick()

@@ -82,7 +82,7 @@ class KubeletReporter:
         self._seen: Capacity | None = None  # the object that is reported to; None: to be read
         self._unready: str | None = "no report is written yet"
         self._pods = 0
-        self._sandboxes: tuple[PodFacts, ...] = ()  # of the last snapshot
+        self._counted: tuple[PodFacts, ...] = ()  # in the last snapshot
         self._failures = 0  # in a row
         self._retry: asyncio.TimerHandle | None = None
         self._ticked_at = clock()
@@ -199,7 +199,7 @@ class KubeletReporter:
         """Return the node's allocations. A partly unreadable list is marked incomplete."""
         pods, unreadable = await self._kubelet.pods()
         pods += await self._left_running({pod.uid for pod in pods})
-        self._sandboxes = tuple(pod for pod in pods if pod.attempt_id is not None and not pod.terminal)
+        self._counted = tuple(pod for pod in pods if not pod.terminal)
         snapshot = take_snapshot(pods)
         if not unreadable:
             self._lists.end()
@@ -208,14 +208,17 @@ class KubeletReporter:
         return replace(snapshot, complete=False)
 
     async def _left_running(self, listed: Container[str]) -> tuple[PodFacts, ...]:
-        """Return force-deleted sandboxes that still run although the kubelet no longer lists them."""
-        vanished = [pod for pod in self._sandboxes if pod.uid not in listed]
+        """Return the pods that still run although the kubelet no longer lists them.
+
+        They were force-deleted, or the kubelet has restarted and is adding its pods to the list one by one.
+        """
+        vanished = [pod for pod in self._counted if pod.uid not in listed]
         if not vanished:
             return ()
         try:
             running = await self._kubelet.running()
         except KubeletError as error:
-            LOG.debug("Whether %d sandboxes still run is not known: %s", len(vanished), error)
+            LOG.debug("Whether %d pods still run is not known: %s", len(vanished), error)
             return ()
         return tuple(pod for pod in vanished if pod.uid in running)
 
