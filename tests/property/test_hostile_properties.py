@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.streams import cached_sandbox
-from sandberth.control.sandboxes.requirements import requirements_of
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube.building import build_pod
 from sandberth.kube.nodecapacity import NodeCapacity, readable
 from sandberth.kube.nodes import node_facts

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import requirements_of
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube import names
 from sandberth.kube.building import base_pod_spec, build_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image

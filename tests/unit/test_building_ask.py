@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import requirements_of
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube.building import base_pod_spec
 from sandberth.kube.constraints import RuntimeClass

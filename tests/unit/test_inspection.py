@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import requirements_of
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Constraints, Rejection
 from sandberth.core.fleet import Fleet
 from sandberth.core.node import Taint

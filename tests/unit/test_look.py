@@ -9,7 +9,7 @@ import pytest
 from sandberth.cli import what_if
 from sandberth.cli.output import Output
 from sandberth.cli.top import Bars, Sorting, View
-from sandberth.control.sandboxes.requirements import requirements_of
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Rejection
 from sandberth.core.report import Freshness
 from sandberth.flags import Flags, read

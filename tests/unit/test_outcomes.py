@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.sandboxes.placing import rejection_reason
+from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.retries import Outcome, outcome_of

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.sandboxes.requirements import requirements_of
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Constraints
 from sandberth.kube import names
 from sandberth.kube.building import build_pod

@@ -118,7 +118,7 @@ class View:
     """Display options for a snapshot."""
 
     def __init__(self, sandbox: "Sandbox", labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
-        from sandberth.control.sandboxes.requirements import requirements_of  # noqa: PLC0415
+        from sandberth.control.scheduling.requirements import requirements_of  # noqa: PLC0415
 
         self._ask = requirements_of(sandbox.spec)
         self._labels = labels

@@ -13,7 +13,7 @@ from typing import Any
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.streams import CachedSandbox, decode_sandbox
-from sandberth.control.sandboxes.requirements import Validator
+from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from math import inf
 
 from sandberth.control.scheduling.attempt import Attempts
-from sandberth.core.fit import Requirements
 
 LONGEST_EXCLUSION_SECONDS = 300.0
 
@@ -64,7 +63,6 @@ class SandboxMemory(Attempts):
     lost_at_s: float = 0.0
     taken_by: str | None = None  # why its Pod is being removed, if known
     next_attempt_at_s: float = 0.0  # the earliest time to replace a lost Pod
-    requirements: tuple[int, Requirements] | None = None  # with their generation
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
     pending_written_s: float = 0.0
 

@@ -13,13 +13,13 @@ from sandberth.control.queue.unschedulable import Waiting
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.requirements import Validator
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import Attempt, Record
-from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
+from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.control.scheduling.bindings import CreatePod
 from sandberth.control.scheduling.explanation import decision_record, no_node_message
+from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.scheduler import schedule
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
@@ -31,7 +31,6 @@ from sandberth.kube.pods import PodFacts, PodSpecError
 from sandberth.kube.retries import Failure, failure_of, pause_after, pause_of
 from sandberth.kube.template import ignored_preferences, scheduler_features
 
-_POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 _RECHECK_SECONDS = 60.0  # volumes and RuntimeClasses are not watched
 _REPORT_AFTER_TRIES = 3
 _REPORT_FAILURES_AFTER_SECONDS = 0.75
@@ -302,14 +301,3 @@ class Placer:
         self._queue.add_after(work.uid, pause)
         requirements = memory.requirements[1] if memory.requirements is not None else None
         await self._writer.write_waiting(work, reason, message, requirements=requirements)
-
-
-def rejection_reason(error: ApiError) -> PlacedReason:
-    """Return the condition reason for a definite rejection by namespace or policy."""
-    if any(sign in error.message for sign in _POLICY_SIGNS):  # policies and webhooks choose reason and code at will
-        return PlacedReason.REFUSED_BY_POLICY
-    if error.reason in {"Invalid", "BadRequest"} or error.status in {400, 413, 422}:
-        return PlacedReason.INVALID_POD
-    if "exceeded quota" in error.message:
-        return PlacedReason.QUOTA_EXCEEDED
-    return PlacedReason.REFUSED_BY_POLICY

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from sandberth.control.scheduling.bindings import Binding
+from sandberth.core.fit import Requirements
 from sandberth.kube.sandbox import Decision
 
 
@@ -56,3 +57,4 @@ class Attempts:
     last_number: int = 0  # the largest attempt number seen in its Pods
     pod_made: tuple[str, float] | None = None  # UID of the Pod, and its creation time by our clock
     concurrent_creates: int = 0  # creates in flight or waiting when the Pod was created
+    requirements: tuple[int, Requirements] | None = None  # with their generation

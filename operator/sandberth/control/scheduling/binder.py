@@ -10,8 +10,11 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
+from sandberth.kube.names import PlacedReason
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import Outcome, outcome_of
+
+_POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 
 
 class Rejected(SandberthError):  # noqa: N818 - an outcome, not a fault
@@ -126,3 +129,14 @@ class Binder:
         attempts.attempt = None
         self._state.ledger.release(attempt.attempt_id)
         self._on_release()
+
+
+def rejection_reason(error: ApiError) -> PlacedReason:
+    """Return the condition reason for a definite rejection by namespace or policy."""
+    if any(sign in error.message for sign in _POLICY_SIGNS):  # policies and webhooks choose reason and code at will
+        return PlacedReason.REFUSED_BY_POLICY
+    if error.reason in {"Invalid", "BadRequest"} or error.status in {400, 413, 422}:
+        return PlacedReason.INVALID_POD
+    if "exceeded quota" in error.message:
+        return PlacedReason.QUOTA_EXCEEDED
+    return PlacedReason.REFUSED_BY_POLICY

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.memory import SandboxMemory
+from sandberth.control.scheduling.attempt import Attempts
 from sandberth.core.constraints import Term
 from sandberth.core.fit import Requirements
 from sandberth.core.quantity import cpu_millicores, whole_bytes
@@ -42,7 +42,7 @@ class Validator:
     def __init__(self, state: State) -> None:
         self._state = state
 
-    async def of(self, sandbox: Sandbox, memory: SandboxMemory) -> Verdict:
+    async def of(self, sandbox: Sandbox, memory: Attempts) -> Verdict:
         """Return the verdict. Raises ApiError or Unreachable if something it depends on cannot be read."""
         if memory.requirements is not None and memory.requirements[0] == sandbox.generation:
             return Verdict(memory.requirements[1])
