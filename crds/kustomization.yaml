@@ -3,3 +3,4 @@ kind: Kustomization
 resources:
 - sandboxes.sandberth.dev.yaml
 - nodecapacities.sandberth.dev.yaml
+- sandboxpools.sandberth.dev.yaml

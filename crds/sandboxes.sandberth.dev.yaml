@@ -30,11 +30,12 @@ spec:
     - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.reason!="Placed")].reason', description: Why it is in this state}
     - {name: Pod IP, type: string, priority: 1, jsonPath: .status.podIP, description: Address of its Pod}
     - {name: Score, type: number, priority: 1, jsonPath: .status.placement.score, description: Score of its node when it was chosen; lower is less loaded}
+    - {name: Pool, type: string, priority: 1, jsonPath: .status.placement.pool, description: The SandboxPool of a warm start}
     schema:
       openAPIV3Schema:
         description: >-
           A Sandbox is a request for one isolated workload. Sandberth chooses a node by real load, creates one Pod of
-          the same name there, and keeps the Sandbox's status current until the workload has ended.
+          the same name there or takes one from a SandboxPool, and keeps the status current until the workload has ended.
         type: object
         required: [spec]
         properties:
@@ -339,10 +340,10 @@ spec:
                     lastTransitionTime: {description: When status last changed., type: string, format: date-time}
                     observedGeneration: {description: Generation that the condition refers to., type: integer, format: int64, minimum: 0}
               nodeName: {description: Node that it is placed on; cleared while it waits for a new node., type: string, maxLength: 253}
-              podName: {description: Name of its Pod., type: string, maxLength: 253}
+              podName: {description: Name of its Pod. After a warm start it differs from the name of the Sandbox., type: string, maxLength: 253}
               podIP: {description: Address of its Pod., type: string, maxLength: 64}
               observedGeneration: {description: Version of the spec that this status belongs to., type: integer, format: int64, minimum: 0}
-              startedAt: {description: When its Pod was first Running., type: string, format: date-time}
+              startedAt: {description: 'When its Pod was first Running, or when it claimed a warm Pod.', type: string, format: date-time}
               finishedAt: {description: When it ended., type: string, format: date-time}
               restarts: {description: Restarts of its containers., type: integer, format: int32, minimum: 0, default: 0}
               resources:
@@ -359,6 +360,7 @@ spec:
                   node's, the lowest wins. view: the accounting mode that the score used. flags (k, overcommitPercent,
                   alpha, sampler): the effective values. sampled: how many eligible nodes were compared. candidates (node, score,
                   accounted CPU, inProgress, reportAgeSeconds): the best ten of them at most. rejected: how many nodes were
-                  not eligible, by reason. decidedAt: when.
+                  not eligible, by reason. decidedAt: when. pool, podUID: the SandboxPool and the Pod of a warm start.
+                  coldAttempt: a coming attempt that found no warm Pod.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true  # validating each field costs a sixth of a status write

@@ -12,6 +12,7 @@ from docs.site.blocking import TARGET, blocking_client
 from docs.site.commands import commands
 from docs.site.conditions import reasons
 from docs.site.flags import flags
+from docs.site.poolschema import POOL_CRD, pool_crd
 from docs.site.resources import resource
 from docs.site.values import values
 
@@ -40,8 +41,9 @@ def written(page: str) -> str:
 
 
 def main() -> None:
-    """Update the blocking client and all pages."""
+    """Update the blocking client, the CRD of pools and all pages."""
     TARGET.write_text(blocking_client())
+    POOL_CRD.write_text(pool_crd())
     for page in pages():
         page.write_text(written(page.read_text()))
 

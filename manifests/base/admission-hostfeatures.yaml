@@ -11,11 +11,11 @@ spec:
   paramKind: {apiVersion: v1, kind: Namespace}
   matchConstraints:
     resourceRules:
-    - {apiGroups: [sandberth.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [sandboxes], scope: "*"}
+    - {apiGroups: [sandberth.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [sandboxes, sandboxpools], scope: "*"}
   matchConditions:
-  - {name: template, expression: "has(object.spec.podTemplate) && !has(object.metadata.deletionTimestamp)"}
+  - {name: template, expression: "(has(object.spec.podTemplate) || (object.kind == 'SandboxPool' && has(object.spec.template.spec.podTemplate))) && !has(object.metadata.deletionTimestamp)"}
   variables:
-  - {name: pod, expression: object.spec.podTemplate.spec}
+  - {name: pod, expression: "(object.kind == 'SandboxPool' ? object.spec.template : object).spec.podTemplate.spec"}
   - name: allowed
     expression: >-
       params.metadata.?annotations[?'sandberth.dev/allowed-host-features'].orValue('').split(',')

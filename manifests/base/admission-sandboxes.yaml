@@ -8,21 +8,23 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     resourceRules:
-    - {apiGroups: [sandberth.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [sandboxes], scope: "*"}
+    - {apiGroups: [sandberth.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [sandboxes, sandboxpools], scope: "*"}
   matchConditions:  # skip most new Sandboxes, which cannot break these rules
   - name: can-be-wrong
     expression: >-
-      oldObject != null || type(object.?spec.orValue('')) != map || has(object.spec.podTemplate) ||
+      oldObject != null || object.kind == 'SandboxPool' ||
+      type(object.?spec.orValue('')) != map || has(object.spec.podTemplate) ||
       (has(object.metadata.labels) && object.metadata.labels.exists(key, key.startsWith('sandberth.dev/'))) ||
       (has(object.metadata.annotations) && object.metadata.annotations.exists(key, key.startsWith('sandberth.dev/')))
   # Types are checked, because a stored Sandbox may violate the schema and an error here would block all updates.
   variables:
   # Finalizers can always be removed from a Sandbox that is being deleted. Its spec stays immutable.
   - {name: deleting, expression: "has(object.metadata.deletionTimestamp)"}
+  - {name: sandbox, expression: "object.kind == 'SandboxPool' ? object.spec.template : object"}
   # Server-side apply leaves null when it removes the last entry.
-  - {name: labels, expression: "dyn(object.metadata).?labels.orValue(null) == null ? {} : object.metadata.labels"}
-  - {name: annotations, expression: "dyn(object.metadata).?annotations.orValue(null) == null ? {} : object.metadata.annotations"}
-  - {name: spec, expression: "type(object.?spec.orValue('')) == map ? object.spec : {}"}
+  - {name: labels, expression: "variables.sandbox.?metadata.?labels.orValue(null) == null ? {} : variables.sandbox.metadata.labels"}
+  - {name: annotations, expression: "variables.sandbox.?metadata.?annotations.orValue(null) == null ? {} : variables.sandbox.metadata.annotations"}
+  - {name: spec, expression: "type(variables.sandbox.?spec.orValue('')) == map ? variables.sandbox.spec : {}"}
   - {name: oldSpec, expression: "oldObject != null && type(oldObject.?spec.orValue('')) == map ? oldObject.spec : {}"}
   - {name: oldStatus, expression: "oldObject != null && type(oldObject.?status.orValue('')) == map ? oldObject.status : {}"}
   - {name: oldNode, expression: "variables.oldStatus.?nodeName.orValue('')"}

@@ -17,6 +17,12 @@ rules:
 # create, delete: one per Node, recreated when the Node is replaced
 - {apiGroups: [sandberth.dev], resources: [nodecapacities], verbs: [get, list, watch, create, delete]}
 - {apiGroups: [sandberth.dev], resources: [nodecapacities/status], verbs: [patch]}
+- {apiGroups: [sandberth.dev], resources: [sandboxpools], verbs: [get, list, watch]}
+- {apiGroups: [sandberth.dev], resources: [sandboxpools/status], verbs: [patch]}
+# to hand a warm Pod to a Sandbox, and to deliver the launcher; admission-pools.yaml narrows both writes
+- {apiGroups: [""], resources: [pods], verbs: [patch]}
+- {apiGroups: [""], resources: [configmaps], verbs: [create]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-launcher-v1], verbs: [get]}
 # foreign pods fill nodes too, so it reads those of all namespaces
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, create, delete]}
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}

@@ -6,7 +6,7 @@ metadata:
   labels:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
-- {apiGroups: [sandberth.dev], resources: [sandboxes, sandboxes/status], verbs: [get, list, watch]}
+- {apiGroups: [sandberth.dev], resources: [sandboxes, sandboxes/status, sandboxpools, sandboxpools/status, sandboxpools/scale], verbs: [get, list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -17,8 +17,9 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
 - apiGroups: [sandberth.dev]
-  resources: [sandboxes]
+  resources: [sandboxes, sandboxpools]
   verbs: [create, update, patch, delete, deletecollection]
+- {apiGroups: [sandberth.dev], resources: [sandboxpools/scale], verbs: [update, patch]}
 ---
 # NodeCapacities are cluster-scoped, so reading them needs a ClusterRoleBinding to view.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -51,7 +52,7 @@ metadata:
   labels:
     app.kubernetes.io/component: inspector
 rules:
-- {apiGroups: [sandberth.dev], resources: [sandboxes, nodecapacities], verbs: [get, list, watch]}
+- {apiGroups: [sandberth.dev], resources: [sandboxes, sandboxpools, nodecapacities], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [pods, nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, list, watch]}
 - {apiGroups: [node.k8s.io], resources: [runtimeclasses], verbs: [get, list, watch]}

@@ -31,6 +31,7 @@ CREDENTIAL = "authentication.kubernetes.io/credential-id"
 API_VERSIONS = {
     names.SANDBOX_KIND: names.API_VERSION,
     names.NODECAPACITY_KIND: names.API_VERSION,
+    names.SANDBOXPOOL_KIND: names.API_VERSION,
     "ResourceQuota": "v1",
     "LimitRange": "v1",
     "RuntimeClass": "node.k8s.io/v1",

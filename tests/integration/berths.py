@@ -235,8 +235,8 @@ class Berths:
         return Counter((sandbox.get("status") or {}).get("phase", "") for sandbox in sandboxes)
 
     def clear(self) -> None:
-        """Delete every Sandbox and Pod, and return when they have gone."""
-        for kind in (names.SANDBOX_KIND, "Pod"):
+        """Delete every pool, Sandbox and Pod, and return when they have gone."""
+        for kind in (names.SANDBOXPOOL_KIND, names.SANDBOX_KIND, "Pod"):
             for item in self._objects.list(kind, self.namespace):
                 self._objects.delete(kind, item["metadata"]["name"], self.namespace)
         wait_for(lambda: not self._objects.list("Pod", self.namespace), 30, "no Pod is left")

@@ -83,8 +83,9 @@ def existing(namespace: str, objects: Objects) -> Iterator[str]:
     objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
     wait_for(lambda: objects.get("ServiceAccount", "default", namespace), what="the default service account")
     yield namespace
-    for sandbox in objects.list(names.SANDBOX_KIND, namespace):
-        objects.delete(names.SANDBOX_KIND, sandbox["metadata"]["name"], namespace)
+    for kind in (names.SANDBOXPOOL_KIND, names.SANDBOX_KIND):
+        for item in objects.list(kind, namespace):
+            objects.delete(kind, item["metadata"]["name"], namespace)
     wait_for(lambda: not objects.list("Pod", namespace), 90, "the namespace is empty")
     objects.delete("Namespace", namespace)
 

@@ -12,7 +12,7 @@ from tests.chaos.programs import kubeconfig_through
 from tests.chaos.proxy import Proxy, ProxyThread
 from tests.integration.bed import OperatorProgram, operator_program, wait_for
 
-STREAMS = Counter(["pods", "sandboxes", "nodes", "nodecapacities", "configmaps"])
+STREAMS = Counter(["pods", "sandboxes", "sandboxpools", "nodes", "nodecapacities", "configmaps"])
 
 
 class Faulty:

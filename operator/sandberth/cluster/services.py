@@ -65,7 +65,7 @@ def start_all(cluster: LocalCluster, *, interval: str, usage: str, progress: Pro
 def install(cluster: LocalCluster) -> None:
     """Apply the CRDs, roles, policies and flags of the local overlay, and wait until the CRDs are served."""
     run_kubectl(cluster, "apply", "-k", str(assets_directory() / LOCAL_OVERLAY))
-    plurals = (names.SANDBOXES, names.NODECAPACITIES)
+    plurals = (names.SANDBOXES, names.NODECAPACITIES, names.SANDBOXPOOLS)
     definitions = [f"customresourcedefinition/{plural}.{names.GROUP}" for plural in plurals]
     run_kubectl(cluster, "wait", "--for=condition=Established", "--timeout=30s", *definitions)
 

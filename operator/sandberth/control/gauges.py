@@ -44,6 +44,7 @@ class Gauges(Collector):
         """Return every family as it is now."""
         yield _gauge("sandberth_leader", "1 while this process may write, 0 on standby.", self.leadership.holds)
         yield from self._sandboxes()
+        yield self._pools()
         yield from self._queues()
         yield from self._nodes()
         yield from self._troubles()
@@ -68,6 +69,11 @@ class Gauges(Collector):
             "reason",
             [(reason, waiting.get(reason, (0, 0.0))[1]) for reason in reasons],
         )
+
+    def _pools(self) -> Metric:
+        statuses = [pool.status for pool in self.state.streams.pools]
+        counts = [(state, sum(getattr(each, state) for each in statuses)) for state in ("ready", "starting", "used")]
+        return _by("sandberth_pool_pods", "Pods of all pools, by state.", "state", counts)
 
     def _queues(self) -> Iterator[Metric]:
         waits = self.reconciler.queue.waits()

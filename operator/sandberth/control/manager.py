@@ -28,6 +28,7 @@ from sandberth.control.leaderelection.election import Election
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.controller import NodeController
 from sandberth.control.nodes.metrics import exposition
+from sandberth.control.pools.controller import PoolController
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.sandboxes.events import report_long_waits
 from sandberth.control.settings import Settings
@@ -93,7 +94,8 @@ class Operator:
         self._handlers.connect()
         self.sandboxes = SandboxController(self.state, self._handlers)
         self.nodes = NodeController(self.state, self._handlers, lambda: self._phase_counts.phases[NEW])
-        self._controllers: list[Controller] = [self.sandboxes, self.nodes]
+        self.pools = PoolController(self.state, self._handlers, self.sandboxes.placer)
+        self._controllers: list[Controller] = [self.sandboxes, self.nodes, self.pools]
         self.flags = FlagSource(self.state, self._handlers.flags)
         self.resync = Resync(self.state, self.flags)
         self.election: Election | None = None
@@ -149,6 +151,7 @@ class Operator:
                     len(self.state.streams.pods),
                 )
                 group.create_task(self.resync.run(), name="resync")
+                group.create_task(self.resync.look_for_pools(), name="pools")
                 group.create_task(self._run_kopf(), name="kopf")
                 if self.election is not None:
                     group.create_task(self.election.run(), name="election")
@@ -200,6 +203,7 @@ class Operator:
         ends = 0
         while True:
             began_s = self.state.now_s()
+            self.resync.pools_appeared.clear()
             try:
                 await kopfrunner.run(
                     self.state.streams,
@@ -208,8 +212,9 @@ class Operator:
                     self.settings,
                     started=self._on_kopf_started,
                     listed=self.resync.listed,
+                    stop=self.resync.pools_appeared,
                 )
-                why = "it gave no reason"
+                why = "SandboxPools can be watched now" if self.resync.pools_appeared.is_set() else "it gave no reason"
             except Exception as error:  # noqa: BLE001 - what kopf raises is of no kind of its own
                 why = f"{type(error).__name__}: {error}"
             ends = ends + 1 if self.state.now_s() - began_s < _KOPF_STEADY_SECONDS else 1

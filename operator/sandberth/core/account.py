@@ -39,6 +39,7 @@ class Allocation:
     pod_seen: bool = False  # by the Pod cache
     created_version: int = 0  # resourceVersion in the create's response, until the cache shows the Pod
     optimistically_removed: bool = False
+    warm: bool = False  # an unclaimed Pod of a pool
 
     @property
     def counts_optimistically(self) -> bool:
@@ -75,6 +76,8 @@ class Account:
     accounted_at_report_cpu: int = 0  # the reconciled CPU at the time of the last report
     retired_histories: set[str] = field(default_factory=set)
     sandboxes: int = 0
+    warm: int = 0  # unclaimed Pods of pools; they are not in `sandboxes`
+    warm_cpu: int = 0
     starting: int = 0
     in_progress: int = 0  # creates without a response: the article's InProgress
     changes: int = 0  # grows when an allocation ends or changes, so rejected Sandboxes can retry
@@ -241,6 +244,12 @@ class Account:
             self.starting += 1 if starting else -1
         allocation.starting = starting
 
+    def set_warm(self, allocation: Allocation, *, warm: bool) -> None:
+        """Set whether the allocation only holds capacity, or counts as load too."""
+        self._count(allocation, -1)
+        allocation.warm = warm
+        self._count(allocation, 1)
+
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the last report; the optimistic sum starts again from it."""
         self.report = report
@@ -324,7 +333,11 @@ class Account:
             if not taken:
                 del self.host_ports[protocol, port]
         if allocation.attempt_id is not None:
-            self.sandboxes += sign
+            if allocation.warm:
+                self.warm += sign
+                self.warm_cpu += sign * allocation.nominal.cpu_millicores
+            else:
+                self.sandboxes += sign
             self.starting += sign if allocation.starting else 0
             if not allocation.answered:
                 self._count_in_progress(allocation, sign)

@@ -27,6 +27,7 @@ class Requirements:
     divides_cpu: bool = False
     constraints: Constraints = UNCONSTRAINED
     preferred_node: str | None = None
+    warm: bool = False  # for the Pod of a pool
 
     def requests_at(self, overcommit_percent: int) -> Requests:
         """Return the effective requests on a node with this R."""

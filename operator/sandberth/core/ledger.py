@@ -195,6 +195,27 @@ class Ledger:
         elif attempt_id and attempt_id not in self._attempts:
             self._add_tombstone(attempt_id, node_name, pod_uid)
 
+    def set_warm(self, attempt_id: str, *, warm: bool) -> None:
+        """Mark an attempt as an unclaimed Pod of a pool, or end that once a Sandbox has chosen it."""
+        allocation = self._attempts.get(attempt_id)
+        if allocation is None or allocation.warm == warm:
+            return
+        if (account := self._account_of(allocation)) is not None:
+            account.set_warm(allocation, warm=warm)
+        else:
+            allocation.warm = warm
+
+    def pod_claimed(self, pod: PodAllocation) -> None:
+        """Give a pool's Pod the attempt ID of its Sandbox. No sum changes, and older reports do not count it twice."""
+        former = self._pods.get(pod.pod_uid)
+        if former is None or former.attempt_id == pod.attempt_id:
+            return
+        self.pod_ended(pod.pod_uid, former.attempt_id, former.node_name)
+        self.pod_observed(pod)
+        claimed = self._pods[pod.pod_uid]
+        if claimed.counts_optimistically and (account := self._account_of(claimed)) is not None:
+            account.optimistic_add(claimed.nominal)
+
     def pods_passed(self, resource_version: int) -> None:
         """Note that the Pod cache has reached `resource_version`. Older Pods that it never showed have ended."""
         self._pods_version = max(self._pods_version, resource_version)
@@ -432,6 +453,8 @@ class Ledger:
             for name in (
                 "held",
                 "sandboxes",
+                "warm",
+                "warm_cpu",
                 "starting",
                 "in_progress",
                 "in_progress_cpu",

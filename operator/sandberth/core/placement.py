@@ -3,7 +3,7 @@
 Source: E2B's placement (e2b-dev/infra, placement_best_of_K), with a fit check that no flag can switch off.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import chain
 from operator import itemgetter
@@ -77,6 +77,8 @@ def place(
         node = decision.chosen.node
         requests = requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
         fleet.ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests)
+        if requirements.warm:
+            fleet.ledger.set_warm(attempt_id, warm=True)
     return decision
 
 
@@ -117,6 +119,39 @@ def choose(
         pool.remember(candidates[1].node, len(eligible))
     fallback = candidates[0].node.pool is fleet.fallback
     return Decision(candidates[0], candidates, len(compared), rejected, fallback, preferred, preferred_rejection)
+
+
+def choose_among(
+    fleet: Fleet,
+    node_names: Iterable[str],
+    requirements: Requirements,
+    *,
+    usable: Callable[[Node], bool],
+    parameters: Parameters,
+    rng: Random,
+    now_s: float,
+) -> Decision:
+    """Return the best of K usable nodes out of these. They have the capacity already, so it is not checked."""
+    fresh: list[tuple[Node, Figures]] = []
+    fallback: list[tuple[Node, Figures]] = []
+    left = list(node_names)
+    while left and len(fresh) != parameters.sample_size:
+        drawn = rng.randrange(len(left))
+        left[drawn], left[-1] = left[-1], left[drawn]
+        node = fleet.by_name(left.pop())
+        if node is not None and node.facts.allocatable.cpu_millicores > 0 and usable(node):
+            figures = node.account.figures
+            (fallback if figures.expired(now_s) else fresh).append((node, figures))
+    compared = fresh or fallback[: parameters.sample_size]
+    if not compared:
+        return Decision(None)
+    candidates = _best(compared, fleet, requirements, parameters, now_s)
+    return Decision(candidates[0], candidates, len(compared), fallback=not fresh)
+
+
+def admits(node: Node, requirements: Requirements) -> bool:
+    """Return whether a node is schedulable and meets the constraints, whatever capacity it has left."""
+    return node.unschedulable_reason is None and requirements.constraints.rejection(node.facts) is None
 
 
 def _draw(
@@ -212,7 +247,7 @@ def _ruled_out(node: Node, requirements: Requirements, excluded: frozenset[str])
 
 def _full(node: Node, figures: Figures, requirements: Requirements, parameters: Parameters) -> Rejection | None:
     settings = node.settings
-    if settings.max_sandboxes is not None and node.account.sandboxes >= settings.max_sandboxes:
+    if settings.max_sandboxes is not None and node.account.sandboxes + node.account.warm >= settings.max_sandboxes:
         return Rejection.MAX_SANDBOXES
     if parameters.starting_cap is not None:
         cap = parameters.starting_cap if settings.max_starting is None else settings.max_starting
@@ -238,6 +273,8 @@ def _best(
     scored: list[tuple[float, float, Node, Figures]] = []
     for node, figures in eligible:
         accounted = figures.accounted_cpu(parameters.view, now_s)
+        if node.account.warm_cpu and not requirements.warm:  # warm Pods are idle, but should be spread themselves
+            accounted = max(0.0, accounted - node.account.warm_cpu)
         load = score(
             requirements.nominal.cpu_millicores,
             accounted,

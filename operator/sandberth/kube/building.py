@@ -12,6 +12,7 @@ from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
 from sandberth.kube.constraints import merged_selector
 from sandberth.kube.names import RunAs
+from sandberth.kube.objects import ApiObject
 from sandberth.kube.pinning import pin
 from sandberth.kube.pods import PodSpecError
 from sandberth.kube.sandbox import Sandbox, SandboxSpec
@@ -107,38 +108,39 @@ def _pod(
     if requirements.divides_cpu:
         request = requirements.requests_at(overcommit_percent).cpu_millicores
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
-    template = sandbox.spec.pod_template
-    own_annotations = {key: value for key, value in sandbox.annotations.items() if key != _KUBECTL_ANNOTATION}
+    given = pod_metadata(sandbox)
     return {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
             "name": sandbox.name,
             "namespace": sandbox.namespace,
-            "labels": {
-                **sandbox.labels,
-                **(template.metadata.labels if template else {}),
-                names.ATTEMPT_LABEL: sandbox.attempt_id(attempt),
-            },
+            "labels": {**given["labels"], names.ATTEMPT_LABEL: sandbox.attempt_id(attempt)},
             "annotations": {
-                **own_annotations,
-                **(template.metadata.annotations if template else {}),
+                **given["annotations"],
                 **_nominal_annotations(sandbox.spec, requirements),
                 **annotations,
                 names.GENERATION_ANNOTATION: str(sandbox.generation),
             },
-            "ownerReferences": [
-                {
-                    "apiVersion": names.API_VERSION,
-                    "kind": names.SANDBOX_KIND,
-                    "name": sandbox.name,
-                    "uid": sandbox.uid,
-                    "controller": True,
-                }
-            ],
+            "ownerReferences": [controlled_by(names.SANDBOX_KIND, sandbox)],
         },
         "spec": pod_spec,
     }
+
+
+def pod_metadata(sandbox: Sandbox) -> dict[str, dict[str, str]]:
+    """Return the `labels` and `annotations` that a Sandbox passes on to its Pod."""
+    template = sandbox.spec.pod_template
+    annotations = {key: value for key, value in sandbox.annotations.items() if key != _KUBECTL_ANNOTATION}
+    return {
+        "labels": {**sandbox.labels, **(template.metadata.labels if template else {})},
+        "annotations": {**annotations, **(template.metadata.annotations if template else {})},
+    }
+
+
+def controlled_by(kind: str, owner: ApiObject) -> dict[str, Any]:
+    """Return the owner reference to a Sandbox or a pool."""
+    return {"apiVersion": names.API_VERSION, "kind": kind, "name": owner.name, "uid": owner.uid, "controller": True}
 
 
 def _nominal_annotations(spec: SandboxSpec, requirements: Requirements) -> dict[str, str]:

@@ -204,6 +204,7 @@ class Client:
         uid: str | None = None,
         resource_version: int | None = None,
         propagation: str | None = None,
+        grace_seconds: int | None = None,
     ) -> None:
         """Delete an object.
 
@@ -217,6 +218,8 @@ class Client:
             options["preconditions"] = preconditions
         if propagation is not None:
             options["propagationPolicy"] = propagation
+        if grace_seconds is not None:
+            options["gracePeriodSeconds"] = grace_seconds
         content = await self.send("DELETE", path, body=options)
         if not content.startswith(b"{"):  # no caller needs the object, so it is not decoded
             raise Unreachable("DELETE", path, ValueError("the response is not an object"))

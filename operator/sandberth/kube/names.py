@@ -11,6 +11,8 @@ VERSION: Final = "v1alpha1"
 API_VERSION: Final = f"{GROUP}/{VERSION}"
 SANDBOXES: Final = "sandboxes"
 NODECAPACITIES: Final = "nodecapacities"
+SANDBOXPOOLS: Final = "sandboxpools"
+SANDBOXPOOL_KIND: Final = "SandboxPool"
 SANDBOX_KIND: Final = "Sandbox"
 NODECAPACITY_KIND: Final = "NodeCapacity"
 
@@ -30,6 +32,11 @@ NOMINAL_MEMORY_ANNOTATION: Final = f"{PREFIX}nominal-memory"
 NODE_NAME_ANNOTATION: Final = f"{PREFIX}node-name"  # the chosen node, if kube-scheduler binds the Pod
 NODE_UID_ANNOTATION: Final = f"{PREFIX}node-uid"
 GENERATION_ANNOTATION: Final = f"{PREFIX}generation"
+POOL_LABEL: Final = f"{PREFIX}pool"  # the name of the pool that created a Pod; it stays after the claim
+WARM_LABEL: Final = f"{PREFIX}warm"  # until the claim: a digest of what a Sandbox must have in common with the Pod
+CLAIMED_ANNOTATION: Final = f"{PREFIX}claimed"  # the Pod's own UID, so a copy does not belong to the Sandbox
+PROGRAM_ANNOTATION: Final = f"{PREFIX}program"  # command and variables for the launcher
+RESYNC_ANNOTATION: Final = f"{PREFIX}resync"  # removed soon after the claim, so the kubelet syncs the Pod again
 HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"  # of the operator's namespace
 
 
@@ -103,6 +110,26 @@ class FinishedReason(StrEnum):
     FAILED = "Failed"
     EXPIRED = "Expired"
     START_DEADLINE_EXCEEDED = "StartDeadlineExceeded"
+
+
+class PoolReason(StrEnum):
+    """The reasons of a SandboxPool's condition Ready. It also uses those of PlacedReason if a create fails."""
+
+    FULL = "Full"
+    FILLING = "Filling"
+    REPLACING = "Replacing"
+    GIVING_WAY = "GivingWay"
+    PODS_FAILING = "PodsFailing"
+    INVALID_TEMPLATE = "InvalidTemplate"
+
+
+class MissReason(StrEnum):
+    """Why a Sandbox starts cold although a pool selects it."""
+
+    NO_READY_POD = "NoReadyPod"
+    DIFFERENT = "Different"
+    UNSUPPORTED = "Unsupported"
+    CLAIM_REJECTED = "ClaimRejected"
 
 
 class NodeCapacityCondition(StrEnum):

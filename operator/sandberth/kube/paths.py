@@ -59,6 +59,13 @@ def sandbox_path(namespace: str | None = None, name: str | None = None, subresou
     return path_of(names.GROUP, names.VERSION, names.SANDBOXES, namespace=namespace, name=name, subresource=subresource)
 
 
+def pool_path(namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
+    """Return the path of all SandboxPools, or of one."""
+    return path_of(
+        names.GROUP, names.VERSION, names.SANDBOXPOOLS, namespace=namespace, name=name, subresource=subresource
+    )
+
+
 def capacity_path(name: str | None = None, subresource: str | None = None) -> str:
     """Return the path of all NodeCapacities, or of one."""
     return path_of(names.GROUP, names.VERSION, names.NODECAPACITIES, name=name, subresource=subresource)

@@ -22,7 +22,7 @@ from sandberth.kube.podmodel import (
     ContainerPort,
     ContainerSpec,
     ContainerStatus,
-    OwnerReference,
+    Metadata,
     Pod,
     PodSpec,
     PodStatus,
@@ -41,11 +41,29 @@ class PodSpecError(SandberthError):
     """A pod spec whose requests cannot be computed; the text names the field or the quantity."""
 
 
+class Warm(msgspec.Struct, frozen=True):
+    """What is kept of an unclaimed Pod of a pool."""
+
+    pool_uid: str
+    pool_name: str
+    digest: str
+    on_claim: bool  # its container waits for a program
+    limits: Requests  # as a quota counts them
+
+
+class Claimed(msgspec.Struct, frozen=True):
+    """What is kept of a Pod that a Sandbox took from a pool."""
+
+    sandbox_name: str
+    pool_name: str
+    needs_resync: bool
+
+
 class PodFacts(msgspec.Struct, frozen=True):
     """One version of one pod. Absent text is "", or None if the absence has a meaning.
 
-    `attempt_id` and `owner_uid` are None unless a Sandbox controls the pod. `ran` stays true once any container, init
-    ones included, has run. Times are the API's own texts.
+    `owner_uid` is None unless a Sandbox controls the pod, `attempt_id` unless a Sandbox or a pool does. `ran` stays
+    true once any container, init ones included, has run. Times are the API's own texts.
     """
 
     uid: str
@@ -82,6 +100,13 @@ class PodFacts(msgspec.Struct, frozen=True):
     exit_container: str = ""  # whose exit code that is, in a pod with several containers
     ended: str = ""  # which containers have ended in a Pod that has not, and how
     unschedulable: str | None = None  # kube-scheduler's message if it could not bind the pod
+    warm: Warm | None = None
+    claimed: Claimed | None = None
+
+    @property
+    def controller_uid(self) -> str | None:
+        """The UID of the Sandbox or pool that controls the pod."""
+        return self.warm.pool_uid if self.warm else self.owner_uid
 
     @property
     def terminal(self) -> bool:
@@ -92,7 +117,7 @@ class PodFacts(msgspec.Struct, frozen=True):
         """Return this pod as one that no Sandbox controls."""
         node_name = self.node_name if self.bound else ""
         return msgspec.structs.replace(
-            self, owner_uid=None, attempt_id=None, nominal=self.requests.size, node_name=node_name
+            self, owner_uid=None, attempt_id=None, nominal=self.requests.size, node_name=node_name, claimed=None
         )
 
 
@@ -123,7 +148,7 @@ def pod_facts(pod: Pod) -> PodFacts:
     """Return what the cache keeps of a pod."""
     metadata, spec, status = pod.metadata, pod.spec, pod.status
     annotations = metadata.annotations or {}
-    owner_uid = _controlling_sandbox(metadata.owner_references, metadata.name)
+    controller_uid, warm, claimed = _controller(metadata, spec)
     main = status.container_statuses or []
     every = [*(status.init_container_statuses or []), *main]
     waiting = _waiting(every)
@@ -132,7 +157,7 @@ def pod_facts(pod: Pod) -> PodFacts:
     conditions = {condition.type: condition for condition in status.conditions or ()}
     ready, disruption = conditions.get("Ready"), conditions.get("DisruptionTarget")
     bound_to = spec.node_name or ""
-    chosen = status.nominated_node_name if owner_uid is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
+    chosen = status.nominated_node_name if controller_uid is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
     went_elsewhere = bool(bound_to and chosen and bound_to != chosen)
     return PodFacts(
         uid=metadata.uid,
@@ -141,9 +166,11 @@ def pod_facts(pod: Pod) -> PodFacts:
         resource_version=int(metadata.resource_version),
         node_name=sys.intern(bound_to or chosen),
         node_uid="" if went_elsewhere else sys.intern(annotations.get(names.NODE_UID_ANNOTATION, "")),
-        attempt_id=_attempt_id(owner_uid, metadata.labels or {}),
-        owner_uid=owner_uid,
-        nominal=requests.size if owner_uid is None else _nominal(annotations, requests.size),
+        attempt_id=_attempt_id(controller_uid, metadata.labels or {}),
+        owner_uid=None if warm else controller_uid,
+        warm=warm,
+        claimed=claimed,
+        nominal=requests.size if controller_uid is None else _nominal(annotations, requests.size),
         generation=_whole_number(annotations.get(names.GENERATION_ANNOTATION)),
         requests=requests,
         phase=sys.intern(status.phase),
@@ -176,14 +203,33 @@ def _unschedulable(scheduled: Condition | None) -> str | None:
     return scheduled.message or scheduled.reason or "no cause is given"
 
 
-def _controlling_sandbox(references: Iterable[OwnerReference] | None, name: str) -> str | None:
-    # A Sandbox's Pod has its name, so a copy under another name does not belong to it.
-    for reference in references or ():
-        if reference.controller:
-            group, _, _ = reference.api_version.partition("/")
-            is_sandbox = reference.kind == names.SANDBOX_KIND and group == names.GROUP and reference.name == name
-            return reference.uid if is_sandbox else None
-    return None
+def _controller(metadata: Metadata, spec: PodSpec) -> tuple[str | None, Warm | None, Claimed | None]:
+    """Return the UID of the Sandbox or pool that controls a pod, and how the pod relates to a pool."""
+    owner = next((reference for reference in metadata.owner_references or () if reference.controller), None)
+    if owner is None or owner.api_version.partition("/")[0] != names.GROUP:
+        return None, None, None
+    labels, annotations = metadata.labels or {}, metadata.annotations or {}
+    if owner.kind == names.SANDBOXPOOL_KIND:
+        digest, on_claim = labels.get(names.WARM_LABEL, ""), names.PROGRAM_ANNOTATION in annotations
+        return owner.uid, Warm(owner.uid, owner.name, digest, on_claim, _limits(spec)), None
+    if owner.kind != names.SANDBOX_KIND:
+        return None, None, None
+    if annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid:
+        claimed = Claimed(owner.name, labels.get(names.POOL_LABEL, ""), names.RESYNC_ANNOTATION in annotations)
+        return owner.uid, None, claimed
+    # Any other Pod of a Sandbox has its name, so a copy under another name does not belong to it.
+    return owner.uid if owner.name == metadata.name else None, None, None
+
+
+def _limits(spec: PodSpec) -> Requests:
+    """Return the sum of the limits. It is the effective request of a pod that sets limits only."""
+
+    def only_limits(containers: Iterable[Container]) -> list[Container]:
+        return [Container(limits=each.limits, is_sidecar=each.is_sidecar) for each in containers]
+
+    shape = _shape(spec, PodStatus())
+    main, init = only_limits(shape.containers), only_limits(shape.init_containers)
+    return effective_requests(PodShape(main, init, requests=shape.limits, overhead=shape.overhead))
 
 
 def _attempt_id(owner_uid: str | None, labels: Mapping[str, str]) -> str | None:

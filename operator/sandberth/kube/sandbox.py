@@ -236,6 +236,9 @@ class Decision(ApiModel):
     candidates: tuple[Candidate, ...] = Field((), max_length=MAX_CANDIDATES)
     rejected: dict[str, int] = Field(default_factory=dict)
     decided_at: Timestamp | None = None
+    pool: str | None = None  # the SandboxPool of a warm start
+    pod_uid: str | None = Field(None, alias="podUID")  # the warm Pod that this attempt claims
+    cold_attempt: int | None = Field(None, ge=1)  # this coming attempt must not claim a warm Pod
 
 
 def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:

@@ -53,9 +53,11 @@ def sandbox_refusals(sandbox: Sandbox, allowed_host_features: frozenset[str] = f
 
 def scheduler_features(spec: SandboxSpec) -> list[str]:
     """Return the template's fields that only kube-scheduler can honour; a Pod with any is bound by it, not by us."""
-    if spec.pod_template is None:
-        return []
-    pod = spec.pod_template.spec
+    return [] if spec.pod_template is None else scheduler_fields(spec.pod_template.spec)
+
+
+def scheduler_fields(pod: Mapping[str, Any]) -> list[str]:
+    """Return the fields of a pod spec that only kube-scheduler can honour."""
     found = [
         f"volumes[{index}].{kind}"
         for index, volume in enumerate(_mappings(pod.get("volumes")))
@@ -80,11 +82,12 @@ def scheduler_features(spec: SandboxSpec) -> list[str]:
 
 def claims_of(spec: SandboxSpec) -> list[str]:
     """Return the names of the PersistentVolumeClaims that the template mounts."""
-    if spec.pod_template is None:
-        return []
-    claims = (
-        _mapping(volume.get("persistentVolumeClaim")) for volume in _mappings(spec.pod_template.spec.get("volumes"))
-    )
+    return [] if spec.pod_template is None else volume_claims(spec.pod_template.spec)
+
+
+def volume_claims(pod: Mapping[str, Any]) -> list[str]:
+    """Return the names of the PersistentVolumeClaims that a pod spec mounts."""
+    claims = (_mapping(volume.get("persistentVolumeClaim")) for volume in _mappings(pod.get("volumes")))
     return [name for claim in claims if isinstance(name := claim.get("claimName"), str) and name]
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from sandberth.control.cache.streams import Streams
+from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.control.telemetry.events import Events
@@ -35,6 +36,10 @@ class State:
     rng: Random = field(default_factory=Random)
     now_s: Callable[[], float] = time.monotonic
     wall_s: Callable[[], float] = time.time
+    warm: WarmPods = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.warm = WarmPods(self.fleet.ledger)
 
     @contextmanager
     def without_requeue(self, uid: str) -> Iterator[None]:

@@ -74,6 +74,8 @@ class EventHandlers:
         streams.capacities.subscribe(lambda _, new: self.capacity(new))
         streams.pods.subscribe(self.pod)
         streams.sandboxes.subscribe(self.sandbox)
+        streams.sandboxes.subscribe(self._state.warm.sandbox_changed)
+        streams.pools.subscribe(self._state.warm.pool_changed)
 
     def subscribe(self, subscriber: Subscriber) -> None:
         """Add a controller."""
@@ -174,6 +176,8 @@ class EventHandlers:
         if lost_its_owner(old, pod):
             self._index(old, present=False)
             ledger.pod_ended(old.uid, old.attempt_id, old.node_name)
+        elif old is not None and old.warm is not None and pod.warm is None and pod.node_name:
+            ledger.pod_claimed(allocation_of(pod))  # or orphaned, and then it gets no attempt ID
         self._index(pod, present=new is not None)
         if new is None or new.terminal:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
@@ -182,6 +186,7 @@ class EventHandlers:
         elif old is not None and old.owner_uid is None:  # it may still count on its nominated node
             ledger.pod_ended(old.uid, None, old.node_name)
         ledger.pods_passed(self._state.streams.pods.resource_version)
+        self._state.warm.pod_changed(old, new)
 
     def _index(self, pod: PodFacts, *, present: bool) -> None:
         owner, pods_of = pod.owner_uid, self._state.pods_of

@@ -124,8 +124,9 @@ async def run(
     *,
     started: Callable[[], None],
     listed: Callable[[str], None],
+    stop: asyncio.Event | None = None,
 ) -> None:
-    """Run the watches until cancelled. Some server responses stop kopf; it can then be run again.
+    """Run the watches until cancelled or `stop`. Some server responses stop kopf; it can then be run again.
 
     `started` is called once kopf has set its signal handlers, which are not wanted here.
     """
@@ -145,6 +146,7 @@ async def run(
         registry=registry,
         memories=_NoMemories(),
         settings=settings_for(settings),
+        stop_flag=stop,
         standalone=True,
         clusterwide=True,
         # Unused without peering. kopf's default needs a user name, which a container's UID may lack.

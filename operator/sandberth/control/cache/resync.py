@@ -1,7 +1,7 @@
 """Initial lists, and a periodic resync for changes that kopf missed.
 
 kopf reports neither deletions during a broken watch nor a dead watch. Every minute and after each kopf relist, the
-resync compares the metadata of all Nodes, NodeCapacities and Sandboxes with the stores. It drops deleted objects and
+resync compares the metadata of all Nodes and custom resources with the stores. It drops deleted objects and
 reads newer ones. A stream that repeatedly misses changes and delivers no events is dead: see `missed_in_a_row`.
 """
 
@@ -24,7 +24,7 @@ from sandberth.kube.client import decoded
 from sandberth.kube.errors import ApiError
 from sandberth.kube.informer import WentBack
 from sandberth.kube.listing import pages, raw_key
-from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, sandbox_path
+from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.retries import pause_seconds
 from sandberth.kube.store import Key, Store
 
@@ -51,9 +51,10 @@ class _Stream(msgspec.Struct):
 
 
 class Resync:
-    """Lists Nodes, NodeCapacities and Sandboxes, and reads the flags.
+    """Lists Nodes and the custom resources, and reads the flags.
 
-    `obstacle` is the error of a read that startup needs, or None once it has succeeded.
+    `obstacle` is the error of a read that startup needs, or None once it has succeeded. Pools are optional,
+    because their CRD and permissions may be installed later. `pools_appeared` is set when that happens.
     """
 
     def __init__(self, state: State, flags: FlagSource) -> None:
@@ -64,7 +65,15 @@ class Resync:
         self.access = Access(state.now_s)
         self.obstacle: str | None = None
         self.unserved: str | None = None  # `obstacle`, if it is a missing CRD
+        self.pools_appeared = asyncio.Event()
         streams = state.streams
+        self._pools = _Stream(
+            names.SANDBOXPOOLS,
+            pool_path(),
+            streams.pools,
+            streams.observe_pool,
+            lambda key: pool_path(key.namespace, key.name),
+        )
         self._streams = [
             _Stream("nodes", node_path(), streams.nodes, streams.observe_node, lambda key: node_path(key.name)),
             _Stream(
@@ -85,13 +94,34 @@ class Resync:
 
     def missed_in_a_row(self) -> int:
         """Return the most consecutive resyncs that found missed changes in a stream without events."""
-        return max(stream.missed_in_a_row for stream in self._streams)
+        return max(stream.missed_in_a_row for stream in (*self._streams, self._pools))
 
     async def read_all(self) -> None:
         """Fill the cache with consistent reads, Nodes first. Retry until it succeeds."""
         for stream in self._streams:
             await self.until_success(partial(self._list, stream), stream.name)
+        await self.until_success(self._list_pools, self._pools.name)
         await self.until_success(self._read_flags, "the flags")
+
+    async def look_for_pools(self) -> None:
+        """Check for the CRD and the permissions of pools while they are missing, until cancelled."""
+        while True:
+            await asyncio.sleep(_REFUSED_INTERVAL_SECONDS)
+            if not self._state.streams.has_pools:
+                await self._try_to_read(self._pools.name, self._list_pools)
+
+    async def _list_pools(self) -> None:
+        streams = self._state.streams
+        try:
+            await self._list(self._pools)
+        except (NotServed, ApiError) as error:
+            if not _is_not_installed(error):
+                raise
+            streams.has_pools = False
+            return
+        if not streams.has_pools:
+            streams.has_pools = True
+            self.pools_appeared.set()
 
     def listed(self, name: str) -> None:
         """Record that kopf has relisted a resource. kopf does not report deletions from before the list."""
@@ -114,7 +144,7 @@ class Resync:
                 await self._try_to_read("the flags", self._read_flags)
             if is_round:
                 await self._try_to_read("pods", partial(self._check_access, pod_path()))
-            for stream in self._streams:
+            for stream in (*self._streams, self._pools) if self._state.streams.has_pools else self._streams:
                 if is_round or stream.name in wanted:
                     await self._resync(stream, is_round=is_round)
             if is_round:
@@ -131,7 +161,10 @@ class Resync:
             missed = await self._find_missed(stream)
         except SandberthError as error:
             LOG.info("The resync of %s failed: %s", stream.name, error)
-            self.access.failed(stream.name, error)
+            if stream is self._pools and _is_not_installed(error):
+                self._state.streams.has_pools = False
+            else:
+                self.access.failed(stream.name, error)
             return
         except Exception:
             LOG.exception("The resync of %s failed; the watches continue.", stream.name)
@@ -234,6 +267,10 @@ def _deleted(store: Store[Any], present: set[str], version: int) -> list[Key]:
     """Return the objects that a list of this version lacks although they are older, each with the list's version."""
     absent = (key for key in map(store.key_of, store) if key.uid not in present)
     return [key._replace(resource_version=version) for key in absent if key.resource_version <= version]
+
+
+def _is_not_installed(error: Exception) -> bool:
+    return isinstance(error, NotServed) or (isinstance(error, ApiError) and error.status in {403, 404})
 
 
 def _is_known(error: Exception) -> bool:

@@ -1,6 +1,6 @@
-"""The stores of the four watched resources, each with one `observe` method.
+"""The stores of the watched resources, each with one `observe` method.
 
-Sandboxes, NodeCapacities and Nodes come from kopf, Pods from our informer. Lists, responses to writes and the resync
+Custom resources and Nodes come from kopf, Pods from our informer. Lists, responses to writes and the resync
 use the same methods. The stores drop stale versions, so the sources need no common order.
 """
 
@@ -19,9 +19,10 @@ from sandberth.kube.client import decoded
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.nodecapacity import NodeCapacity, readable
 from sandberth.kube.nodes import Node, convert_node, node_key
-from sandberth.kube.objects import describe
+from sandberth.kube.objects import ApiObject, describe
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool, read_pool
 from sandberth.kube.store import Key, Store, mapping_key
 
 LOG = logging.getLogger(__name__)
@@ -44,6 +45,7 @@ class CachedSandbox:
     phase: str = NEW
     waits_for: str = ""  # the reason of a Pending Sandbox's condition Placed
     has_whole_status: bool = True  # False: the status could not be encoded and is empty in `content`
+    claimed_pod: str = ""  # the UID of the warm Pod that a Running Sandbox names in its status
 
     def parse(self) -> Sandbox:
         """Return the model. Raises pydantic's ValidationError for a Sandbox that only an older schema accepted."""
@@ -74,7 +76,13 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
         phase,
         waits_for,
         has_whole_status="status" not in wrong,
+        claimed_pod=_claimed_pod(kept["status"]) if phase == Phase.RUNNING else "",
     )
+
+
+def _claimed_pod(status: Mapping[str, Any]) -> str:
+    placement = status.get("placement")
+    return str(placement.get("podUID") or "") if isinstance(placement, dict) else ""
 
 
 def _phase_and_reason(status: object) -> tuple[str, str]:
@@ -112,8 +120,8 @@ def decode_sandbox(content: bytes) -> CachedSandbox:
     return cached_sandbox(decoded(content))
 
 
-def _capacity_key(capacity: NodeCapacity) -> Key:
-    return Key(capacity.uid, "", capacity.name, int(capacity.resource_version))
+def _model_key(model: ApiObject) -> Key:
+    return Key(model.uid, model.metadata.namespace, model.name, int(model.resource_version))
 
 
 class Streams:
@@ -122,13 +130,16 @@ class Streams:
     def __init__(self) -> None:
         self.sandboxes: Store[CachedSandbox] = Store()
         self.nodes: Store[Node] = Store(node_key)
-        self.capacities: Store[NodeCapacity] = Store(_capacity_key)
+        self.capacities: Store[NodeCapacity] = Store(_model_key)
+        self.pools: Store[SandboxPool | UnreadablePool] = Store(_model_key)
+        self.has_pools = False  # whether the CRD and the permissions for pools are installed
         self.pods: Store[PodFacts] = Store()
         self.stores: dict[str, Store[Any]] = {
             "pods": self.pods,
             "sandboxes": self.sandboxes,
             "nodes": self.nodes,
             "nodecapacities": self.capacities,
+            "sandboxpools": self.pools,
         }
         self.event_counts: Counter[str] = Counter()  # events from kopf by stream, to detect a dead watch
         self.unreadable: Counter[str] = Counter()  # partly or wholly unreadable object versions, by kind
@@ -176,6 +187,10 @@ class Streams:
             return
         self._log_problem("NodeCapacity", body, problem, deleted=deleted)
         self.capacities.observe(capacity, deleted=deleted, in_stream=False)
+
+    def observe_pool(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
+        """Apply one version of a SandboxPool to the cache."""
+        self.pools.observe(read_pool(body), deleted=deleted, in_stream=False)
 
     def _log_problem(self, kind: str, body: Mapping[str, Any], problem: str, *, deleted: bool) -> None:
         """Log why an object is unreadable, once until the problem changes."""

@@ -3,7 +3,7 @@
 A change that could help retries the first one. When it is admitted or removed, the next is retried.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 
 class QuotaQueues:
@@ -11,16 +11,21 @@ class QuotaQueues:
 
     def __init__(self, try_now: Callable[[str], None]) -> None:
         self._try_now = try_now
-        self._queues: dict[str, dict[str, None]] = {}  # namespace -> UIDs in retry order
+        # Namespace -> UIDs in retry order -> message and time of the rejection.
+        self._queues: dict[str, dict[str, tuple[str, float]]] = {}
 
     def __len__(self) -> int:
         return sum(map(len, self._queues.values()))
 
-    def rejected(self, namespace: str, uid: str) -> None:
+    def messages(self, namespace: str, since_s: float) -> Iterator[str]:
+        """Yield the messages of the rejections since then, newest first."""
+        return (message for message, at_s in reversed(self._queues.get(namespace, {}).values()) if at_s >= since_s)
+
+    def rejected(self, namespace: str, uid: str, message: str, now_s: float) -> None:
         """Move a Sandbox to the back, because smaller ones may still fit."""
         queue = self._queues.setdefault(namespace, {})
         queue.pop(uid, None)
-        queue[uid] = None
+        queue[uid] = message, now_s
 
     def retry_first(self, namespace: str) -> None:
         """Retry the first Sandbox, after a Pod of this namespace ended or was admitted."""

@@ -6,18 +6,21 @@ cost one decision per change.
 
 import asyncio
 from collections.abc import Callable, Hashable
+from typing import Generic, TypeVar
+
+G = TypeVar("G", bound=Hashable)
 
 _WAKE_DELAY_SECONDS = 0.05
 _TRIES_A_SECOND = 100  # in a full cluster each try checks every node, and Pods end all the time
 
 
-class Waiting:
+class Waiting(Generic[G]):
     """The waiting Sandboxes by UID. `enqueue` retries one."""
 
     def __init__(self, enqueue: Callable[[str], None]) -> None:
         self._enqueue = enqueue
-        self._groups: dict[Hashable, dict[str, None]] = {}
-        self._group_of: dict[str, Hashable] = {}
+        self._groups: dict[G, dict[str, None]] = {}
+        self._group_of: dict[str, G] = {}
         self._wake_is_due = False
         self._next_wake_s = 0.0
 
@@ -27,7 +30,11 @@ class Waiting:
     def __contains__(self, uid: object) -> bool:
         return uid in self._group_of
 
-    def add(self, uid: str, group: Hashable) -> None:
+    def groups(self) -> list[tuple[G, int]]:
+        """Return each group with its number of Sandboxes."""
+        return [(group, len(members)) for group, members in self._groups.items()]
+
+    def add(self, uid: str, group: G) -> None:
         """Append a Sandbox to its group. If it is already there, it keeps its position."""
         if self._group_of.get(uid) == group:
             return
@@ -35,7 +42,7 @@ class Waiting:
         self._groups.setdefault(group, {})[uid] = None
         self._group_of[uid] = group
 
-    def remove(self, uid: str) -> Hashable | None:
+    def remove(self, uid: str) -> G | None:
         """Remove a Sandbox; return its group if it was waiting.
 
         If it was the first, retry the next, because it may have consumed a wake-up.
@@ -73,7 +80,7 @@ class Waiting:
         for group in list(self._groups):
             self._try_first(group)
 
-    def _try_first(self, group: Hashable) -> None:
+    def _try_first(self, group: G) -> None:
         members = self._groups.get(group)
         if members:
             self._enqueue(next(iter(members)))

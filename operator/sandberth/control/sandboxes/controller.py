@@ -101,7 +101,7 @@ class SandboxController:
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace
         if pod is None:
-            return _CREATES, seen.namespace
+            return _STATUSES if seen.claimed_pod else _CREATES, seen.namespace
         starts = pod.bound and pod.phase == "Pending" and not pod.deleting
         return _STARTS if starts else _STATUSES, seen.namespace
 
@@ -235,7 +235,10 @@ class SandboxController:
         pod = self._state.pod_of(uid)
         if pod is not None and work.memory.attempt is not None:
             pod = await self._answered_by_cache(uid, work.memory, pod)
-        if sandbox.deletion_timestamp is not None:
+        await self._step(work, await self._without_second_pod(work, pod))
+
+    async def _step(self, work: Work, pod: PodFacts | None) -> None:
+        if work.sandbox.deletion_timestamp is not None:
             await self._being_deleted(work, pod)
         elif work.status.phase is not None and work.status.phase.is_terminal:
             await self._lifetime.after_end(work, pod)
@@ -245,8 +248,19 @@ class SandboxController:
             return
         elif pod is not None:
             await self._pods.follow(work, pod)
-        elif not await self._pods.lost(work):
+            await self.placer.claims.resync(work, pod)
+        elif not await self.placer.claims.complete(work) and not await self._pods.lost(work):
             await self._place(work)
+
+    async def _without_second_pod(self, work: Work, pod: PodFacts | None) -> PodFacts | None:
+        """Return the Pod to follow. After a claim, delete a cold Pod from a former leader that knew of no pool."""
+        pods = self._state.streams.pods
+        cold = pods.by_name(work.sandbox.namespace, work.sandbox.name) if work.seen.claimed_pod else None
+        if cold is None or cold.owner_uid != work.uid or cold.claimed or work.number_of(cold) > work.stored_attempt:
+            return pod
+        await self._remover.remove(work, cold)
+        claimed = pods.get(work.seen.claimed_pod)
+        return claimed if claimed is not None and claimed.owner_uid == work.uid else None
 
     async def _answered_by_cache(self, uid: str, memory: SandboxMemory, pod: PodFacts) -> PodFacts | None:
         """Resolve an unanswered create by reading the Pod that the cache shows."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from sandberth.control.scheduling.attempt import Attempts
+from sandberth.control.scheduling.warmstart import Hit
 
 LONGEST_EXCLUSION_SECONDS = 300.0
 
@@ -65,6 +66,10 @@ class SandboxMemory(Attempts):
     next_attempt_at_s: float = 0.0  # the earliest time to replace a lost Pod
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
     pending_written_s: float = 0.0
+    claim: tuple[int, Hit] | None = None  # the version of the Sandbox, and the warm Pod that its status is to name
+    claimed_s: float | None = None  # when the warm Pod was handed over
+    claim_rejection: str = ""  # after one rejected claim the Sandbox starts cold
+    miss: tuple[int, str] | None = None  # the number of a cold attempt, and why it got no warm Pod
 
 
 class Memories(dict[str, SandboxMemory]):

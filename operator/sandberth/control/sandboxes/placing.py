@@ -1,6 +1,7 @@
 """Places a Sandbox and creates its Pod, or reports why it cannot."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from typing import Any
@@ -11,6 +12,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.queue.quota import QuotaQueues
 from sandberth.control.queue.unschedulable import Waiting
 from sandberth.control.queue.workqueue import WorkQueue
+from sandberth.control.sandboxes.claims import Claims
 from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
@@ -24,6 +26,7 @@ from sandberth.control.scheduling.scheduler import schedule
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision
+from sandberth.core.preemption import Demand
 from sandberth.kube.building import build_pod, build_unplaced_pod
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import PlacedReason, RunAs
@@ -49,9 +52,22 @@ class Placer:
         self._reader = reader
         self._writer = writer
         self._queue = queue
-        self.waiting = Waiting(queue.add)
+        self.waiting: Waiting[tuple[Requirements, frozenset[str]]] = Waiting(queue.add)
         self.quota = QuotaQueues(self._try_within_quota)
         self.binder = Binder(state, self.waiting.wake_soon)
+        self.claims = Claims(state, reader, writer, queue)
+
+    def without_node(self) -> list[Demand]:
+        """Return what the Sandboxes need that found no node, in order of arrival."""
+        return [Demand(requirements, count, excluded) for (requirements, excluded), count in self.waiting.groups()]
+
+    def over_quota(self, namespace: str, since_s: float) -> Iterator[str]:
+        """Yield the API server's message for each waiting Sandbox that a quota has rejected since then."""
+        return self.quota.messages(namespace, since_s)
+
+    def capacity_freed(self) -> None:
+        """Try the Sandboxes without a node again."""
+        self.waiting.wake_soon()
 
     def cause_is_gone(self, uid: str, reason: PlacedReason) -> None:
         """Retry now: the cause of the last rejection is gone."""
@@ -72,7 +88,7 @@ class Placer:
         self.quota.gone(uid)
 
     async def place(self, work: Work) -> PodFacts | None:
-        """Choose a node and create the Pod. Return it if it was created and the Sandbox is unchanged."""
+        """Claim a warm Pod or create one. Return it if it was created and the Sandbox is unchanged."""
         memory = work.memory
         if self._must_pause(work):
             self.waiting.remove(work.uid)  # it must not block the rest of its group
@@ -85,19 +101,26 @@ class Placer:
             self._queue.add(work.uid)  # it changed while something was read
             return None
         excluded = self._excluded(work)
-        decision = self._start(work, verdict.requirements, excluded)
+        if await self.claims.start(work, verdict.requirements, excluded):
+            self.waits_no_more(work)
+            return None
+        return await self._start_cold(work, verdict.requirements, excluded)
+
+    async def _start_cold(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> PodFacts | None:
+        memory = work.memory
+        decision = self._start(work, requirements, excluded)
         if decision.chosen is not None:
             memory.retry_at_s = 0.0
             self.waiting.placed(work.uid)
             return await self.send(work)
-        if self._leave_to_scheduler(work, verdict.requirements):
+        if self._leave_to_scheduler(work, requirements):
             self.waiting.remove(work.uid)
             return await self.send(work)
         is_new = work.uid not in self.waiting
-        self.waiting.add(work.uid, (verdict.requirements, excluded))
+        self.waiting.add(work.uid, (requirements, excluded))
         if memory.requirements is None or memory.requirements[0] != work.sandbox.generation:
             self._queue.add_after(work.uid, _RECHECK_SECONDS)
-        message = no_node_message(decision, len(self._state.fleet.nodes), verdict.requirements)
+        message = no_node_message(decision, len(self._state.fleet.nodes), requirements)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if self._retry_unbindable_nodes(work):
             reason = PlacedReason.UNSCHEDULABLE
@@ -106,7 +129,7 @@ class Placer:
         record = decision_record(decision, work.stored_attempt, self._state.flags.parameters, work.now)
         if is_new:  # retries would flood the decision log
             self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
-        await self._writer.write_waiting(work, reason, message, record=record, requirements=verdict.requirements)
+        await self._writer.write_waiting(work, reason, message, record=record, requirements=requirements)
         return None
 
     def _start(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Decision:
@@ -290,7 +313,7 @@ class Placer:
         memory = work.memory
         self.waiting.remove(work.uid)
         if reason is PlacedReason.QUOTA_EXCEEDED:
-            self.quota.rejected(work.sandbox.namespace, work.uid)
+            self.quota.rejected(work.sandbox.namespace, work.uid, message, work.now_s)
         else:
             self.quota.left(work.sandbox.namespace, work.uid)
         memory.rejections += 1

@@ -96,7 +96,7 @@ class Pods:
             metrics.pod_start_seconds.observe(now_s - made[1])
         if not work.memory.has_run:
             work.memory.has_run = True
-            metrics.start_seconds.observe(now_s - work.memory.first_seen_s)
+            metrics.started(now_s - work.memory.first_seen_s, warm=False)
 
     def _may_soon_run(self, work: Work, pod: PodFacts) -> bool:
         """Return whether to delay a new Pod's first status, so that one write covers placement and start.

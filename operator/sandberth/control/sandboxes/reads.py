@@ -34,7 +34,8 @@ class Reader:
 
     async def sandbox_is_gone(self, uid: str, pod: PodFacts) -> bool:
         """Return whether a Pod's Sandbox, which the cache has never shown, really does not exist."""
-        current = await self._state.api.get(sandbox_path(pod.namespace, pod.name))
+        name = pod.name if pod.claimed is None else pod.claimed.sandbox_name
+        current = await self._state.api.get(sandbox_path(pod.namespace, name))
         if current is None or current["metadata"]["uid"] != uid:
             return True
         self._state.streams.observe_sandbox(current)
@@ -42,12 +43,22 @@ class Reader:
 
     async def pod_is_gone(self, work: Work) -> bool:
         """Return whether a Pod that is missing from the cache really does not exist."""
-        found = await self._state.api.get(pod_path(work.sandbox.namespace, work.sandbox.name))
+        found = await self._state.api.get(pod_path(work.sandbox.namespace, work.status.pod_name or work.sandbox.name))
         pod = None if found is None else convert_pod(found)
         if pod is None or pod.owner_uid != work.uid:
             return True
         self._state.streams.pods.observe(pod, in_stream=False)
         return self._state.pod_of(work.uid) is None
+
+    async def claimed_pod(self, work: Work) -> PodFacts | None:
+        """Return the warm Pod that a Sandbox's status names, or None if it is gone."""
+        pods = self._state.streams.pods
+        found = await self._state.api.get(pod_path(work.sandbox.namespace, work.status.pod_name or work.sandbox.name))
+        if found is not None:
+            pods.observe(convert_pod(found), in_stream=False)
+        elif (cached := pods.get(work.seen.claimed_pod)) is not None and cached.namespace == work.sandbox.namespace:
+            pods.observe(cached, deleted=True, in_stream=False)
+        return pods.get(work.seen.claimed_pod)
 
     async def pod_of_attempt(self, uid: str, pod: PodFacts) -> PodFacts | None:
         """Return the Pod from a create with an unknown outcome. `pod` is the cached one.

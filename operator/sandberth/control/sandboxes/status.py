@@ -81,7 +81,8 @@ def waiting_status(
         "observed_generation": generation,
     }
     if record is not None:
-        update["placement"] = record
+        cold = status.placement.cold_attempt if status.placement is not None else None
+        update["placement"] = record.model_copy(update={"cold_attempt": cold}) if cold else record
     if requirements is not None:
         update["resources"] = nominal_size(requirements.nominal)
     status = status.model_copy(update=update)
@@ -179,7 +180,7 @@ def finished_status(
             "finished_at": moment(pod.finished_at) or now,
             "placement": _placement_of(status, pod, attempt, record),
         }
-        if pod.started_at and pod.ran:
+        if pod.started_at and pod.ran and pod.claimed is None:  # a warm Pod started before its Sandbox
             update["started_at"] = moment(pod.started_at)
         if pod.pod_ip:
             update["pod_ip"] = pod.pod_ip

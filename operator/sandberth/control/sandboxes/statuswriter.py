@@ -70,12 +70,15 @@ class StatusWriter:
         await self.write(work, self._waiting(work, reason, message, record=record, requirements=requirements))
         work.memory.pending_written_s = work.now_s
 
-    async def write_attempt_ended(self, work: Work, number: int, reason: PlacedReason, message: str) -> None:
+    async def write_attempt_ended(
+        self, work: Work, number: int, reason: PlacedReason, message: str, *, has_run: bool = True
+    ) -> None:
         """Store that an attempt ended, so that the next one may start after any restart."""
         placement = work.status.placement
         if placement is None or placement.attempt < number:
             placement = Decision(attempt=number)
-        await self.write(work, self._waiting(work, reason, message, record=placement))
+        status = self._waiting(work, reason, message, record=placement)
+        await self.write(work, status if has_run else status.model_copy(update={"started_at": None}))
         self._state.metrics.attempts_ended.labels(reason.value).inc()
         report_attempt_ended(self._state, work.seen, reason, message)
         self._queue.add(work.uid)  # the next step was waiting for this write

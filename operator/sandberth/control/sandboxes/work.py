@@ -56,6 +56,8 @@ class Work:
         if self.status.node_name == pod.node_name:
             return decision, message
         notes = [f"warning: {text}" for text in self.memory.warnings]
+        if self.memory.miss is not None and self.memory.miss[0] == self.number_of(pod):
+            notes.insert(0, self.memory.miss[1])
         if self.memory.root_is_forbidden:
             notes.insert(0, "it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
         template = self.sandbox.spec.pod_template

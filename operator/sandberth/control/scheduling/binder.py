@@ -61,7 +61,7 @@ class Binder:
         self._state.metrics.creates.labels(Outcome.CREATED.value).inc()
         now_s = self._state.now_s()
         attempts.pod_made = (pod.uid, now_s)
-        if attempt.number == 1:
+        if attempt.number == 1 and pod.warm is None:
             self._state.metrics.placing_seconds.observe(now_s - attempts.first_seen_s)
         return self._created(attempts, attempt, pod)
 
@@ -86,7 +86,7 @@ class Binder:
         if pod is None:  # it was deleted meanwhile, so the name is free
             attempt.tries += 1
             raise Unanswered(error) from error
-        if pod.owner_uid != uid:
+        if pod.controller_uid != uid:
             self._release(attempts, attempt)
             raise NameTaken(f"the name belongs to a Pod that is not this Sandbox's (UID {pod.uid})") from error
         return self._adopted(attempts, attempt, pod)

@@ -53,7 +53,7 @@ class Validator:
             return Verdict(None, "; ".join(problems))
         try:
             runtime_class, claims = await self._runtime_class(sandbox), claims_of(sandbox.spec)
-            requirements = requirements_of(sandbox.spec, runtime_class, await self._volumes(sandbox.namespace, claims))
+            requirements = requirements_of(sandbox.spec, runtime_class, await self.volumes(sandbox.namespace, claims))
         except PodSpecError as error:
             return Verdict(None, str(error))
         if runtime_class is None and not claims:
@@ -65,7 +65,7 @@ class Validator:
         annotations = (own or {"metadata": {}})["metadata"].get("annotations") or {}
         return parse_host_features(annotations.get(names.HOST_FEATURES_ANNOTATION))
 
-    async def _volumes(self, namespace: str, claims: list[str]) -> tuple[tuple[Term, ...], ...]:
+    async def volumes(self, namespace: str, claims: list[str]) -> tuple[tuple[Term, ...], ...]:
         """Return the node affinity of the volumes that the claims are already bound to.
 
         kube-scheduler makes the final check. This avoids trying unsuitable nodes one by one.

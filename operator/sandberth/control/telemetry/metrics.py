@@ -19,7 +19,7 @@ from sandberth import __version__
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision
 from sandberth.core.views import View
-from sandberth.kube.names import FinishedReason, PlacedReason
+from sandberth.kube.names import FinishedReason, MissReason, PlacedReason
 from sandberth.kube.paths import resource_of
 from sandberth.kube.retries import Failure, Outcome
 
@@ -33,6 +33,30 @@ PLACED, FALLBACK, NO_NODE = "placed", "second-choice", "none"
 DELETED = "Deleted"  # the end reason of a Sandbox deleted while running
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
 RETRIED = ("create", "sandbox", "nodecapacity")
+
+
+class PoolMetrics:
+    """The metrics of warm pools. The status of each SandboxPool has its own counts."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self.hits = Counter("sandberth_pool_hits", "Sandboxes that got a warm Pod.", registry=registry)
+        self.misses = Counter(
+            "sandberth_pool_misses", "Cold starts of Sandboxes that a pool selects.", ["reason"], registry=registry
+        )
+        for reason in MissReason:
+            self.misses.labels(reason)
+        self.preempted = Counter(
+            "sandberth_pool_preempted_pods", "Warm Pods that gave way to other Pods.", registry=registry
+        )
+        self.start_seconds = Histogram(
+            "sandberth_time_to_running_seconds",
+            "Time from first seeing a Sandbox to its status Running, for warm and cold starts.",
+            ["start"],
+            registry=registry,
+            buckets=(0.005, 0.01, 0.025, *_START_BUCKETS),
+        )
+        for start in ("warm", "cold"):
+            self.start_seconds.labels(start)
 
 
 class Metrics:
@@ -121,6 +145,8 @@ class Metrics:
         for cause in ENDED_ATTEMPTS:
             self.attempts_ended.labels(cause)
 
+        self.pools = PoolMetrics(registry)
+
         # --- the API server ---
         self._requests = Counter(
             "sandberth_api_requests",
@@ -193,6 +219,11 @@ class Metrics:
         self._compared.inc(decision.compared)
         for reason, count in decision.rejected.items():
             self._rejected.labels(reason.value).inc(count)
+
+    def started(self, seconds: float, *, warm: bool) -> None:
+        """Count the first start of a Sandbox."""
+        self.start_seconds.observe(seconds)
+        self.pools.start_seconds.labels("warm" if warm else "cold").observe(seconds)
 
     def answered(self, verb: str, path: str, status: int, seconds: float) -> None:
         """Count one response of the API server. This is the `Client`'s callback."""

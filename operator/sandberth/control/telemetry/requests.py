@@ -10,7 +10,9 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client, Params, whole_object
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import API_VERSION, SANDBOX_KIND
-from sandberth.kube.paths import capacity_path, path_of, pod_path, sandbox_path
+from sandberth.kube.objects import ApiObject
+from sandberth.kube.paths import capacity_path, configmap_path, path_of, pod_path, pool_path, sandbox_path
+from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import Failure, failure_of
 
 R = TypeVar("R")
@@ -46,6 +48,26 @@ class Api:
     async def delete_pod(self, namespace: str, name: str, uid: str, resource_version: int | None = None) -> bool:
         """Delete the Pod of this UID (and version); False if it is gone, or has changed, or another has its name."""
         return await self._delete("pods", pod_path(namespace, name), uid, resource_version, self.deletes)
+
+    async def delete_warm_pod(self, pod: PodFacts, *, at_once: bool = False) -> bool:
+        """Delete this version of a warm Pod, so never a claimed one. `at_once` skips the grace period."""
+        path, grace_seconds = pod_path(pod.namespace, pod.name), 0 if at_once else None
+        return await self._delete("pods", path, pod.uid, pod.resource_version, grace_seconds=grace_seconds)
+
+    async def patch_pod(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
+        """Send a merge patch. A UID and a version in it are preconditions."""
+        return await self._write("patch", "pods", self._patched(pod_path(pod.namespace, pod.name), patch))
+
+    async def patch_pool_status(self, pool: ApiObject, status: dict[str, Any]) -> dict[str, Any]:
+        """Patch a SandboxPool's status. Fails with a conflict unless this version is current."""
+        path = pool_path(pool.metadata.namespace, pool.name, "status")
+        return await self._patch_version("sandboxpools/status", path, {"status": status}, int(pool.resource_version))
+
+    async def ensure_configmap(self, body: dict[str, Any]) -> None:
+        """Create a ConfigMap unless it exists."""
+        namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
+        if await self.get(configmap_path(namespace, name)) is None:
+            await self._write("create", "configmaps", self._created(configmap_path(namespace), body))
 
     async def delete_sandbox(self, namespace: str, name: str, uid: str, resource_version: int) -> bool:
         """Delete this version of the Sandbox of this UID; False if it is gone, or has changed."""
@@ -103,9 +125,16 @@ class Api:
         return whole_object(await self.client.put(path, body, {"fieldValidation": "Ignore"}), "PUT", path)
 
     async def _delete(
-        self, resource: str, path: str, uid: str, resource_version: int | None = None, limiter: Limiter | None = None
+        self,
+        resource: str,
+        path: str,
+        uid: str,
+        resource_version: int | None = None,
+        limiter: Limiter | None = None,
+        *,
+        grace_seconds: int | None = None,
     ) -> bool:
-        request = self.client.delete(path, uid=uid, resource_version=resource_version)
+        request = self.client.delete(path, uid=uid, resource_version=resource_version, grace_seconds=grace_seconds)
         try:
             await self._write("delete", resource, request, limiter)
         except ApiError as error:

@@ -1,0 +1,417 @@
+# Written by hand, except the last part: `make reference` copies it from the Sandbox's CRD.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: sandboxpools.sandberth.dev
+spec:
+  group: sandberth.dev
+  scope: Namespaced
+  names:
+    kind: SandboxPool
+    listKind: SandboxPoolList
+    plural: sandboxpools
+    singular: sandboxpool
+    shortNames: [sbp]
+    categories: [sandberth]
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources:
+      status: {}
+      scale: {specReplicasPath: .spec.ready, statusReplicasPath: .status.ready, labelSelectorPath: .status.selector}
+    additionalPrinterColumns:
+    - {name: Desired, type: integer, jsonPath: .spec.ready, description: Pods to keep ready}
+    - {name: Ready, type: integer, jsonPath: .status.ready, description: Pods that can be claimed}
+    - {name: Starting, type: integer, jsonPath: .status.starting, description: Pods that are not ready yet}
+    - {name: Used, type: integer, jsonPath: .status.used, description: Claimed Pods that still run}
+    - {name: Hits, type: integer, jsonPath: .status.hits, description: Warm starts}
+    - {name: Misses, type: integer, jsonPath: .status.misses, description: Cold starts}
+    - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason', description: Why it is full or not}
+    - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+    - {name: Start, type: string, priority: 1, jsonPath: .spec.start, description: When the program starts}
+    - {name: Last miss, type: string, priority: 1, jsonPath: .status.lastMiss, description: Why the last Sandbox started cold}
+    schema:
+      openAPIV3Schema:
+        description: >-
+          A SandboxPool keeps Pods ready. A new Sandbox of the same namespace that matches the template gets one of them
+          instead of a new Pod.
+        type: object
+        required: [spec]
+        properties:
+          apiVersion: {type: string}
+          kind: {type: string}
+          metadata:
+            type: object
+            properties:
+              name: {type: string, maxLength: 63}  # it is the value of a label
+          status:
+            description: The observed state of the pool; written by the operator alone.
+            type: object
+            properties:
+              ready: {description: Pods that can be claimed., type: integer, format: int32}
+              starting: {description: Pods that are not ready yet., type: integer, format: int32}
+              outdated: {description: Ready Pods that are being replaced., type: integer, format: int32}
+              used: {description: Claimed Pods that still run., type: integer, format: int32}
+              hits: {description: Sandboxes that got a Pod of this pool. A crash of the operator can lose a few., type: integer, format: int64}
+              misses: {description: Sandboxes that started cold and were most similar to this pool., type: integer, format: int64}
+              lastMiss: {description: The last of these Sandboxes and its reason., type: string, maxLength: 1024}
+              lastSlot: {description: The number in the name of the newest Pod., type: integer, format: int64, minimum: 0}
+              selector: {description: Label selector of the unclaimed Pods., type: string, maxLength: 256}
+              observedGeneration: {description: Version of the spec that this status belongs to., type: integer, format: int64, minimum: 0}
+              conditions:
+                description: Ready is true while all desired Pods are ready and up to date.
+                type: array
+                maxItems: 16
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [type]
+                items:
+                  description: One condition of the pool.
+                  type: object
+                  required: [type, status, reason, lastTransitionTime]
+                  properties:
+                    type: {description: Ready., type: string, maxLength: 316}
+                    status: {description: Whether the condition is true., type: string, enum: ["True", "False", Unknown]}
+                    reason: {description: Machine-readable reason., type: string, minLength: 1, maxLength: 1024}
+                    message: {description: Human-readable details., type: string, maxLength: 32768, default: ""}
+                    lastTransitionTime: {description: When status last changed., type: string, format: date-time}
+                    observedGeneration: {description: Generation that the condition refers to., type: integer, format: int64, minimum: 0}
+          spec:
+            description: How many Pods to keep ready, and for which Sandboxes. All fields may be changed.
+            type: object
+            required: [template]
+            properties:
+              ready:
+                description: Number of Pods to keep ready. kubectl scale changes it.
+                type: integer
+                format: int32
+                minimum: 0
+                maximum: 10000
+                default: 1
+              start:
+                description: >-
+                  AtOnce: the program of the template runs already, and a Sandbox must have the same command, args and env.
+                  OnClaim: the first container waits, and each Sandbox brings its own command, args and plain env values.
+                type: string
+                enum: [AtOnce, OnClaim]
+                default: AtOnce
+              freeKeys:
+                description: >-
+                  Keys of labels and annotations that each Sandbox may set as it likes. The Pod gets them only at the claim,
+                  so network policies and webhooks must not depend on them.
+                type: array
+                maxItems: 64
+                items: {type: string, maxLength: 317, pattern: '^([a-z0-9][-a-z0-9.]*/)?[A-Za-z0-9][-A-Za-z0-9_.]*$'}
+              selector:
+                description: Sandboxes that may use the pool, by their labels. Left out, all of the namespace may.
+                type: object
+                properties:
+                  matchLabels:
+                    description: Labels that a Sandbox must have.
+                    type: object
+                    maxProperties: 64
+                    additionalProperties: {type: string, maxLength: 63}
+                  matchExpressions:
+                    description: Requirements that must all hold.
+                    type: array
+                    maxItems: 64
+                    items:
+                      description: One requirement.
+                      type: object
+                      required: [key, operator]
+                      x-kubernetes-validations:
+                      - rule: (self.operator in ['In', 'NotIn']) == (has(self.values) && size(self.values) > 0)
+                        message: In and NotIn need values; Exists and DoesNotExist take none
+                      properties:
+                        key: {description: Key of the label., type: string, maxLength: 317}
+                        operator: {description: How the label is compared., type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                        values: {description: Values for In and NotIn., type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+              maxAge:
+                description: Age at which an unclaimed Pod is replaced, because it has read Secrets and image tags only once.
+                type: string
+                maxLength: 24
+                default: 1h
+                x-kubernetes-validations:
+                - rule: self.matches('^([0-9]{1,6}[hms])+$') && duration(self) >= duration('1s')
+                  message: maxAge must be whole hours, minutes and seconds, such as 90s, 1h30m or 24h
+              template:
+                description: The Sandbox that the Pods are made for.
+                type: object
+                required: [spec]
+                properties:
+                  metadata:
+                    description: Labels and annotations. A Sandbox must have the same, except freeKeys.
+                    type: object
+                    properties:
+                      labels: {description: Labels., type: object, maxProperties: 64, additionalProperties: {type: string, maxLength: 63}}
+                      annotations: {description: Annotations., type: object, maxProperties: 64, additionalProperties: {type: string}}
+                  spec:
+                    description: The spec of a Sandbox. Of lifetime and recovery only startDeadlineSeconds applies to the pool.
+                    # --- generated from here on ---
+                    type: object
+                    # A single rule reads each field once, because each access makes the API server copy this object's schema.
+                    x-kubernetes-validations:
+                    - rule: >-
+                        has(self.image)
+                        ? !has(self.podTemplate) && self.?resources.optMap(size, has(size.cpu) && has(size.memory)).orValue(false)
+                        : has(self.podTemplate) && !(has(self.command) || has(self.args) || has(self.env) || has(self.ports) ||
+                        has(self.imagePullSecrets) || has(self.serviceAccountName))
+                      message: >-
+                        spec needs either image with resources.cpu and resources.memory, or podTemplate without command, args, env,
+                        ports, imagePullSecrets and serviceAccountName
+                      messageExpression: >-
+                        has(self.image) == has(self.podTemplate) ? 'exactly one of image and podTemplate must be set' :
+                        has(self.image) ? 'resources.cpu and resources.memory are required with image' :
+                        'command, args, env, ports, imagePullSecrets and serviceAccountName belong to image; ' +
+                        'with podTemplate they stand in podTemplate.spec'
+                    properties:
+                      image:
+                        description: Container image to run, such as busybox:1.36. The Pod is secured by default.
+                        type: string
+                        maxLength: 1024
+                        x-kubernetes-validations:
+                        - rule: self.matches('^[^\\s]+$')
+                          message: image must be the name of a container image, such as busybox:1.36
+                      command:
+                        description: Entry point, instead of the image's own. Only with image.
+                        type: array
+                        maxItems: 1024
+                        items: {type: string}
+                      args:
+                        description: Arguments of the entry point, instead of the image's own. Only with image.
+                        type: array
+                        maxItems: 1024
+                        items: {type: string}
+                      env:
+                        description: Environment variables, in order. Only with image.
+                        type: array
+                        maxItems: 1024
+                        items:
+                          description: One environment variable.
+                          type: object
+                          required: [name]
+                          x-kubernetes-validations:
+                          - rule: "!(has(self.value) && has(self.valueFrom))"
+                            message: a variable has either value or valueFrom
+                          properties:
+                            name:
+                              description: Name of the variable; printable ASCII without "=".
+                              type: string
+                              minLength: 1
+                              maxLength: 1024
+                              pattern: '^[ -<>-~]+$'
+                            value:
+                              description: Its value; $(NAME) expands to the value of an earlier variable.
+                              type: string
+                            valueFrom:
+                              description: Where the value comes from; exactly one of the three.
+                              type: object
+                              minProperties: 1
+                              maxProperties: 1
+                              properties:
+                                secretKeyRef:
+                                  description: A key of a Secret in the Sandbox's namespace.
+                                  type: object
+                                  required: [name, key]
+                                  properties:
+                                    name: {description: Name of the Secret., type: string, minLength: 1, maxLength: 253}
+                                    key: {description: Key in the Secret., type: string, minLength: 1, maxLength: 253}
+                                    optional: {description: Whether Secret and key may be missing., type: boolean}
+                                configMapKeyRef:
+                                  description: A key of a ConfigMap in the Sandbox's namespace.
+                                  type: object
+                                  required: [name, key]
+                                  properties:
+                                    name: {description: Name of the ConfigMap., type: string, minLength: 1, maxLength: 253}
+                                    key: {description: Key in the ConfigMap., type: string, minLength: 1, maxLength: 253}
+                                    optional: {description: Whether ConfigMap and key may be missing., type: boolean}
+                                fieldRef:
+                                  description: A field of the Pod.
+                                  type: object
+                                  required: [fieldPath]
+                                  properties:
+                                    fieldPath:
+                                      description: Path of the field, such as metadata.name or status.podIP.
+                                      type: string
+                                      minLength: 1
+                                      maxLength: 1024
+                      ports:
+                        description: Ports that the program listens on. Only with image.
+                        type: array
+                        maxItems: 64
+                        items:
+                          description: One port.
+                          type: object
+                          required: [containerPort]
+                          properties:
+                            containerPort: {description: Number of the port., type: integer, format: int32, minimum: 1, maximum: 65535}
+                            name: {description: Name of the port., type: string, maxLength: 15, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+                            protocol: {description: Protocol of the port., type: string, enum: [TCP, UDP, SCTP], default: TCP}
+                      imagePullSecrets:
+                        description: Secrets with which the image is pulled. Only with image.
+                        type: array
+                        maxItems: 16
+                        items:
+                          description: A Secret in the Sandbox's namespace.
+                          type: object
+                          required: [name]
+                          properties:
+                            name: {description: Name of the Secret., type: string, minLength: 1, maxLength: 253}
+                      serviceAccountName:
+                        description: >-
+                          ServiceAccount of the Pod, for its pull secrets and policies; its token is not mounted. Only with image.
+                        type: string
+                        maxLength: 253
+                        pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
+                      runAs:
+                        description: >-
+                          Root: the image's own user, with the capabilities that package managers need. NonRoot: user 65532 without
+                          capabilities. Left out, it is Root unless the installation says otherwise. A namespace that forbids Root
+                          gets NonRoot. Only with image.
+                        type: string
+                        enum: [Root, NonRoot]
+                      podTemplate:
+                        description: >-
+                          A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host
+                          namespaces and privileged containers are rejected unless the installation allows them.
+                        type: object
+                        required: [spec]
+                        properties:
+                          metadata:
+                            description: Labels and annotations for the Pod, on top of the Sandbox's own.
+                            type: object
+                            properties:
+                              labels:
+                                description: Labels of the Pod; sandberth.dev/* is rejected.
+                                type: object
+                                maxProperties: 64
+                                additionalProperties: {type: string, maxLength: 63}
+                                x-kubernetes-validations:
+                                - rule: self.all(key, !key.startsWith('sandberth.dev/'))
+                                  message: labels that start with sandberth.dev/ belong to Sandberth
+                              annotations:
+                                description: Annotations of the Pod; sandberth.dev/* is rejected.
+                                type: object
+                                maxProperties: 64
+                                additionalProperties: {type: string}
+                                x-kubernetes-validations:
+                                - rule: self.all(key, !key.startsWith('sandberth.dev/'))
+                                  message: annotations that start with sandberth.dev/ belong to Sandberth
+                          spec:
+                            description: >-
+                              A pod spec (kubectl explain pod.spec). nodeName, another schedulerName and schedulingGates are
+                              rejected. A misspelt field is rejected when the Pod is created; the condition Placed then names it.
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                            required: [containers]
+                            properties:
+                              containers:
+                                description: The containers, as in any pod spec.
+                                type: array
+                                minItems: 1
+                                items:
+                                  type: object
+                                  x-kubernetes-preserve-unknown-fields: true
+                      resources:
+                        description: >-
+                          The nominal size: what the Sandbox may use, and what placement counts. cpu and memory are required
+                          with image; with podTemplate, what is left out is the sum of the containers' requests.
+                        type: object
+                        properties:
+                          cpu:
+                            description: CPUs, from 1m to 99999, such as 2, 500m or "0.5" (fractions in quotes). CPU may be overcommitted.
+                            x-kubernetes-int-or-string: true
+                            maxLength: 64
+                            x-kubernetes-validations:
+                            - rule: >-
+                                isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1m')) >= 0 &&
+                                quantity(string(self)).isLessThan(quantity('100k'))
+                              message: cpu must be a quantity from 1m to 99999, such as 2, 500m or "0.5"
+                          memory:
+                            description: Bytes of memory, from 1Mi to less than 1Pi, such as 512Mi or 2Gi. Memory is never overcommitted.
+                            x-kubernetes-int-or-string: true
+                            maxLength: 64
+                            x-kubernetes-validations:
+                            - rule: >-
+                                isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1Mi')) >= 0 &&
+                                quantity(string(self)).isLessThan(quantity('1Pi'))
+                              message: memory must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
+                          ephemeralStorage:
+                            description: Bytes of local disk, from 1Mi to less than 1Pi, such as 10Gi.
+                            x-kubernetes-int-or-string: true
+                            maxLength: 64
+                            x-kubernetes-validations:
+                            - rule: >-
+                                isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1Mi')) >= 0 &&
+                                quantity(string(self)).isLessThan(quantity('1Pi'))
+                              message: ephemeralStorage must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
+                          extended:
+                            description: 'Whole numbers of extended resources, such as nvidia.com/gpu: 1.'
+                            type: object
+                            maxProperties: 16
+                            x-kubernetes-validations:
+                            - rule: self.all(key, key.contains('/') && !key.contains('kubernetes.io/') && !key.startsWith('requests.'))
+                              message: an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu
+                              messageExpression: >-
+                                'an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu, not %s'
+                                .format([self.filter(key, !key.contains('/') || key.contains('kubernetes.io/') || key.startsWith('requests.'))[0]])
+                            additionalProperties:
+                              x-kubernetes-int-or-string: true
+                              maxLength: 10
+                              x-kubernetes-validations:
+                              - rule: string(self).matches('^[1-9][0-9]{0,9}$') && int(string(self)) <= 1000000000
+                                message: an extended resource must be a whole number from 1 to 1000000000
+                      placement:
+                        description: Node constraints and the preferred node.
+                        type: object
+                        properties:
+                          nodeSelector:
+                            description: Labels that the node must have.
+                            type: object
+                            maxProperties: 64
+                            additionalProperties: {type: string, maxLength: 63, pattern: '^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$'}
+                          preferredNode:
+                            description: Name of a Node to try first. When it is not eligible the Sandbox goes elsewhere, and the condition Placed says so.
+                            type: string
+                            maxLength: 253
+                            x-kubernetes-validations:
+                            - rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')
+                              message: preferredNode must be the name of a Node
+                          architecture:
+                            description: CPU architecture of the node, as in its label kubernetes.io/arch, such as amd64 or arm64.
+                            type: string
+                            maxLength: 63
+                            x-kubernetes-validations:
+                            - rule: self.matches('^[a-z0-9]+$')
+                              message: architecture must be the name of one, such as amd64 or arm64
+                      lifetime:
+                        description: When the Sandbox ends and when its object is deleted. May be changed at any time.
+                        type: object
+                        properties:
+                          shutdownTime:
+                            description: >-
+                              Instant at which the Pod is deleted and the Sandbox is Succeeded with reason Expired, such as
+                              "2030-01-31T18:00:00Z".
+                            type: string
+                            format: date-time
+                            pattern: '^[1-9][0-9]{3}-.*([Zz]|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$'
+                          ttlSecondsAfterFinished:
+                            description: Seconds after the end at which the Sandbox itself is deleted; absent means never.
+                            type: integer
+                            format: int32
+                            minimum: 0
+                            maximum: 31536000
+                          startDeadlineSeconds:
+                            description: Seconds that a Pod may take from its creation to Running, 600 if not set; after that the Sandbox is Failed. Waiting for capacity does not count.
+                            type: integer
+                            format: int32
+                            minimum: 1
+                            maximum: 31536000
+                            default: 600
+                      recovery:
+                        description: >-
+                          What happens when the Pod is lost (deleted, evicted, its node gone): Recreate places the Sandbox again,
+                          Never makes it Failed. An exit of the program itself is always final.
+                        type: string
+                        enum: [Recreate, Never]
+                        default: Recreate

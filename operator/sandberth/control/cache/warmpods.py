@@ -1,0 +1,141 @@
+"""Indexes pools and their Pods, and tracks which Pods are held for a Sandbox.
+
+A Pod is held from the moment it is chosen, and for as long as a status names it. So a new leader knows the open claims.
+A Pod that a status has named is never offered again, because somebody may have used it.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from sandberth.control.cache.streams import CachedSandbox
+from sandberth.core.ledger import Ledger
+from sandberth.kube.matching import Shape
+from sandberth.kube.names import Phase
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool
+
+
+@dataclass(slots=True)
+class CachedPool:
+    """A readable pool, with the hits and misses that its status does not have yet."""
+
+    pool: SandboxPool
+    shape: tuple[int, Shape | None] | None = None  # of the template, with its generation
+    hits: int = 0
+    misses: int = 0
+    last_miss: str | None = None
+
+
+class WarmPods:
+    """The unclaimed Pods of all pools. `changed` gets the UID of a pool whose Pods or counts changed."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self.pools: dict[str, dict[str, CachedPool]] = {}  # namespace -> name -> pool
+        self.pods: dict[str, PodFacts] = {}  # by UID
+        self.by_pool: dict[str, dict[str, PodFacts]] = {}  # pool UID -> Pod UID -> Pod
+        self.used: dict[tuple[str, str], dict[str, PodFacts]] = {}  # namespace and name of a pool -> live claimed Pods
+        self.discarded: set[str] = set()  # UIDs of Pods that must be deleted
+        self.changed: Callable[[str], None] = lambda _: None
+        self._ledger = ledger
+        self._ready: dict[tuple[str, str, str], dict[str, dict[str, PodFacts]]] = {}  # see `ready`
+        self._held: dict[str, str] = {}  # Sandbox UID -> Pod UID
+        self._holders: Counter[str] = Counter()  # by Pod UID; two leaders can choose the same Pod
+
+    def ready(self, pool: SandboxPool, digest: str) -> Mapping[str, Mapping[str, PodFacts]]:
+        """Return the Pods of one shape that can be claimed, by node name and UID."""
+        return self._ready.get((pool.metadata.namespace, pool.uid, digest), {})
+
+    def is_held(self, pod_uid: str) -> bool:
+        """Return whether a Sandbox is claiming this Pod."""
+        return pod_uid in self._holders
+
+    def hold(self, sandbox_uid: str, pod_uid: str) -> None:
+        """Keep a Pod for one Sandbox. From now on it counts as load."""
+        if self._held.get(sandbox_uid) != pod_uid:
+            self.release(sandbox_uid)
+            self._held[sandbox_uid] = pod_uid
+            self._holders[pod_uid] += 1
+            self._reindex(pod_uid)
+
+    def release(self, sandbox_uid: str, *, discard: bool = False) -> None:
+        """End a Sandbox's hold, if it has one. With `discard` the Pod is not offered again."""
+        pod_uid = self._held.pop(sandbox_uid, None)
+        if pod_uid is None:
+            return
+        self._holders[pod_uid] -= 1
+        if not self._holders[pod_uid]:
+            del self._holders[pod_uid]
+        if discard:
+            self.discard(pod_uid)
+        else:
+            self._reindex(pod_uid)
+
+    def discard(self, pod_uid: str) -> None:
+        """Stop offering a Pod. The pool controller deletes it."""
+        if pod_uid in self.pods:
+            self.discarded.add(pod_uid)
+            self._reindex(pod_uid)
+
+    # --- changes from the streams ---
+
+    def pool_changed(self, old: SandboxPool | UnreadablePool | None, new: SandboxPool | UnreadablePool | None) -> None:
+        """Index a pool while it is readable and not being deleted."""
+        if isinstance(new, SandboxPool) and new.deletion_timestamp is None:
+            self.pools.setdefault(new.metadata.namespace, {}).setdefault(new.name, CachedPool(new)).pool = new
+        elif old is not None:
+            _remove(self.pools, old.metadata.namespace, old.name)
+
+    def sandbox_changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
+        """Hold the Pod that a status names, and discard it if the Sandbox ends before its claim is complete."""
+        if old is not None and old.claimed_pod and (new is None or new.claimed_pod != old.claimed_pod):
+            self.release(old.uid, discard=True)
+        if new is not None and new.claimed_pod:
+            self.hold(new.uid, new.claimed_pod)
+        elif old is not None and (new is None or new.phase in {Phase.RUNNING, Phase.SUCCEEDED, Phase.FAILED}):
+            self.release(old.uid, discard=True)
+
+    def pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+        """Index a Pod. Call it after the ledger has the change."""
+        if old is not None and old.warm is not None:
+            del self.pods[old.uid]
+            _remove(self.by_pool, old.warm.pool_uid, old.uid)
+            _remove(self._ready, (old.namespace, old.warm.pool_uid, old.warm.digest), old.node_name, old.uid)
+            if new is None or new.warm is None:
+                self.discarded.discard(old.uid)
+            self.changed(old.warm.pool_uid)
+        if old is not None and old.claimed is not None:
+            _remove(self.used, (old.namespace, old.claimed.pool_name), old.uid)
+            if cached := self.pools.get(old.namespace, {}).get(old.claimed.pool_name):
+                self.changed(cached.pool.uid)
+        if new is not None and new.warm is not None:
+            self.pods[new.uid] = self.by_pool.setdefault(new.warm.pool_uid, {})[new.uid] = new
+            self._reindex(new.uid)
+        if new is not None and new.claimed is not None and not new.terminal:
+            self.used.setdefault((new.namespace, new.claimed.pool_name), {})[new.uid] = new
+
+    def _reindex(self, pod_uid: str) -> None:
+        pod = self.pods.get(pod_uid)
+        if pod is None or pod.warm is None:
+            return
+        key = (pod.namespace, pod.warm.pool_uid, pod.warm.digest)
+        if is_ready(pod) and not self.is_held(pod_uid) and pod_uid not in self.discarded:
+            self._ready.setdefault(key, {}).setdefault(pod.node_name, {})[pod_uid] = pod
+        else:
+            _remove(self._ready, key, pod.node_name, pod_uid)
+        self._ledger.set_warm(pod.attempt_id or "", warm=not self.is_held(pod_uid))
+        self.changed(pod.warm.pool_uid)
+
+
+def is_ready(pod: PodFacts) -> bool:
+    """Return whether a warm Pod can be used."""
+    return pod.ready and pod.phase == "Running" and not pod.deleting and pod.disruption is None
+
+
+def _remove(tree: dict[Any, Any], key: object, *below: object) -> None:
+    """Remove an entry from nested dictionaries, and those that become empty."""
+    if below and key in tree:
+        _remove(tree[key], *below)
+    if not below or not tree.get(key):
+        tree.pop(key, None)

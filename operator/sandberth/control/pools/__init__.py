@@ -1,0 +1,1 @@
+"""Keeps the Pods of SandboxPools ready. `sandboxes/claims.py` hands them to Sandboxes."""

@@ -1,0 +1,259 @@
+"""Reconciles one SandboxPool at a time: deletes the Pods that it cannot use, refills it, and writes its status."""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+import kopf
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
+from sandberth.control.cache.warmpods import CachedPool
+from sandberth.control.pools.inventory import Inventory, take_inventory, trouble_of
+from sandberth.control.pools.memory import PoolMemory, Problem
+from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
+from sandberth.control.pools.refill import Refill, Template
+from sandberth.control.pools.status import write_status
+from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
+from sandberth.control.scheduling.attempt import Attempts
+from sandberth.control.scheduling.binder import Binder
+from sandberth.control.scheduling.requirements import Validator
+from sandberth.control.scheduling.warmstart import template_shape
+from sandberth.core.errors import SandberthError
+from sandberth.kube import names
+from sandberth.kube.errors import ApiError
+from sandberth.kube.matching import unsupported_field
+from sandberth.kube.names import PlacedReason, PoolReason
+from sandberth.kube.nodes import Node
+from sandberth.kube.objects import ApiObject
+from sandberth.kube.paths import pool_path
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.retries import pause_after, pause_seconds
+from sandberth.kube.sandboxpool import UnreadablePool
+
+LOG = logging.getLogger(__name__)
+_WORKERS = 2
+_BATCH_SECONDS = 0.05  # for each 500 Pods, because a reconcile reads all Pods of its pool
+_RECHECK_SECONDS = 5.0  # for maxAge, start deadlines and RuntimeClasses
+_DELETES_AT_ONCE = 16
+_FAILURES_FORGOTTEN_SECONDS = 120.0
+_AVOID_NODE_SECONDS = 30.0
+_NO_ROOM = (PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.QUOTA_EXCEEDED)
+
+
+class PoolController:
+    """Reconciles SandboxPools. `queue` holds their UIDs."""
+
+    def __init__(self, state: State, handlers: EventHandlers, sandboxes: WaitingSandboxes) -> None:
+        self._state = state
+        self._is_active = False
+        self._memories: dict[str, PoolMemory] = {}
+        self._templates: dict[str, tuple[int, float, Template | str]] = {}  # UID -> generation, expiry, result
+        self.queue: WorkQueue[str] = WorkQueue(self.reconcile)
+        self._preemption = Preemption(state, sandboxes)
+        self._refill = Refill(state, Binder(state, sandboxes.capacity_freed), self._preemption)
+        state.warm.changed = self._enqueue_soon
+        state.streams.pools.subscribe(self._pool_changed)
+        state.streams.pods.subscribe(self._pod_changed)
+        handlers.subscribe(self)
+
+    def register(self, registry: kopf.OperatorRegistry) -> None:
+        """Add the kopf handler for SandboxPools, if the operator can read them."""
+        streams = self._state.streams
+        if not streams.has_pools:
+            LOG.warning("Warm pools are off until the CRDs and the RBAC of this version are applied.")
+            return
+
+        @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXPOOLS, registry=registry)
+        async def pool_event(event: kopf.RawEvent, **_: Any) -> None:
+            """Update the cache. It calls `_pool_changed`, which queues the pool for `reconcile`."""
+            streams.event_counts[names.SANDBOXPOOLS] += 1
+            streams.observe_pool(event["object"], deleted=event["type"] == "DELETED")
+
+    def resync(self) -> None:
+        """Queue every pool, also deleted ones that left Pods, and from now on each one that changes."""
+        self._is_active = True
+        self._enqueue_all()
+
+    def close(self) -> None:
+        """Accept no more work."""
+        self.queue.close()
+
+    async def run(self) -> None:
+        """Work until closed."""
+        async with asyncio.TaskGroup() as group:
+            preemption = group.create_task(self._preemption.run(), name="preemption")
+            await self.queue.run({"": WorkerPool(_WORKERS)})
+            preemption.cancel()
+
+    # --- events that queue a pool ---
+
+    def _enqueue_soon(self, uid: str) -> None:
+        if self._is_active:
+            self.queue.add_after(uid, _BATCH_SECONDS * max(1, len(self._state.warm.by_pool.get(uid, ())) / 500))
+
+    def _enqueue_all(self) -> None:
+        for uid in {*(pool.uid for pool in self._state.streams.pools), *self._state.warm.by_pool}:
+            self._enqueue_soon(uid)
+
+    def _pool_changed(self, old: ApiObject | None, new: ApiObject | None) -> None:
+        if pool := new or old:
+            self._enqueue_soon(pool.uid)
+
+    def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+        """Shorten the backoff of pools that exceed a quota when a Pod of their namespace ends."""
+        if old is None or (new is not None and not new.terminal):
+            return
+        for cached in self._state.warm.pools.get(old.namespace, {}).values():
+            memory = self._memories.get(cached.pool.uid)
+            if memory is not None and memory.problem and memory.problem.reason == PlacedReason.QUOTA_EXCEEDED:
+                memory.rejections, memory.retry_at_s = 1, min(memory.retry_at_s, self._state.now_s() + 2.0)
+                self._enqueue_soon(cached.pool.uid)
+
+    def node_changed(self, change: NodeChange) -> None:  # noqa: ARG002
+        """Replace the Pods on a node that is no longer usable."""
+        self._enqueue_all()
+
+    def node_deleted(self, node: Node) -> None:  # noqa: ARG002
+        """Replace the Pods that ran on it."""
+        self._enqueue_all()
+
+    def capacity_changed(self, change: CapacityChange) -> None:
+        """Replace the Pods on a node that was disabled."""
+        if change.settings_changed:
+            self._enqueue_all()
+
+    def flags_changed(self) -> None:
+        """Do nothing: a pool without capacity retries every second."""
+
+    # --- reconciling ---
+
+    async def reconcile(self, uid: str) -> None:
+        """Take the next step for this pool, which may be deleted."""
+        memory = self._memories.setdefault(uid, PoolMemory())
+        try:
+            await self._reconcile(uid, memory)
+            memory.errors = 0
+        except SandberthError as error:
+            pool = self._state.streams.pools.get(uid)
+            LOG.info("SandboxPool %s: %s; retrying.", f"{pool.metadata.namespace}/{pool.name}" if pool else uid, error)
+            memory.errors += 1
+            self.queue.add_after(uid, pause_after(error, memory.errors, self._state.rng))
+
+    async def _reconcile(self, uid: str, memory: PoolMemory) -> None:
+        state = self._state
+        if memory.creates and state.now_s() >= memory.retry_at_s:
+            await self._refill.send(uid, memory)  # also for a deleted pool: only a response frees the reservation
+        pool, left = state.streams.pools.get(uid), None
+        if pool is None:
+            await self._gone(uid, memory)
+        elif isinstance(pool, UnreadablePool):
+            memory.problem = Problem(PoolReason.INVALID_TEMPLATE, f"the SandboxPool cannot be read: {pool.problem}")
+            left = await write_status(state, pool, memory, Inventory(0), None)
+        elif pool.deletion_timestamp is None:
+            left = await self._maintain(state.warm.pools[pool.metadata.namespace][pool.name], memory)
+        if uid in self._memories:
+            backoff = memory.retry_at_s - state.now_s()
+            self.queue.add_after(uid, min(each for each in (left or 0, backoff, _RECHECK_SECONDS) if each > 0))
+
+    async def _maintain(self, cached: CachedPool, memory: PoolMemory) -> float | None:
+        """Bring a pool closer to its spec. Return the seconds until its status can be written, if that must wait."""
+        state, pool = self._state, cached.pool
+        if memory.generation != pool.metadata.generation:
+            memory.start_over(pool.metadata.generation)
+        template = await self._template(cached)
+        if isinstance(template, str):
+            memory.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
+            inventory = take_inventory(state, pool, memory, None, None)
+        else:
+            inventory = take_inventory(state, pool, memory, template.digest, template.requirements)
+        self._count_failures(memory, inventory.failed)
+        unwanted = [*inventory.failed, *inventory.useless, *inventory.take_surplus(), *_for_room(memory, inventory)]
+        await self._delete(memory, unwanted)
+        if isinstance(template, Template):
+            await self._refill.fill(template, memory, inventory)
+            if inventory.missing and not inventory.starting and memory.retry_at_s <= state.now_s():
+                self._enqueue_soon(pool.uid)
+        return await write_status(state, pool, memory, inventory, cached)
+
+    async def _template(self, cached: CachedPool) -> Template | str:
+        """Return the checked template, or why it is invalid. The check may read other objects, so it is cached."""
+        pool, now_s = cached.pool, self._state.now_s()
+        known = self._templates.get(pool.uid)
+        if known is None or known[0] != pool.metadata.generation or known[1] < now_s:
+            known = pool.metadata.generation, now_s + _RECHECK_SECONDS, await self._check(cached)
+            self._templates[pool.uid] = known
+        return known[2]
+
+    async def _check(self, cached: CachedPool) -> Template | str:
+        pool, shape = cached.pool, template_shape(self._state, cached)
+        verdict = await Validator(self._state).of(pool.sandbox, Attempts(self._state.now_s()))
+        if verdict.requirements is None or shape is None:
+            return verdict.message or "it is nested too deeply, or has a number that is too large"
+        if pool.spec.on_claim and verdict.requirements.constraints.operating_system == "windows":
+            return "start: OnClaim needs Linux; use start: AtOnce"
+        requirements = replace(verdict.requirements, warm=True)
+        return unsupported_field(pool.sandbox, pool.spec) or Template(pool, shape.digest, requirements)
+
+    def _count_failures(self, memory: PoolMemory, failed: list[PodFacts]) -> None:
+        """Replace the first failed Pod at once, and back off if more follow."""
+        now_s = self._state.now_s()
+        if now_s - memory.pod_failed_s > _FAILURES_FORGOTTEN_SECONDS:
+            memory.pod_failure, memory.pod_failures = "", 0
+        if not failed:
+            return
+        why = trouble_of(failed[0]) or "it was not ready within lifetime.startDeadlineSeconds"
+        memory.pod_failure, memory.pod_failed_s = f"Pod {failed[0].name}: {why}", now_s
+        rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound)]
+        memory.avoided |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
+        if len(rejected) < len(failed) and memory.retry_at_s <= now_s:
+            if memory.pod_failures:
+                memory.retry_at_s = now_s + pause_seconds(memory.pod_failures, self._state.rng)
+            memory.pod_failures += 1
+
+    async def _delete(self, memory: PoolMemory, pods: Iterable[PodFacts]) -> None:
+        """Stop offering these Pods, and delete some. Their events queue the pool for the rest."""
+        warm, due = self._state.warm, []
+        memory.deleted = {uid: version for uid, version in memory.deleted.items() if uid in warm.pods}
+        for pod in pods:
+            if pod.uid not in warm.discarded:
+                warm.discard(pod.uid)
+            if memory.deleted.get(pod.uid) != pod.resource_version and not self._preemption.is_deleting(pod.uid):
+                due.append(pod)
+        await asyncio.gather(*map(self._state.api.delete_warm_pod, due[:_DELETES_AT_ONCE]))
+        memory.deleted |= {pod.uid: pod.resource_version for pod in due[:_DELETES_AT_ONCE]}
+
+    async def _gone(self, uid: str, memory: PoolMemory) -> None:
+        """Delete the Pods of a deleted pool. The garbage collector does not if the CRD is deleted too."""
+        warm = self._state.warm
+        pods = [pod for pod in warm.by_pool.get(uid, {}).values() if not pod.deleting]
+        if pods and (memory.generation or await self._is_deleted(pods[0])):
+            await self._delete(memory, (pod for pod in pods if not warm.is_held(pod.uid)))
+        elif not memory.creates:
+            del self._memories[uid]
+            self._templates.pop(uid, None)
+
+    async def _is_deleted(self, pod: PodFacts) -> bool:
+        """Return whether a Pod's pool, which the cache has never shown, really does not exist."""
+        try:
+            found = await self._state.api.get(pool_path(pod.namespace, pod.warm.pool_name if pod.warm else ""))
+        except ApiError as error:
+            if error.not_found:
+                return True
+            raise
+        return found is None or found["metadata"]["uid"] != pod.controller_uid
+
+
+def _for_room(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
+    """Take outdated Pods whose replacements find no room beside them. Stop if that has not helped."""
+    is_stuck = memory.problem is not None and memory.problem.reason in _NO_ROOM
+    if not is_stuck or inventory.starting or inventory.terminating or inventory.useless:
+        return []
+    if not inventory.outdated or memory.deleted_for_room >= max(2 * inventory.surge, inventory.wanted // 2):
+        return []
+    taken, inventory.outdated = inventory.outdated[: inventory.surge], inventory.outdated[inventory.surge :]
+    memory.deleted_for_room += len(taken)
+    memory.problem = None
+    return taken

@@ -1,0 +1,109 @@
+"""Sorts the Pods of a pool by state, and derives how many to create and which to delete."""
+
+from dataclasses import dataclass, field
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.warmpods import is_ready
+from sandberth.control.pools.memory import PoolMemory
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import admits
+from sandberth.kube.objects import moment
+from sandberth.kube.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.sandboxpool import SandboxPool
+from sandberth.kube.warmpod import slot_of
+
+_SURGE_DIVISOR = 10
+
+
+@dataclass(slots=True)
+class Inventory:
+    """The Pods of a pool that no Sandbox holds, oldest first."""
+
+    wanted: int
+    ready: list[PodFacts] = field(default_factory=list)
+    starting: list[PodFacts] = field(default_factory=list)
+    outdated: list[PodFacts] = field(default_factory=list)  # ready, but too old or of an earlier template
+    failed: list[PodFacts] = field(default_factory=list)  # ended, or not ready in time
+    useless: list[PodFacts] = field(default_factory=list)  # through no fault of the template
+    terminating: int = 0
+
+    @property
+    def surge(self) -> int:
+        """How many Pods are replaced at a time."""
+        return max(1, self.wanted // _SURGE_DIVISOR)
+
+    @property
+    def missing(self) -> int:
+        """How many Pods to create now."""
+        current = len(self.ready) + len(self.starting)
+        return max(0, self.wanted - current - max(0, len(self.outdated) - self.surge))
+
+    def take_surplus(self) -> list[PodFacts]:
+        """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
+        surplus: list[PodFacts] = []
+        lacking = max(0, self.wanted - len(self.ready))
+        for pods, kept in ((self.starting, lacking), (self.outdated, lacking), (self.ready, self.wanted)):
+            count = max(0, len(pods) - kept)
+            surplus += pods[:count]
+            del pods[:count]
+        return surplus
+
+
+def take_inventory(
+    state: State, pool: SandboxPool, memory: PoolMemory, digest: str | None, requirements: Requirements | None
+) -> Inventory:
+    """Sort the Pods of a pool. `digest` and `requirements` are the template's, or None if it is invalid."""
+    warm, now_s, max_age = state.warm, state.now_s(), pool.spec.max_age_seconds
+    pods = [pod for pod in warm.by_pool.get(pool.uid, {}).values() if pod.namespace == pool.metadata.namespace]
+    pods.sort(key=slot_of)
+    memory.born_s = {pod.uid: memory.born_s.get(pod.uid) or _born_s(state, pod) for pod in pods}
+    memory.last_slot = max(memory.last_slot, pool.status.last_slot, *map(slot_of, pods[-1:]))
+    inventory = Inventory(pool.spec.ready)
+    for pod in pods:
+        if warm.is_held(pod.uid):
+            continue
+        age, is_current = now_s - memory.born_s[pod.uid], pod.warm is not None and pod.warm.digest == digest
+        if pod.deleting:
+            inventory.terminating += _has_usable_node(state, pod, None)  # on a lost node it may stay forever
+        elif pod.uid in warm.discarded or not _has_usable_node(state, pod, requirements if is_current else None):
+            inventory.useless.append(pod)
+        elif is_ready(pod):
+            (inventory.ready if is_current and age < max_age else inventory.outdated).append(pod)
+        elif not is_current:
+            inventory.useless.append(pod)
+        elif pod.terminal or pod.ended or age > _deadline_seconds(state, pool, pod):
+            inventory.failed.append(pod)
+        else:
+            inventory.starting.append(pod)
+    return inventory
+
+
+def trouble_of(pod: PodFacts) -> str:
+    """Return what keeps a Pod from being ready, or "" if it is starting normally."""
+    if pod.reason or pod.unschedulable:
+        return pod.unschedulable or f"{pod.reason}: {pod.message}"
+    if pod.waiting_reason not in ORDINARY_WAITS:
+        return f"{pod.waiting_reason}: {pod.waiting_message}"
+    if pod.terminal or pod.ended:
+        ended = pod.ended or f"its program ended with exit code {pod.exit_code or 0} {pod.exit_message}".rstrip()
+        return f"{ended}; the template needs a command that keeps running, or start: OnClaim"
+    return ""
+
+
+def _born_s(state: State, pod: PodFacts) -> float:
+    """Estimate when a Pod was created that this process did not create. Its timestamp comes from another clock."""
+    created = moment(pod.created_at) if is_ready(pod) else None
+    return state.now_s() - (0.0 if created is None else max(0.0, state.wall_s() - created.timestamp()))
+
+
+def _has_usable_node(state: State, pod: PodFacts, requirements: Requirements | None) -> bool:
+    node = state.fleet.by_name(pod.node_name)
+    if node is None or pod.node_uid not in {"", node.facts.uid}:
+        return False
+    return node.unschedulable_reason is None if requirements is None else admits(node, requirements)
+
+
+def _deadline_seconds(state: State, pool: SandboxPool, pod: PodFacts) -> float:
+    if pod.unschedulable is not None:
+        return state.settings.unschedulable_after_seconds
+    return pool.spec.template.spec.lifetime.start_deadline_seconds

@@ -1,0 +1,161 @@
+"""Deletes warm Pods whose capacity or quota other Pods wait for, and keeps pools from taking it back."""
+
+import asyncio
+import logging
+import re
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import islice
+from math import inf
+from typing import Protocol
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.warmpods import is_ready
+from sandberth.control.pools.quota import quota_victims
+from sandberth.control.scheduling.requirements import Validator
+from sandberth.core.errors import SandberthError
+from sandberth.core.fit import Requirements
+from sandberth.core.preemption import Demand, Plan
+from sandberth.core.resources import ZERO
+from sandberth.kube.constraints import constraints_of
+from sandberth.kube.paths import pod_path
+from sandberth.kube.pods import PodFacts, PodSpecError
+from sandberth.kube.retries import pause_after
+from sandberth.kube.template import scheduler_fields, volume_claims
+
+LOG = logging.getLogger(__name__)
+_INTERVAL_SECONDS = 0.1
+_PAUSE_FACTOR = 19  # times the CPU time of a round, so planning takes at most a twentieth of the time
+_MOST_DEMANDS = 100  # of each kind in a round, the newest ones
+_SHORTAGE = re.compile("Insufficient |Too many pods|free ports")  # in kube-scheduler's message
+_BIND_SECONDS = 20.0  # kube-scheduler retries within 10 s; a Pod that takes longer lacks something else
+_IGNORE_SECONDS = 300.0
+_QUOTA_LAG_SECONDS = 0.5  # until a quota's usage reflects a delete
+_QUOTA_KEPT_SECONDS = 5.0
+
+
+class WaitingSandboxes(Protocol):
+    """The Sandboxes that warm Pods give way to."""
+
+    def without_node(self) -> list[Demand]:
+        """Return what the Sandboxes need that found no node, in order of arrival."""
+
+    def over_quota(self, namespace: str, since_s: float) -> Iterator[str]:
+        """Yield the API server's message for each waiting Sandbox that a quota has rejected since then."""
+
+    def capacity_freed(self) -> None:
+        """Try the Sandboxes without a node again."""
+
+
+@dataclass(slots=True)
+class _Unschedulable:
+    pod: PodFacts
+    demand: Demand | None = None  # None until the Pod was read
+    has_room_since_s: float = inf
+    ignored_until_s: float = 0.0
+
+
+class Preemption:
+    """Makes warm Pods give way. `kept` holds the UIDs of nodes whose free capacity others wait for."""
+
+    def __init__(self, state: State, sandboxes: WaitingSandboxes) -> None:
+        self.kept: set[str] = set()
+        self._state = state
+        self._sandboxes = sandboxes
+        self._unschedulable: dict[str, _Unschedulable] = {}  # by Pod UID
+        self._quota_freed_s: dict[str, float] = {}  # by namespace
+        self._victims: set[str] = set()  # UIDs, of the last round
+        self._deleted: set[str] = set()  # UIDs of victims that the cache still shows
+        state.streams.pods.subscribe(self._pod_changed)
+
+    def needs_quota(self, namespace: str) -> bool:
+        """Return whether quota was just freed for a Sandbox of this namespace."""
+        return self._state.now_s() - self._quota_freed_s.get(namespace, -inf) < _QUOTA_KEPT_SECONDS
+
+    def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+        if new is not None and not new.node_name and not new.deleting and _SHORTAGE.search(new.unschedulable or ""):
+            self._unschedulable.setdefault(new.uid, _Unschedulable(new))
+        elif old is not None:
+            self._unschedulable.pop(old.uid, None)
+
+    async def run(self) -> None:
+        """Plan and delete in rounds, until cancelled."""
+        failures, pause = 0, 0.0
+        while True:
+            await asyncio.sleep(max(_INTERVAL_SECONDS, pause))
+            try:
+                failures, pause = 0, await self._round()
+            except SandberthError as error:
+                LOG.info("Warm Pods cannot give way: %s; retrying.", error)
+                failures += 1
+                pause = pause_after(error, failures, self._state.rng)
+
+    async def _round(self) -> float:
+        """Delete the victims of one plan; return the pause before the next."""
+        state = self._state
+        if not state.warm.pools and not state.warm.pods:
+            return 0.0
+        due = (each for each in reversed(self._unschedulable.values()) if each.ignored_until_s <= state.now_s())
+        waiting = list(islice(due, _MOST_DEMANDS))
+        await asyncio.gather(*(self._read(each) for each in waiting if each.demand is None))
+        began_s = time.process_time()
+        self._deleted = {uid for uid in self._deleted if uid in state.warm.pods}
+        victims = self._victims = {*self._for_capacity(waiting), *self._for_quota()} - self._deleted
+        pause = _PAUSE_FACTOR * (time.process_time() - began_s)
+        for uid in victims:
+            state.warm.discard(uid)
+        await asyncio.gather(*map(self._delete, victims))
+        return pause
+
+    async def _delete(self, uid: str) -> None:
+        """Skip the grace period: nobody has used the Pod, and many programs ignore SIGTERM."""
+        async with self._state.api.deletes:
+            pod = self._state.warm.pods.get(uid)
+            if pod is not None and await self._state.api.delete_warm_pod(pod, at_once=True):
+                self._deleted.add(uid)
+                self._state.metrics.pools.preempted.inc()
+
+    def is_deleting(self, uid: str) -> bool:
+        """Return whether a warm Pod is a victim."""
+        return uid in self._victims or uid in self._deleted
+
+    async def _read(self, waiting: _Unschedulable) -> None:
+        """Read the constraints of a Pod, which the cache does not keep."""
+        pod = waiting.pod
+        spec = (await self._state.api.get(pod_path(pod.namespace, pod.name)) or {}).get("spec", {})
+        volumes = await Validator(self._state).volumes(pod.namespace, volume_claims(spec))
+        try:
+            requirements = Requirements(ZERO, pod.requests, constraints=constraints_of(spec, volumes=volumes))
+        except PodSpecError:
+            waiting.ignored_until_s = inf
+            return
+        depends_on_pods = any(not field.startswith("volumes") for field in scheduler_fields(spec))
+        waiting.demand = Demand(requirements, by_scheduler=True, on_every_node=depends_on_pods)
+
+    def _for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
+        state, now_s = self._state, self._state.now_s()
+        plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded)
+        for demand in self._sandboxes.without_node()[-_MOST_DEMANDS:]:
+            plan.add(demand)
+        for each in reversed(pods):
+            has_room = each.pod.uid in self._unschedulable and each.demand is not None and plan.add(each.demand)
+            each.has_room_since_s = min(each.has_room_since_s, now_s) if has_room else inf
+            if now_s - each.has_room_since_s > _BIND_SECONDS:
+                each.has_room_since_s, each.ignored_until_s = inf, now_s + _IGNORE_SECONDS
+        self.kept = plan.kept
+        return plan.victims
+
+    def _for_quota(self) -> Iterator[str]:
+        warm, now_s = self._state.warm, self._state.now_s()
+        self._quota_freed_s = {name: at_s for name, at_s in self._quota_freed_s.items() if self.needs_quota(name)}
+        for namespace, pools in warm.pools.items():
+            since_s = self._quota_freed_s.get(namespace, now_s - _QUOTA_KEPT_SECONDS) + _QUOTA_LAG_SECONDS
+            messages = list(islice(self._sandboxes.over_quota(namespace, since_s), _MOST_DEMANDS))
+            if not messages:
+                continue
+            pods = [pod for cached in pools.values() for pod in warm.by_pool.get(cached.pool.uid, {}).values()]
+            pods = [pod for pod in pods if not pod.terminal and not warm.is_held(pod.uid)]
+            for pod in quota_victims(messages, sorted(pods, key=is_ready)):
+                self._quota_freed_s[namespace] = now_s
+                yield pod.uid

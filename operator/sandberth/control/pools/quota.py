@@ -1,0 +1,63 @@
+"""Chooses the warm Pods that give way to Sandboxes which exceed a ResourceQuota.
+
+The amounts come from the API server's message, so the operator needs no permission to read quotas.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
+from sandberth.kube.pods import PodFacts
+
+_AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
+
+
+def quota_victims(messages: Iterable[str], pods: Sequence[PodFacts]) -> list[PodFacts]:
+    """Return the first Pods that free enough. A Sandbox that would not fit even without any of them is ignored."""
+    usages = [_usage(pod) for pod in pods]
+    available = sum(usages, Counter[str]())
+    requested, needed = Counter[str](), Counter[str]()
+    for message in messages:
+        wanted, free = _parse(message)
+        excess = Counter({name: requested[name] + amount - free[name] for name, amount in wanted.items()})
+        if excess <= available:
+            requested += wanted
+            needed |= excess
+    victims = []
+    for pod, usage in zip(pods, usages, strict=True):
+        if needed & usage:
+            victims.append(pod)
+            needed -= usage
+    return victims
+
+
+def _parse(message: str) -> tuple[Counter[str], Counter[str]]:
+    """Return the requested and the free amounts of the exceeded resources; none for a message of another form."""
+    found = _AMOUNTS.search(message)
+    if found is None:
+        return Counter(), Counter()
+    try:
+        wanted, used, free = map(_amounts, found.groups())
+    except QuantityError:
+        return Counter(), Counter()
+    free.subtract(used)
+    return wanted, free
+
+
+def _amounts(text: str) -> Counter[str]:
+    amounts = Counter[str]()
+    for entry in text.split(","):
+        name, _, quantity = entry.removeprefix("requests.").removeprefix("count/").partition("=")
+        amounts[name] = cpu_millicores(quantity) if name in {"cpu", "limits.cpu"} else whole_bytes(quantity)
+    return amounts
+
+
+def _usage(pod: PodFacts) -> Counter[str]:
+    requests, limits = pod.requests, pod.warm.limits if pod.warm else pod.requests
+    usage = Counter({"pods": 1, **dict(requests.extended)})
+    for prefix, amounts in (("", requests), ("limits.", limits)):
+        usage[f"{prefix}cpu"] = amounts.cpu_millicores
+        usage[f"{prefix}memory"] = amounts.memory_bytes
+        usage[f"{prefix}ephemeral-storage"] = amounts.ephemeral_storage_bytes
+    return usage

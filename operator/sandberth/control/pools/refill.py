@@ -1,0 +1,182 @@
+"""Creates the missing Pods of a pool, through the same placement as for Sandboxes but after them."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.pools.inventory import Inventory
+from sandberth.control.pools.memory import PoolMemory, Problem
+from sandberth.control.pools.preemption import Preemption
+from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
+from sandberth.control.scheduling.bindings import CreatePod
+from sandberth.control.scheduling.explanation import no_node_message
+from sandberth.core.constraints import ARCHITECTURE_LABEL, Rejection
+from sandberth.core.errors import SandberthError
+from sandberth.core.fit import Requirements
+from sandberth.core.fleet import Node
+from sandberth.core.placement import Decision, place
+from sandberth.kube import launcher
+from sandberth.kube.errors import ApiError
+from sandberth.kube.names import PlacedReason, PoolReason, RunAs
+from sandberth.kube.retries import pause_after
+from sandberth.kube.sandboxpool import SandboxPool
+from sandberth.kube.warmpod import build_warm_pod, slot_name
+
+MAX_STARTING_PER_NODE = 4  # more would slow down the kubelet's work on claims
+_CREATES_AT_ONCE = 8
+_LONGEST_YIELD_SECONDS = 1.0  # a steady stream of Sandboxes must not stop the refill
+_NO_NODE_RETRY_SECONDS = 1.0
+_LAUNCHER_CHECK_SECONDS = 30.0
+_GIVING_WAY = Problem(PoolReason.GIVING_WAY, "other Pods wait for the capacity or the quota")
+
+
+@dataclass(frozen=True, slots=True)
+class Template:
+    """What every Pod of a valid pool has in common."""
+
+    pool: SandboxPool
+    digest: str
+    requirements: Requirements
+
+
+class Refill:
+    """Places and creates warm Pods. What hinders it goes to `PoolMemory.problem`."""
+
+    def __init__(self, state: State, binder: Binder, preemption: Preemption) -> None:
+        self._state = state
+        self._binder = binder
+        self._preemption = preemption
+
+    async def fill(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
+        """Create some of the missing Pods, unless the pool must wait."""
+        pool = template.pool
+        if memory.creates or self._state.now_s() < memory.retry_at_s or (inventory.missing and self._yields(memory)):
+            return
+        memory.problem = None
+        if pool.spec.on_claim and (inventory.missing or inventory.starting):
+            await self._ensure_launcher(pool, memory)
+        if memory.problem is not None or not inventory.missing:
+            return
+        if self._preemption.needs_quota(pool.metadata.namespace):
+            self._wait(memory, _GIVING_WAY)
+            return
+        self._place(template, memory, inventory)
+        await self.send(pool.uid, memory)
+
+    async def send(self, uid: str, memory: PoolMemory) -> None:
+        """Send the open creates. Those without a response stay open."""
+        results = await asyncio.gather(*(self._send(uid, memory, create) for create in memory.creates))
+        memory.creates = [create for create in memory.creates if create.attempt is not None]
+        if (error := next(filter(None, results), None)) is None:
+            memory.rejections = 0
+        elif "violates PodSecurity" in str(error) and not memory.root_is_forbidden:
+            memory.root_is_forbidden = True
+        else:
+            self._back_off(memory, error)
+
+    async def _send(self, uid: str, memory: PoolMemory, create: Attempts) -> SandberthError | None:
+        try:
+            pod = await self._binder.send(uid, create)
+        except NameTaken:
+            return None  # the next slot is tried
+        except (Rejected, Unanswered) as failure:
+            return failure.error
+        memory.deleted_for_room = 0
+        if pod is not None:
+            memory.born_s[pod.uid] = self._state.now_s()
+        return None
+
+    def _yields(self, memory: PoolMemory) -> bool:
+        """Return whether to wait for the creates and claims of Sandboxes."""
+        now_s = self._state.now_s()
+        if not self._state.api.creates.asked_for:
+            memory.yields_since_s = None
+            return False
+        memory.yields_since_s = memory.yields_since_s or now_s
+        return now_s - memory.yields_since_s < _LONGEST_YIELD_SECONDS
+
+    def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
+        state, pool = self._state, template.pool
+        starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
+        unusable = self._unusable_nodes(pool, memory)
+        for _ in range(1 if memory.rejections else min(inventory.missing, _CREATES_AT_ONCE)):
+            slot = memory.last_slot + 1
+            while state.streams.pods.by_name(pool.metadata.namespace, slot_name(pool, slot)) is not None:
+                slot += 1
+            busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
+            decision = place(
+                state.fleet,
+                pool.attempt_id(slot),
+                template.requirements,
+                excluded=frozenset(unusable | busy | self._preemption.kept),
+                parameters=state.flags.parameters,
+                rng=state.rng,
+                now_s=state.now_s(),
+            )
+            if decision.chosen is None:
+                if not busy and not memory.creates:
+                    self._wait(memory, self._no_node(template, decision))
+                return
+            memory.last_slot = slot
+            starting[decision.chosen.node.facts.uid] += 1
+            memory.creates.append(self._create(template, memory, decision.chosen.node))
+
+    def _unusable_nodes(self, pool: SandboxPool, memory: PoolMemory) -> set[str]:
+        now_s, nodes = self._state.now_s(), self._state.fleet.nodes if pool.spec.on_claim else {}
+        memory.avoided = {uid: until_s for uid, until_s in memory.avoided.items() if until_s > now_s}
+        return memory.avoided.keys() | {
+            uid
+            for uid, node in nodes.items()
+            if node.facts.labels.get(ARCHITECTURE_LABEL) not in launcher.ARCHITECTURES
+        }
+
+    def _create(self, template: Template, memory: PoolMemory, node: Node) -> Attempts:
+        state, pool, slot = self._state, template.pool, memory.last_slot
+        run_as = RunAs(pool.spec.template.spec.run_as or state.settings.run_as)
+        body = build_warm_pod(
+            pool,
+            slot,
+            template.requirements,
+            digest=template.digest,
+            node=node.facts,
+            overcommit_percent=node.overcommit_percent(state.flags.best_of_k_max_overcommit),
+            run_as=RunAs.NON_ROOT if memory.root_is_forbidden and run_as is RunAs.ROOT else run_as,
+        )
+        return Attempts(
+            state.now_s(), Attempt(slot, pool.attempt_id(slot), node.facts.name, CreatePod(state.api, body))
+        )
+
+    def _no_node(self, template: Template, decision: Decision) -> Problem:
+        if self._preemption.kept:
+            return _GIVING_WAY
+        message = no_node_message(decision, len(self._state.fleet.nodes), template.requirements)
+        if template.pool.spec.on_claim and Rejection.EXCLUDED in decision.rejected:
+            message += f"; start: OnClaim needs a node with {' or '.join(launcher.ARCHITECTURES)}"
+        return Problem(PlacedReason.NO_ELIGIBLE_NODE, message)
+
+    async def _ensure_launcher(self, pool: SandboxPool, memory: PoolMemory) -> None:
+        if self._state.now_s() - memory.launcher_checked_s < _LAUNCHER_CHECK_SECONDS:
+            return
+        try:
+            await self._state.api.ensure_configmap(launcher.configmap(pool.metadata.namespace))
+        except OSError as error:
+            message = f"spec.start: OnClaim needs the launcher, which this build of Sandberth lacks: {error}"
+            self._wait(memory, Problem(PoolReason.INVALID_TEMPLATE, message))
+        except ApiError as error:
+            if not error.already_exists:
+                self._back_off(memory, error)
+        else:
+            memory.launcher_checked_s = self._state.now_s()
+
+    def _wait(self, memory: PoolMemory, problem: Problem) -> None:
+        memory.problem, memory.retry_at_s = problem, self._state.now_s() + _NO_NODE_RETRY_SECONDS
+
+    def _back_off(self, memory: PoolMemory, error: SandberthError) -> None:
+        memory.rejections += 1
+        memory.retry_at_s = self._state.now_s() + pause_after(error, memory.rejections, self._state.rng)
+        if isinstance(error, ApiError) and error.is_definite_refusal:
+            memory.problem = Problem(rejection_reason(error), error.message)
+        else:
+            memory.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))

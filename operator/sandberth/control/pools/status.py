@@ -1,0 +1,75 @@
+"""Builds and writes the status of a pool, at most once a second."""
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.warmpods import CachedPool
+from sandberth.control.pools.inventory import Inventory, trouble_of
+from sandberth.control.pools.memory import PoolMemory, Problem
+from sandberth.kube import names
+from sandberth.kube.names import PoolReason
+from sandberth.kube.objects import next_condition, utc
+from sandberth.kube.sandboxpool import PoolStatus, SandboxPool, UnreadablePool
+
+WRITE_INTERVAL_SECONDS = 1.0
+_MESSAGE_LIMIT = 1024
+
+
+async def write_status(
+    state: State,
+    pool: SandboxPool | UnreadablePool,
+    memory: PoolMemory,
+    inventory: Inventory,
+    cached: CachedPool | None,
+) -> float | None:
+    """Write the status if it differs. Return the seconds to wait if it is too early for that."""
+    hits, misses = (cached.hits, cached.misses) if cached else (0, 0)
+    old, generation = pool.status, pool.metadata.generation
+    reason, message = _summary(memory, inventory)
+    condition = next_condition(
+        next(iter(old.conditions), None),
+        "Ready",
+        reason == PoolReason.FULL,
+        reason,
+        utc(state.wall_s()),
+        message=message[:_MESSAGE_LIMIT],
+        generation=generation,
+    )
+    new = PoolStatus(
+        ready=len(inventory.ready) + len(inventory.outdated),
+        starting=len(inventory.starting),
+        outdated=len(inventory.outdated),
+        used=len(state.warm.used.get((pool.metadata.namespace, pool.name), ())),
+        hits=old.hits + hits,
+        misses=old.misses + misses,
+        last_miss=cached.last_miss if cached and misses else old.last_miss,
+        last_slot=max(memory.last_slot, old.last_slot),
+        selector=f"{names.POOL_LABEL}={pool.name},{names.WARM_LABEL}",
+        observed_generation=generation,
+        conditions=(condition,),
+    ).to_api()
+    if new == old.to_api():
+        return None
+    left = memory.status_written_s + WRITE_INTERVAL_SECONDS - state.now_s()
+    if left > 0:
+        return left
+    memory.status_written_s = state.now_s()
+    state.streams.observe_pool(await state.api.patch_pool_status(pool, new))
+    if cached is not None:
+        cached.hits -= hits
+        cached.misses -= misses
+    return None
+
+
+def _summary(memory: PoolMemory, inventory: Inventory) -> Problem:
+    is_full = len(inventory.ready) >= inventory.wanted
+    if memory.problem is not None and memory.problem.reason == PoolReason.INVALID_TEMPLATE:
+        return memory.problem
+    if is_full:
+        return Problem(PoolReason.FULL, "")
+    troubles = (f"Pod {pod.name}: {trouble}" for pod in inventory.starting if (trouble := trouble_of(pod)))
+    if failure := next(troubles, memory.pod_failure):
+        return Problem(PoolReason.PODS_FAILING, failure)
+    if memory.problem is not None:
+        return memory.problem
+    if inventory.outdated:
+        return Problem(PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced")
+    return Problem(PoolReason.FILLING, "")

@@ -1,0 +1,168 @@
+"""Gives a Sandbox a warm Pod, in writes that are safe to interrupt and to repeat.
+
+1. The status names the Pod. The write needs the Sandbox's current version, so of two leaders only one decides.
+2. A patch hands the Pod over. It needs the Pod's current version, so only one Sandbox gets it.
+3. With `start: OnClaim` a second patch follows, because a kubelet sometimes misses the first.
+
+A cold start of a Sandbox that matches a pool is recorded in the status first, or another leader could claim as well.
+"""
+
+import logging
+from dataclasses import dataclass
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.queue.workqueue import WorkQueue
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.work import Work
+from sandberth.control.scheduling.explanation import decision_record, placed_message
+from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod
+from sandberth.control.telemetry.logfilter import EVERY_ONE
+from sandberth.core.errors import SandberthError
+from sandberth.core.fit import Requirements
+from sandberth.kube.errors import ApiError
+from sandberth.kube.launcher import ProgramError
+from sandberth.kube.names import MissReason, PlacedReason
+from sandberth.kube.pods import PodFacts, convert_pod
+from sandberth.kube.sandbox import Decision
+from sandberth.kube.warmpod import claim_patch, resync_patch
+
+LOG = logging.getLogger(__name__)
+_RESYNC_AFTER_SECONDS = 0.3
+
+
+@dataclass(frozen=True, slots=True)
+class Claims:
+    """Starts and completes claims. All methods raise ApiError and Unreachable."""
+
+    _state: State
+    _reader: Reader
+    _writer: StatusWriter
+    _queue: WorkQueue[str]
+
+    async def start(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> bool:
+        """Claim a warm Pod. Return False if the Sandbox may start cold now, True if it was queued for its next step."""
+        memory, placement = work.memory, work.status.placement or Decision()
+        if (placement.cold_attempt or 0) > placement.attempt:
+            return False
+        if memory.claim is not None and memory.claim[0] == work.seen.resource_version:
+            await self._name_in_status(work, memory.claim[1], requirements)  # the first write may still arrive
+            return True
+        memory.claim = None
+        self._state.warm.release(work.uid)
+        found = find_warm_pod(self._state, work.sandbox, requirements, excluded)
+        if found is None:
+            return False
+        if isinstance(found, Hit):
+            if not memory.claim_rejection:
+                await self._name_in_status(work, found, requirements)
+                return True
+            found = Miss(found.cached, MissReason.CLAIM_REJECTED, memory.claim_rejection)
+        self._count_miss(work, found)
+        if found.reason in {MissReason.DIFFERENT, MissReason.UNSUPPORTED}:
+            return False
+        placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
+        await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
+        self._queue.add(work.uid)
+        return True
+
+    async def _name_in_status(self, work: Work, hit: Hit, requirements: Requirements) -> None:
+        state, sandbox, number, pool = self._state, work.sandbox, work.next_attempt, hit.cached.pool.name
+        state.warm.hold(work.uid, hit.pod.uid)
+        work.memory.claim = work.seen.resource_version, hit
+        parameters = state.flags.parameters
+        record = decision_record(hit.decision, number, parameters, work.now)
+        record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
+        message = f"warm start from pool {pool}; {placed_message(hit.decision, parameters, requirements, ())}"
+        status = statuses.pod_status(
+            work.status,
+            hit.pod,
+            attempt=number,
+            generation=sandbox.generation,
+            now=work.now,
+            node_ready=True,
+            taken_by=None,
+            placed_message=message,
+            record=record,
+        )
+        await self._writer.write(work, status.model_copy(update={"started_at": work.now}))
+        LOG.info(
+            "Sandbox %s/%s: attempt %d claims Pod %s.",
+            sandbox.namespace,
+            sandbox.name,
+            number,
+            hit.pod.name,
+            extra=EVERY_ONE,
+        )
+        state.metrics.decided(parameters.view, hit.decision)
+        state.decisions.add(sandbox.namespace, sandbox.name, record, message)
+        if not work.memory.has_run:
+            state.metrics.started(state.now_s() - work.memory.first_seen_s, warm=True)
+        self._queue.add(work.uid)
+
+    def _count_miss(self, work: Work, miss: Miss) -> None:
+        if work.memory.miss is None or work.memory.miss[0] != work.next_attempt:
+            self._state.metrics.pools.misses.labels(miss.reason).inc()
+            miss.cached.misses += 1
+            miss.cached.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
+            self._state.warm.changed(miss.cached.pool.uid)
+        work.memory.miss = work.next_attempt, miss.message
+
+    async def complete(self, work: Work) -> bool:
+        """Take over the Pod that the status names. Return False if it names none, or that Pod is lost."""
+        if not work.seen.claimed_pod:
+            return False
+        work.memory.claim = work.memory.requirements = None
+        pod = self._state.streams.pods.get(work.seen.claimed_pod) or await self._reader.claimed_pod(work)
+        if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
+            return False  # the program may have run, so `recovery` decides
+        if pod.owner_uid == work.uid:
+            self._queue.add(work.uid)
+        elif pod.warm is None:
+            await self._give_up(work, f"another Sandbox claimed the warm Pod {pod.name} first")
+        elif pod.deleting or pod.terminal:
+            await self._give_up(work, f"the warm Pod {pod.name} ended before it was claimed")
+        else:
+            await self._hand_over(work, pod)
+        return True
+
+    async def _hand_over(self, work: Work, pod: PodFacts) -> None:
+        state = self._state
+        try:
+            claimed = convert_pod(await state.api.patch_pod(pod, claim_patch(work.sandbox, work.stored_attempt, pod)))
+        except (ApiError, ProgramError) as error:
+            # Once this version of the Pod is deleted, no patch of another leader can succeed either.
+            if _is_final(error) and await state.api.delete_warm_pod(pod):
+                work.memory.claim_rejection = f"the claim of Pod {pod.name} was rejected: {error}"
+                await self._give_up(work, work.memory.claim_rejection)
+                return
+            await self._reader.claimed_pod(work)
+            raise
+        work.memory.claimed_s = state.now_s()
+        state.metrics.pools.hits.inc()
+        if pod.warm is not None and (cached := state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)):
+            cached.hits += 1
+            state.warm.changed(cached.pool.uid)
+        state.streams.pods.observe(claimed, in_stream=False)
+
+    async def _give_up(self, work: Work, message: str) -> None:
+        """End an attempt whose program never started. Another one follows, whatever `recovery` says."""
+        await self._writer.write_attempt_ended(work, work.stored_attempt, PlacedReason.POD_LOST, message, has_run=False)
+
+    async def resync(self, work: Work, pod: PodFacts) -> None:
+        """Change a claimed Pod once more, so that a kubelet which missed the claim does not wait for its next sync."""
+        if pod.claimed is None or not pod.claimed.needs_resync or pod.terminal or pod.deleting:
+            return
+        if work.memory.claimed_s is None:
+            work.memory.claimed_s = work.now_s
+        left = work.memory.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()
+        if left > 0:
+            self._queue.add_after(work.uid, left)
+            return
+        changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
+        self._state.streams.pods.observe(changed, in_stream=False)
+
+
+def _is_final(error: SandberthError) -> bool:
+    return not isinstance(error, ApiError) or error.is_definite_refusal

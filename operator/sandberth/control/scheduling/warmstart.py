@@ -1,0 +1,113 @@
+"""Chooses a warm Pod for a Sandbox, or says why there is none. Nothing here writes or holds a Pod."""
+
+from dataclasses import dataclass
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.warmpods import CachedPool
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import Decision, admits, choose_among
+from sandberth.kube.launcher import ProgramError
+from sandberth.kube.matching import Shape, main_container_path, shape_of, unsupported_field
+from sandberth.kube.names import MissReason
+from sandberth.kube.pods import PodFacts, PodSpecError
+from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.warmpod import program_of, slot_of
+
+_NAMED_FIELDS = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Hit:
+    """The oldest matching Pod on the node that Best-of-K chose."""
+
+    cached: CachedPool
+    pod: PodFacts
+    decision: Decision
+
+
+@dataclass(frozen=True, slots=True)
+class Miss:
+    """Why a pool has no Pod for a Sandbox. `distance` orders the pools, so that the most similar one is named."""
+
+    cached: CachedPool
+    reason: MissReason
+    detail: str
+    distance: int = 0
+
+    @property
+    def message(self) -> str:
+        """The text for the condition Placed."""
+        return f"cold start, not from pool {self.cached.pool.name}: {self.detail}"
+
+
+def find_warm_pod(
+    state: State, sandbox: Sandbox, requirements: Requirements, excluded: frozenset[str] = frozenset()
+) -> Hit | Miss | None:
+    """Return a Pod of the first pool that has one. None if no pool selects this valid Sandbox."""
+    misses = []
+    for cached in state.warm.pools.get(sandbox.namespace, {}).values():
+        if cached.pool.spec.selector.selects(sandbox.labels):
+            found = _find_in(state, cached, sandbox, requirements, excluded)
+            if isinstance(found, Hit):
+                return found
+            misses.append(found)
+    return min(misses, key=lambda miss: miss.distance, default=None)
+
+
+def template_shape(state: State, cached: CachedPool) -> Shape | None:
+    """Return the shape of a pool's template, or None if no Pod can be built from it."""
+    pool = cached.pool
+    if cached.shape is None or cached.shape[0] != pool.metadata.generation:
+        cached.shape = pool.metadata.generation, _shape(state, pool.sandbox, cached)
+    return cached.shape[1]
+
+
+def _shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape | None:
+    try:
+        return shape_of(sandbox, cached.pool.spec, state.settings.run_as)
+    except (PodSpecError, TypeError, RecursionError):  # the last two: nested too deeply, or a number too large
+        return None
+
+
+def _find_in(
+    state: State, cached: CachedPool, sandbox: Sandbox, requirements: Requirements, excluded: frozenset[str]
+) -> Hit | Miss:
+    shape, template = _shape(state, sandbox, cached), template_shape(state, cached)
+    if shape is None or template is None:
+        return Miss(cached, MissReason.UNSUPPORTED, "the pod template is invalid", distance=1000)
+    ready = state.warm.ready(cached.pool, shape.digest)
+    if not ready and shape.digest != template.digest and not _has_pod(state, cached, shape):
+        fields = shape.differences(template)
+        detail = f"it differs from the template in {', '.join(fields[:_NAMED_FIELDS])}"
+        return Miss(cached, MissReason.DIFFERENT, detail, distance=1 + len(fields) + 10 * ("spec.image" in fields))
+    if (unsupported := _unsupported(sandbox, cached)) is not None:
+        return Miss(cached, MissReason.UNSUPPORTED, unsupported, distance=1)
+    preferred = requirements.preferred_node
+    decision = choose_among(
+        state.fleet,
+        ready if preferred is None else ready.keys() & {preferred},
+        requirements,
+        usable=lambda node: node.facts.uid not in excluded and admits(node, requirements),
+        parameters=state.flags.parameters,
+        rng=state.rng,
+        now_s=state.now_s(),
+    )
+    if decision.chosen is None:
+        where = "" if preferred is None else " on spec.placement.preferredNode"
+        return Miss(cached, MissReason.NO_READY_POD, f"no Pod was ready{where}")
+    return Hit(cached, min(ready[decision.chosen.node.facts.name].values(), key=slot_of), decision)
+
+
+def _has_pod(state: State, cached: CachedPool, shape: Shape) -> bool:
+    """Return whether a Pod of an earlier template has this shape. Another leader may see it as ready."""
+    pods = state.warm.by_pool.get(cached.pool.uid, {}).values()
+    return any(pod.warm is not None and pod.warm.digest == shape.digest for pod in pods)
+
+
+def _unsupported(sandbox: Sandbox, cached: CachedPool) -> str | None:
+    if cached.pool.spec.on_claim:
+        try:
+            program_of(sandbox)
+        except ProgramError as error:
+            return f"{main_container_path(sandbox)}.{error}"
+    return unsupported_field(sandbox, cached.pool.spec)

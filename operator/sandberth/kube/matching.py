@@ -1,0 +1,125 @@
+"""Decides whether a Sandbox can use the Pods of a pool, and names the field if it cannot.
+
+Both are reduced to a shape: everything that reaches the Pod and cannot be changed in a running one. A warm Pod carries
+the digest of its shape, so it still matches after the template has changed.
+"""
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import orjson
+
+from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
+from sandberth.kube import launcher
+from sandberth.kube.building import base_pod_spec, pod_metadata
+from sandberth.kube.names import RunAs
+from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.sandboxpool import PoolSpec
+
+_MAPS = frozenset({"labels", "annotations", "nodeSelector", "extended"})
+_BEFORE_THE_PROGRAM = ("startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
+
+
+@dataclass(frozen=True, slots=True)
+class Shape:
+    """The fields that a Sandbox and a warm Pod must have in common."""
+
+    fields: Mapping[str, Any]
+    digest: str
+
+    def differences(self, other: "Shape") -> list[str]:
+        """Return the paths of the fields that differ."""
+        return list(_differences(self.fields, other.fields, ""))
+
+
+def shape_of(sandbox: Sandbox, pool: PoolSpec, default_user: RunAs) -> Shape:
+    """Return the shape of a valid Sandbox under the rules of a pool."""
+    spec = sandbox.spec.model_dump(
+        by_alias=True,
+        exclude_none=True,
+        exclude={"lifetime": True, "recovery": True, "pod_template": True, "placement": {"preferred_node"}},
+    )
+    if sandbox.spec.pod_template is None:
+        spec.setdefault("runAs", default_user)
+        if pool.on_claim:
+            spec = launcher.without_program(spec)
+    else:
+        pod = base_pod_spec(sandbox.spec)
+        del spec["placement"]["nodeSelector"]  # it is part of the pod spec now
+        if pool.on_claim:
+            pod["containers"] = [launcher.without_program(pod["containers"][0]), *pod["containers"][1:]]
+        spec["podTemplate"] = {"spec": pod}
+    metadata = {
+        part: {key: value for key, value in entries.items() if not pool.is_free(key)}
+        for part, entries in pod_metadata(sandbox).items()
+    }
+    fields = {"spec": _normalized(spec), "metadata": metadata, "start": pool.start}
+    return Shape(fields, hashlib.sha256(orjson.dumps(fields, option=orjson.OPT_SORT_KEYS)).hexdigest()[:32])
+
+
+def unsupported_field(sandbox: Sandbox, pool: PoolSpec) -> str | None:
+    """Describe a field of a valid Sandbox that would act differently in a warm Pod."""
+    pod = base_pod_spec(sandbox.spec)
+    if pod.get("activeDeadlineSeconds") is not None:
+        return "spec.podTemplate.spec.activeDeadlineSeconds would count the time in the pool; use spec.lifetime"
+    for path in _values_of(pod, "fieldPath"):
+        if str(path).startswith("metadata.") and path != "metadata.namespace":
+            return f"the fieldRef to {path} would be read before the claim"
+    if not pool.on_claim:
+        return None
+    main = pod["containers"][0]
+    for field in _BEFORE_THE_PROGRAM:
+        if main.get(field):
+            return f"{main_container_path(sandbox)}.{field} would run before the program; use start: AtOnce"
+    if any(_values_of(main, "subPathExpr")):
+        return f"subPathExpr in {main_container_path(sandbox)} would not see the variables; use start: AtOnce"
+    return None
+
+
+def main_container_path(sandbox: Sandbox) -> str:
+    """Return the path of the fields command, args and env."""
+    return "spec" if sandbox.spec.pod_template is None else "spec.podTemplate.spec.containers[0]"
+
+
+def _normalized(value: Any, key: str = "", *, in_resources: bool = False) -> Any:
+    """Return one spelling for equal values: no null, no empty list, and quantities as numbers."""
+    if isinstance(value, Mapping):
+        return {
+            name: _normalized(item, name, in_resources=in_resources or name == "resources")
+            for name, item in value.items()
+            if item not in (None, [], ()) and (name, item) != ("resources", {})
+        }
+    if isinstance(value, list | tuple):
+        return [_normalized(item) for item in value]
+    if not in_resources:
+        return value
+    try:
+        return str(cpu_millicores(str(value)) if key == "cpu" else whole_bytes(str(value)))
+    except QuantityError:
+        return value
+
+
+def _differences(one: Any, other: Any, path: str) -> Iterator[str]:
+    if one == other:
+        return
+    if isinstance(one, Mapping) and isinstance(other, Mapping):
+        is_map = path.rpartition(".")[2] in _MAPS
+        for key in {**one, **other}:
+            yield from _differences(one.get(key), other.get(key), f"{path}[{key}]" if is_map else f"{path}.{key}")
+    elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other) and isinstance(one[0], Mapping):
+        for index, (item, other_item) in enumerate(zip(one, other, strict=True)):
+            yield from _differences(item, other_item, f"{path}[{index}]")
+    else:
+        yield path.removeprefix(".")
+
+
+def _values_of(value: Any, key: str) -> Iterator[Any]:
+    if isinstance(value, Mapping):
+        if key in value:
+            yield value[key]
+        value = list(value.values())
+    if isinstance(value, list):
+        for item in value:
+            yield from _values_of(item, key)

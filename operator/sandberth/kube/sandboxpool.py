@@ -1,0 +1,125 @@
+"""Models of stored SandboxPools. `crds/sandboxpools.sandberth.dev.yaml` is the same schema."""
+
+import re
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Any, Literal
+
+from pydantic import Field, ValidationError
+
+from sandberth.core.constraints import Requirement
+from sandberth.kube.objects import ApiModel, ApiObject, Condition, describe
+from sandberth.kube.sandbox import Sandbox, SandboxSpec, TemplateMetadata
+
+_UNIT_SECONDS = {"h": 3600, "m": 60, "s": 1}
+# Deployment tools add these keys to each object. Nothing isolates Pods by them.
+_TOOL_PREFIXES = (
+    "kubectl.kubernetes.io/",
+    "applyset.kubernetes.io/",
+    "helm.sh/",
+    "meta.helm.sh/",
+    "argocd.argoproj.io/",
+)
+_TOOL_KEYS = frozenset({"app.kubernetes.io/managed-by", "kubernetes.io/change-cause"})
+
+
+class Expression(ApiModel):
+    """One requirement of a label selector."""
+
+    key: str
+    operator: Literal["In", "NotIn", "Exists", "DoesNotExist"]
+    values: tuple[str, ...] = ()
+
+
+class Selector(ApiModel):
+    """A label selector. The empty one selects everything."""
+
+    match_labels: dict[str, str] = Field(default_factory=dict)
+    match_expressions: tuple[Expression, ...] = ()
+
+    def selects(self, labels: Mapping[str, str]) -> bool:
+        """Return whether the labels meet every requirement."""
+        return self.match_labels.items() <= labels.items() and all(
+            Requirement(each.key, each.operator, each.values).holds(labels) for each in self.match_expressions
+        )
+
+
+class SandboxTemplate(ApiModel):
+    """The Sandbox that the Pods of a pool are made for."""
+
+    metadata: TemplateMetadata = TemplateMetadata()
+    spec: SandboxSpec
+
+
+class PoolSpec(ApiModel):
+    """How many Pods a pool keeps ready, and for which Sandboxes."""
+
+    ready: int = Field(1, ge=0, le=10_000)
+    start: Literal["AtOnce", "OnClaim"] = "AtOnce"
+    template: SandboxTemplate
+    free_keys: tuple[str, ...] = ()
+    selector: Selector = Selector()
+    max_age: str = Field("1h", pattern=r"^([0-9]{1,6}[hms])+$")
+
+    @property
+    def on_claim(self) -> bool:
+        """Whether the container waits for the program of a Sandbox."""
+        return self.start == "OnClaim"
+
+    @property
+    def max_age_seconds(self) -> int:
+        """The age at which a Pod is replaced."""
+        return sum(int(count) * _UNIT_SECONDS[unit] for count, unit in re.findall(r"([0-9]+)(.)", self.max_age))
+
+    def is_free(self, key: str) -> bool:
+        """Return whether a Sandbox may set this label or annotation as it likes."""
+        return key in self.free_keys or key in _TOOL_KEYS or key.startswith(_TOOL_PREFIXES)
+
+
+class PoolStatus(ApiModel):
+    """The status that the operator writes."""
+
+    ready: int = 0
+    starting: int = 0
+    outdated: int = 0
+    used: int = 0
+    hits: int = 0
+    misses: int = 0
+    last_miss: str | None = None
+    last_slot: int = 0
+    selector: str | None = None
+    observed_generation: int | None = None
+    conditions: tuple[Condition, ...] = ()
+
+
+class UnreadablePool(ApiObject):
+    """A SandboxPool with a spec that only another schema accepts."""
+
+    problem: str
+    status: PoolStatus = PoolStatus()
+
+
+class SandboxPool(ApiObject):
+    """One SandboxPool: metadata, spec and status."""
+
+    spec: PoolSpec
+    status: PoolStatus = PoolStatus()
+
+    @cached_property
+    def sandbox(self) -> Sandbox:
+        """The template as a Sandbox with the pool's name, UID and generation."""
+        given = self.spec.template.metadata
+        metadata = self.metadata.model_copy(update={"labels": given.labels, "annotations": given.annotations})
+        return Sandbox(metadata=metadata, spec=self.spec.template.spec)
+
+
+def read_pool(body: Mapping[str, Any]) -> SandboxPool | UnreadablePool:
+    """Return the model of a stored pool. An invalid status is dropped, because the operator rewrites it."""
+    try:
+        status = PoolStatus.model_validate(body.get("status") or {})
+    except ValidationError:
+        status = PoolStatus()
+    try:
+        return SandboxPool.from_object({**body, "status": status})
+    except ValidationError as error:
+        return UnreadablePool.from_object({"metadata": body["metadata"], "problem": describe(error), "status": status})

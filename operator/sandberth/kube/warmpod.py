@@ -1,0 +1,93 @@
+"""Builds the Pod of a pool, and the patches that hand it to a Sandbox."""
+
+from typing import Any
+
+from sandberth.core.constraints import ARCHITECTURE_LABEL
+from sandberth.core.fit import Requirements
+from sandberth.core.node import NodeFacts
+from sandberth.kube import launcher, names
+from sandberth.kube.building import base_pod_spec, build_pod, controlled_by, pod_metadata
+from sandberth.kube.names import RunAs
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.sandboxpool import SandboxPool
+
+_SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
+_NAME_PREFIX_LENGTH = 45  # the whole name must fit into a host name
+
+
+def slot_name(pool: SandboxPool, slot: int) -> str:
+    """Return the name of a pool's n-th Pod. It is fixed, so a repeated create cannot make a second one."""
+    return f"{pool.name[:_NAME_PREFIX_LENGTH].rstrip('.-')}-{pool.uid[:5]}-{slot}"
+
+
+def slot_of(pod: PodFacts) -> int:
+    """Return the number in the name of a pool's Pod, or 0."""
+    text = pod.name.rpartition("-")[2]
+    return int(text) if text.isdecimal() and len(text) < 12 else 0
+
+
+def build_warm_pod(
+    pool: SandboxPool,
+    slot: int,
+    requirements: Requirements,
+    *,
+    digest: str,
+    node: NodeFacts,
+    overcommit_percent: int,
+    run_as: RunAs,
+) -> dict[str, Any]:
+    """Return the Pod that the template would get as a Sandbox, without what a claim adds."""
+    pod = build_pod(
+        pool.sandbox,
+        slot,
+        requirements,
+        node_name=node.name,
+        node_uid=node.uid,
+        overcommit_percent=overcommit_percent,
+        run_as=run_as,
+    )
+    metadata = pod["metadata"]
+    for part, entries in pod_metadata(pool.sandbox).items():
+        for key in filter(pool.spec.is_free, entries):
+            del metadata[part][key]
+    metadata["name"] = slot_name(pool, slot)
+    metadata["ownerReferences"] = [controlled_by(names.SANDBOXPOOL_KIND, pool)]
+    metadata["labels"] |= {names.POOL_LABEL: pool.name, names.WARM_LABEL: digest}
+    metadata["annotations"][_SAFE_TO_EVICT] = "true"
+    if pool.spec.on_claim:
+        metadata["annotations"][names.PROGRAM_ANNOTATION] = ""
+        pod["spec"] = launcher.waiting_pod_spec(pod["spec"], node.labels[ARCHITECTURE_LABEL])
+    return pod
+
+
+def program_of(sandbox: Sandbox) -> str:
+    """Return a Sandbox's command and variables for the launcher. Raises launcher.ProgramError."""
+    return launcher.encode_program(base_pod_spec(sandbox.spec)["containers"][0])
+
+
+def claim_patch(sandbox: Sandbox, attempt: int, pod: PodFacts) -> dict[str, Any]:
+    """Return the merge patch that hands this version of a warm Pod to a Sandbox. Raises launcher.ProgramError."""
+    given = pod_metadata(sandbox)
+    annotations = {
+        _SAFE_TO_EVICT: None,
+        **given["annotations"],
+        names.CLAIMED_ANNOTATION: pod.uid,
+        names.GENERATION_ANNOTATION: str(sandbox.generation),
+    }
+    if pod.warm is not None and pod.warm.on_claim:
+        annotations |= {names.PROGRAM_ANNOTATION: program_of(sandbox), names.RESYNC_ANNOTATION: "due"}
+    return {
+        "metadata": {
+            "uid": pod.uid,
+            "resourceVersion": str(pod.resource_version),
+            "ownerReferences": [controlled_by(names.SANDBOX_KIND, sandbox)],
+            "labels": {**given["labels"], names.ATTEMPT_LABEL: sandbox.attempt_id(attempt), names.WARM_LABEL: None},
+            "annotations": annotations,
+        }
+    }
+
+
+def resync_patch(pod: PodFacts) -> dict[str, Any]:
+    """Return a merge patch that makes the kubelet sync a claimed Pod again."""
+    return {"metadata": {"uid": pod.uid, "annotations": {names.RESYNC_ANNOTATION: None}}}
