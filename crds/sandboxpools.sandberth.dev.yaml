@@ -49,14 +49,14 @@ spec:
             description: The observed state of the pool; written by the operator alone.
             type: object
             properties:
-              ready: {description: Pods that can be claimed., type: integer, format: int32}
-              starting: {description: Pods that are not ready yet., type: integer, format: int32}
-              outdated: {description: Ready Pods that are being replaced., type: integer, format: int32}
-              used: {description: Claimed Pods that still run., type: integer, format: int32}
-              hits: {description: Sandboxes that got a Pod of this pool. A crash of the operator can lose a few., type: integer, format: int64}
-              misses: {description: Sandboxes that started cold and were most similar to this pool., type: integer, format: int64}
+              ready: {description: Pods that can be claimed., type: integer, format: int32, default: 0}
+              starting: {description: Pods that are not ready yet., type: integer, format: int32, default: 0}
+              outdated: {description: Ready Pods that are being replaced., type: integer, format: int32, default: 0}
+              used: {description: Claimed Pods that still run., type: integer, format: int32, default: 0}
+              hits: {description: Sandboxes that got a Pod of this pool. A crash of the operator can lose a few., type: integer, format: int64, default: 0}
+              misses: {description: Sandboxes that started cold and were most similar to this pool., type: integer, format: int64, default: 0}
               lastMiss: {description: The last of these Sandboxes and its reason., type: string, maxLength: 1024}
-              lastSlot: {description: The number in the name of the newest Pod., type: integer, format: int64, minimum: 0}
+              lastSlot: {description: The number in the name of the newest Pod., type: integer, format: int64, minimum: 0, default: 0}
               selector: {description: Label selector of the unclaimed Pods., type: string, maxLength: 256}
               observedGeneration: {description: Version of the spec that this status belongs to., type: integer, format: int64, minimum: 0}
               conditions:

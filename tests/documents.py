@@ -17,7 +17,7 @@ NUMBER = re.compile(r"(?:\d+(?:\.\d+)?(?:e[-+]\d+)?(?:[KMGT]i|ms|[dhms%](?![a-z]
 BAR = re.compile("#{2,}")  # of a histogram
 ANY_LINES = "..."
 PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")  # they start their own cluster
-PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/sandboxes.md")
+PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/sandboxes.md", "docs/pools.md")
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "flags": flags,
     "sandbox": lambda: resource(ROOT / "crds/sandboxes.sandberth.dev.yaml"),
     "nodecapacity": lambda: resource(ROOT / "crds/nodecapacities.sandberth.dev.yaml"),
+    "sandboxpool": lambda: resource(POOL_CRD),
     "rejections": reasons,
     "values": values,
 }

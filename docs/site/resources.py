@@ -51,7 +51,8 @@ def _rows(schema: Schema, prefix: str) -> Iterator[tuple[str, str, str]]:
         path = f"{prefix}{name}"
         required = name in schema.get("required", ())
         yield f"`{path}`", _type(field), _meaning(field, required=required)
-        yield from _rows(field, f"{path}.")
+        if path != "template.spec":  # a Sandbox's spec, which has its own table
+            yield from _rows(field, f"{path}.")
         yield from _rows(field.get("items", {}), f"{path}[].")
 
 

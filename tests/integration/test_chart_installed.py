@@ -207,7 +207,14 @@ def test_the_documented_commands_install_adopt_upgrade_and_remove(
 ) -> None:
     helm("uninstall", RELEASE, "--namespace", names.NAMESPACE, "--ignore-not-found", *WAIT)
     kubectl("delete", "namespace", names.NAMESPACE, "--ignore-not-found")
-    kubectl("delete", "crd", "sandboxes.sandberth.dev", "nodecapacities.sandberth.dev", "--ignore-not-found")
+    kubectl(
+        "delete",
+        "crd",
+        "sandboxes.sandberth.dev",
+        "sandboxpools.sandberth.dev",
+        "nodecapacities.sandberth.dev",
+        "--ignore-not-found",
+    )
     install, label, look, upgrade, *removal, adopt = documented("With Helm")
     deployment = ("get", "deployment/sandberth-operator", "-n", names.NAMESPACE, "-o", "jsonpath={.metadata.uid}")
     image = (*deployment[:-1], "jsonpath={.spec.template.spec.containers[0].image}")

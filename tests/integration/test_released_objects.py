@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 import yaml
 
+from sandberth.cluster import services
 from sandberth.cluster.kubectl import run_kubectl
 from tests.integration.bed import AuditLog, Objects, operator_program, wait_for
+from tests.integration.pools import Pool
 from tests.released import objects as released
 
 pytestmark = pytest.mark.integration
@@ -121,11 +123,36 @@ def test_after_a_rollback_a_release_serves_what_is_stored_now(bed, tmp_path, rel
         then.kill()
 
 
+def test_the_operator_works_with_the_first_crds_and_rbac_and_finds_pools_later(bed, tmp_path):
+    source = source_of("02feb29", tmp_path / "source")
+    run_kubectl(bed.cluster, "delete", "crd", "sandboxpools.sandberth.dev")
+    run_kubectl(bed.cluster, "apply", "-k", str(source / "manifests/overlays/local"))
+    program = bed.operator("now")
+    try:
+        program.restart()
+        boxes = released.a_home(bed.objects, "without-pools")
+        boxes.apply("cold")
+        boxes.has_phase("Running", "cold")
+        assert program.says("Warm pools are off")
+
+        services.install(bed.cluster)
+        pool = Pool(bed.objects, boxes.namespace).full()
+        pool.patch(ready=2)
+        pool.full()
+        boxes.apply()
+
+        assert boxes.has_phase("Running")["placement"]["pool"] == "pool"
+    finally:
+        program.kill()
+
+
 def source_of(release, folder):
-    """Return a folder with the operator and the CRDs of a release; skip the test where the history is not there."""
+    """Return a folder with the operator, CRDs and manifests of a release; skip the test without the history."""
     folder.mkdir()
     git = shutil.which("git") or "false"
-    packed = subprocess.run([git, "-C", ROOT, "archive", release, "operator", "crds"], capture_output=True, check=False)
+    packed = subprocess.run(
+        [git, "-C", ROOT, "archive", release, "operator", "crds", "manifests"], capture_output=True, check=False
+    )
     if packed.returncode != 0:
         text = f"the source of {release} is not in this checkout's history: {packed.stderr.decode().strip()}"
         pytest.fail(text) if os.environ.get("CI") else pytest.skip(text)

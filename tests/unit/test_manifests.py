@@ -11,7 +11,7 @@ import yaml
 
 from sandberth.cli import reporter
 from sandberth.flags import Flags
-from sandberth.kube import names
+from sandberth.kube import launcher, names
 from sandberth.kube.sandbox import Sandbox
 from sandberth.kube.template import HOST_FEATURES, sandbox_refusals, scheduler_features
 
@@ -33,6 +33,11 @@ PROGRAMS: set[Rule] = {
     ("ClusterRole/sandberth-operator", "nodecapacities.sandberth.dev", (), (*READ, "create", "delete")),
     ("ClusterRole/sandberth-operator", "nodecapacities/status.sandberth.dev", (), ("patch",)),
     ("ClusterRole/sandberth-operator", "pods.", (), (*READ, "create", "delete")),
+    ("ClusterRole/sandberth-operator", "sandboxpools.sandberth.dev", (), tuple(READ)),
+    ("ClusterRole/sandberth-operator", "sandboxpools/status.sandberth.dev", (), ("patch",)),
+    ("ClusterRole/sandberth-operator", "pods.", (), ("patch",)),
+    ("ClusterRole/sandberth-operator", "configmaps.", (), ("create",)),
+    ("ClusterRole/sandberth-operator", "configmaps.", (launcher.CONFIGMAP,), ("get",)),
     ("ClusterRole/sandberth-operator", "nodes.", (), tuple(READ)),
     ("ClusterRole/sandberth-operator", "configmaps.", ("sandberth-flags",), tuple(READ)),
     ("ClusterRole/sandberth-operator", "runtimeclasses.node.k8s.io", (), ("get",)),
@@ -149,6 +154,8 @@ def test_users_get_sandboxes_through_the_roles_of_the_cluster() -> None:
     writable = {(role, resource) for role, resource, _, verbs in found if set(verbs) - set(READ)}
     assert writable == {
         ("ClusterRole/sandberth-edit", "sandboxes.sandberth.dev"),
+        ("ClusterRole/sandberth-edit", "sandboxpools.sandberth.dev"),
+        ("ClusterRole/sandberth-edit", "sandboxpools/scale.sandberth.dev"),
         ("ClusterRole/sandberth-flags-editor", "configmaps."),
         ("ClusterRole/sandberth-inspector", "subjectaccessreviews.authorization.k8s.io"),  # a question, nothing stored
     }

@@ -60,6 +60,7 @@ async def test_what_vanished_unseen_is_gone_after_everything_was_read(
     server.answer(a_list(a_node("stays", 5), version=30, more="next"))
     server.answer(a_list(a_node("new", 20), version=30))
     server.answer(a_list(version=30)).answer(a_list(version=30))
+    server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
     await resync.read_all()
@@ -74,6 +75,7 @@ async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
     server.answer(a_list(a_node("gone", 5), version=30, more="next"))
     server.answer(status(410, "Expired"), status=410)
     server.answer(a_list(version=50)).answer(a_list(version=50)).answer(a_list(version=50))
+    server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
     await resync.read_all()
@@ -106,6 +108,7 @@ async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, 
 
     for _ in range(3):
         server.answer(a_list(version=30))
+    server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     await asyncio.wait_for(reading, 60)
     assert resync.obstacle is None
@@ -117,6 +120,7 @@ async def test_an_answer_that_is_no_list_is_waited_out(
 ) -> None:
     server.answer(garbage).answer(a_list(a_node("one", 5), version=30)).answer(garbage).answer(a_list(version=30))
     server.answer(a_list(version=30))
+    server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
 
     await asyncio.wait_for(resync.read_all(), 60)
@@ -133,3 +137,15 @@ async def test_a_look_that_fails_for_a_fault_of_ours_ends_no_net(
     await resync._try_to_read("the flags", read)
 
     assert "the flags" in caplog.text
+
+
+@pytest.mark.parametrize(("code", "reason"), [(403, "Forbidden"), (404, "NotFound")])
+async def test_pools_that_are_not_installed_do_not_hold_up_the_start(server, state, resync, code, reason):
+    for _ in range(3):
+        server.answer(a_list(version=30))
+    server.answer(status(code, reason), status=code)
+    server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
+
+    await asyncio.wait_for(resync.read_all(), 60)
+
+    assert (state.streams.has_pools, resync.obstacle, resync.access.is_refused) == (False, None, False)

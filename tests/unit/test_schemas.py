@@ -14,11 +14,13 @@ from pydantic.alias_generators import to_camel
 from sandberth.kube import names
 from sandberth.kube.nodecapacity import NodeCapacity
 from sandberth.kube.sandbox import Candidate, Decision, DecisionFlags, Sandbox
+from sandberth.kube.sandboxpool import SandboxPool
 
 Schema = Mapping[str, Any]
 
 CRDS = Path(__file__).parents[2] / "crds"
 KINDS: list[tuple[str, type[BaseModel]]] = [
+    ("sandboxpools.sandberth.dev", SandboxPool),
     ("sandboxes.sandberth.dev", Sandbox),
     ("nodecapacities.sandberth.dev", NodeCapacity),
 ]
@@ -155,7 +157,7 @@ def test_crd_carries_the_names_that_the_code_uses(crd_name: str, model: type[Bas
     assert crd["group"] == names.GROUP
     assert [version["name"] for version in crd["versions"]] == [names.VERSION]
     assert crd["names"]["kind"] == model.__name__
-    assert crd["names"]["plural"] in (names.SANDBOXES, names.NODECAPACITIES)
+    assert crd["names"]["plural"] in (names.SANDBOXES, names.NODECAPACITIES, names.SANDBOXPOOLS)
     assert not {"sandbox", "sbx", "swp"} & set(crd["names"]["shortNames"])
 
 

@@ -38,12 +38,13 @@ class Plan:
         self._parameters = replace(parameters, starting_cap=None)  # that wait ends by itself
         self._leaving = leaving
         self._fleet = fleet
+        self._order: list[str] = []
         self._planned: dict[str, Node] = {}  # Node UID -> the node without its victims, with the demands
         self._cleared: dict[str, Node] = {}  # Node UID -> the same without any warm Pod
 
     def add(self, demand: Demand) -> bool:
         """Plan for a demand, using free capacity first. Return whether any of it gets a node."""
-        uids = self._fleet.nodes
+        uids = self._order = self._order or sorted(self._fleet.nodes, key=self._count_leaving, reverse=True)
         if demand.on_every_node:
             return sum(self._assign(uid, demand, may_evict=True) for uid in uids) > 0
         left = demand.count
@@ -52,6 +53,10 @@ class Plan:
                 while left and self._assign(uid, demand, may_evict=may_evict):
                     left -= 1
         return left < demand.count
+
+    def _count_leaving(self, uid: str) -> int:
+        account = self._fleet.nodes[uid].account
+        return account.warm and sum(each.pod_uid in self._leaving for each in account.allocations.values())
 
     def _assign(self, uid: str, demand: Demand, *, may_evict: bool) -> bool:
         node = self._planned.get(uid) or self._fleet.nodes[uid]

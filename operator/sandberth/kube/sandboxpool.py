@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import Any, Literal
 
-from pydantic import Field, ValidationError
+from pydantic import Field, ValidationError, field_validator
 
 from sandberth.core.constraints import Requirement
 from sandberth.kube.objects import ApiModel, ApiObject, Condition, describe
@@ -59,7 +59,14 @@ class PoolSpec(ApiModel):
     template: SandboxTemplate
     free_keys: tuple[str, ...] = ()
     selector: Selector = Selector()
-    max_age: str = Field("1h", pattern=r"^([0-9]{1,6}[hms])+$")
+    max_age: str = "1h"
+
+    @field_validator("max_age")
+    @classmethod
+    def _is_a_duration(cls, text: str) -> str:
+        if not re.fullmatch(r"([0-9]{1,6}[hms])+", text):
+            raise ValueError("maxAge must be whole hours, minutes and seconds, such as 90s, 1h30m or 24h")
+        return text
 
     @property
     def on_claim(self) -> bool:
@@ -86,9 +93,9 @@ class PoolStatus(ApiModel):
     hits: int = 0
     misses: int = 0
     last_miss: str | None = None
-    last_slot: int = 0
+    last_slot: int = Field(0, ge=0)
     selector: str | None = None
-    observed_generation: int | None = None
+    observed_generation: int | None = Field(None, ge=0)
     conditions: tuple[Condition, ...] = ()
 
 

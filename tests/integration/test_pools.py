@@ -1,0 +1,237 @@
+"""SandboxPools on a real API server: claims, refill, replacement, giving way, and the limits of the new permissions."""
+
+from collections import Counter
+
+import pytest
+import yaml
+
+from sandberth.kube import launcher, names
+from tests.integration.applying import a_template_spec, an_image_spec, refusal
+from tests.integration.bed import wait_for
+from tests.integration.berths import berths_in
+from tests.integration.boxes import Boxes, plays
+from tests.integration.conftest import ROOT
+from tests.integration.pools import SMALL, Pool, pods_of, pool_body, settled_pod
+
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("operator")]
+
+
+@pytest.fixture
+def boxes(objects, home):
+    return Boxes(objects, home)
+
+
+@pytest.fixture
+def berths(cluster, objects, home, operator):
+    with berths_in(cluster, objects, home, operator) as berths:
+        yield berths
+
+
+def on(berths, memory="1Gi"):
+    return an_image_spec("1", memory, placement={"nodeSelector": berths.selector})
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(("start", "patches"), [("AtOnce", 1), ("OnClaim", 2)])
+def test_a_matching_sandbox_gets_a_warm_pod_and_the_pool_refills(boxes, audit, start, patches):
+    pool = Pool(boxes.objects, boxes.namespace, SMALL | {"command": ["run"]}, ready=2, start=start, freeKeys=["job"])
+    warm, since = pool.full().pods(), audit.position()
+
+    uid = boxes.apply(command=["run"], metadata={"labels": {"job": "7"}})
+
+    name = settled_pod(boxes)["metadata"]["name"]
+    pool.shows(ready=2, used=1, hits=1, misses=0)
+    wait_for(lambda: names.RESYNC_ANNOTATION not in boxes.pod(name)["metadata"]["annotations"])
+    metadata = boxes.pod(name)["metadata"]
+    assert name in warm
+    assert metadata["labels"] == {"job": "7", names.POOL_LABEL: "pool", names.ATTEMPT_LABEL: f"{uid}.1"}
+    assert "safe-to-evict" in str(warm[name]["metadata"]["annotations"])
+    assert "safe-to-evict" not in str(metadata["annotations"])
+    assert metadata["annotations"].get(names.PROGRAM_ANNOTATION) == ("A3:run." if start == "OnClaim" else None)
+    assert boxes.message("Placed").startswith("warm start from pool pool")
+    writes = Counter(write.resource for write in audit.writes(since) if write.name in {"box", name})
+    assert writes == {"sandboxes/status": 1, "pods": patches}
+    boxes.delete()
+    wait_for(lambda: boxes.pod(name) is None, what="a used Pod is not returned")
+
+
+def test_a_warm_sandbox_outlives_its_pool_and_ends_with_its_own_result(boxes, objects, home):
+    pool = Pool(objects, home).full()
+    born = next(iter(pool.pods().values()))["status"]["startTime"]
+    boxes.apply()
+    name, started = settled_pod(boxes)["metadata"]["name"], boxes.status()["startedAt"]
+
+    objects.delete(names.SANDBOXPOOL_KIND, "pool", home)
+    wait_for(lambda: not pool.pods())
+    objects.patch("Pod", name, {"metadata": {"annotations": plays(exit="3", exit_after="1ms")}}, home)
+
+    assert boxes.has_phase("Failed")["startedAt"] == started >= born
+    assert "exit code 3" in boxes.message("Finished")
+
+
+def test_a_cold_start_says_why(boxes, objects, home):
+    pool = Pool(objects, home, ready=0).full()
+    boxes.apply("image", image="alpine")
+    boxes.apply("label", metadata={"labels": {"team": "a"}})
+    boxes.apply("empty")
+
+    for name, why in {"image": "spec.image", "label": "metadata.labels[team]", "empty": "no Pod was ready"}.items():
+        assert boxes.has_phase("Running", name)["podName"] == name
+        assert why in boxes.message("Placed", name)
+    pool.shows(hits=0, misses=3)
+
+
+def test_a_lost_warm_pod_is_replaced_like_any_other(boxes, objects, home):
+    Pool(objects, home, ready=3).full()
+    boxes.apply()
+    boxes.apply("once", recovery="Never")
+
+    for name in ("box", "once"):
+        boxes.delete_pod(settled_pod(boxes, name)["metadata"]["name"])
+
+    wait_for(lambda: boxes.status()["placement"]["attempt"] == 2)
+    assert settled_pod(boxes)["metadata"]["name"].startswith("pool-")
+    boxes.has_phase("Failed", "once")
+    wait_for(lambda: not pods_of(boxes, "once"))
+
+
+@pytest.mark.versions
+def test_kubectl_scales_and_shows_a_pool(objects, home, kubectl):
+    pool = Pool(objects, home)
+    for count in (30, 2):
+        kubectl("scale", "-n", home, "sandboxpool/pool", f"--replicas={count}")
+        pool.shows(reason="Full", ready=count)
+        wait_for(lambda count=count: len(pool.pods()) == count)
+
+    row = kubectl("get", "-n", home, "sbp", "--no-headers").stdout.split()
+    assert row[:8] == ["pool", "2", "2", "0", "0", "0", "0", "Full"]
+
+
+def test_old_pods_stay_usable_until_their_replacements_are_ready(boxes, objects, home):
+    pool = Pool(objects, home, ready=5).full()
+    old = set(pool.pods())
+
+    pool.patch(template={"metadata": {"annotations": plays(pending="true")}})
+    pool.shows(reason="Replacing", ready=5, outdated=5, starting=1)
+    boxes.apply()
+    assert settled_pod(boxes)["metadata"]["name"] in old
+    pool.patch(template={"metadata": {"annotations": None}, "spec": {"image": "alpine"}})
+
+    assert [pod["spec"]["containers"][0]["image"] for pod in pool.full().pods().values()] == ["alpine"] * 5
+
+
+def test_a_pool_that_fills_its_node_is_replaced_and_leaves_a_cordoned_node(berths, objects, home):
+    node = berths.add_node(memory="2Gi")
+    pool = Pool(objects, home, on(berths), ready=2).full()
+    old = set(pool.pods())
+
+    pool.patch(template={"spec": {"image": "alpine"}})
+    assert not old & set(pool.full().pods())
+    berths.set_node(node, unschedulable=True)
+
+    assert "1 Cordoned" in pool.shows(ready=0, reason="NoEligibleNode").status()["message"]
+
+
+def test_pods_are_replaced_when_they_are_too_old_or_have_ended(objects, home):
+    pool = Pool(objects, home).full()
+    (first,) = pool.pods()
+
+    pool.patch(maxAge="1s")
+    wait_for(lambda: first not in pool.pods())
+    pool.patch(maxAge="1h", template={"metadata": {"annotations": plays(exit="0", exit_after="1ms")}})
+
+    wait_for(lambda: "needs a command that keeps running" in pool.status().get("message", ""))
+
+
+def test_warm_pods_give_way_to_sandboxes_and_to_other_pods(berths, objects, home):
+    berths.add_node(memory="6Gi")
+    pool = Pool(objects, home, on(berths), ready=6).full()
+    warm = set(pool.pods())
+
+    berths.apply("too-large", an_image_spec("1", "7Gi"))
+    berths.apply("large", an_image_spec("1", "2Gi"))
+    berths.running("large")
+    assert len(warm & set(pool.pods())) == 4
+    container = {"name": "main", "image": "busybox", "resources": {"requests": {"memory": "3Gi"}}}
+    spec = {"nodeSelector": berths.selector, "containers": [container]}
+    objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "other", "namespace": home}, "spec": spec})
+    wait_for(lambda: berths.pod("other")["spec"].get("nodeName"))
+    assert len(warm & set(pool.pods())) == 1
+
+    berths.delete("large")
+    wait_for(lambda: len(pool.pods()) == 3)
+
+
+def test_warm_pods_give_way_within_a_quota(boxes, objects, home):
+    metadata, spec = {"name": "quota", "namespace": home}, {"hard": {"limits.cpu": "600m"}}
+    objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": spec})
+    wait_for(lambda: objects.get("ResourceQuota", "quota", home)["status"].get("used"))
+    pool = Pool(objects, home, ready=6).full()
+
+    boxes.apply(spec=an_image_spec("200m", "64Mi"))
+
+    boxes.has_phase("Running")
+    pool.shows(ready=4)
+
+
+def test_a_restricted_namespace_gets_non_root_warm_pods(boxes, objects, home):
+    objects.patch("Namespace", home, {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
+    Pool(objects, home, start="OnClaim").full()
+
+    boxes.apply(command=["id"])
+
+    pod = settled_pod(boxes)
+    assert pod["metadata"]["name"].startswith("pool-")
+    assert pod["spec"]["containers"][0]["securityContext"]["runAsNonRoot"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"), [({"activeDeadlineSeconds": 5}, "InvalidTemplate"), ({"dnsPolicey": "None"}, "InvalidPod")]
+)
+def test_the_status_names_a_wrong_field_of_the_template(objects, home, fields, reason):
+    pool = Pool(objects, home, a_template_spec(**fields))
+
+    assert next(iter(fields)) in pool.shows(reason=reason).status()["message"]
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    ("fields", "words"),
+    [
+        ({"template": {"image": "busybox"}}, "resources.cpu and resources.memory are required"),
+        ({"template": a_template_spec(hostNetwork=True)}, "hostNetwork is not allowed"),
+        ({"template": a_template_spec(nodeName="a")}, "nodeName is chosen by Sandberth"),
+        ({"metadata": {"labels": {names.WARM_LABEL: "a"}}}, "belong to Sandberth"),
+        ({"maxAge": "1d"}, "such as 90s, 1h30m or 24h"),
+        ({"ready": 10_001}, "spec.ready"),
+        ({"selector": {"matchExpressions": [{"key": "a", "operator": "In"}]}}, "In and NotIn need values"),
+    ],
+)
+def test_the_api_server_rejects_a_wrong_pool(objects, fields, words):
+    assert words in refusal(lambda: objects.create(pool_body("default", **fields), dry_run="All"))
+
+
+def test_the_examples_fill(objects, home, kubectl):
+    kubectl("apply", "-n", home, "-f", str(ROOT / "manifests/examples/pools"))
+    kubectl("wait", "-n", home, "--for=condition=Ready", "sandboxpools", "--all")
+
+    examples = [yaml.safe_load(path.read_text()) for path in ROOT.glob("manifests/examples/pools/*")]
+    assert len(objects.list("Pod", home)) == sum(example["spec"]["ready"] for example in examples)
+
+
+@pytest.mark.versions
+def test_the_operator_may_patch_only_pool_pods_and_create_only_the_launcher(boxes, objects, home):
+    operator = objects.impersonating(f"system:serviceaccount:{names.NAMESPACE}:{names.OPERATOR_SERVICE_ACCOUNT}")
+    boxes.apply(image="alpine")
+    (warm,) = Pool(objects, home).full().pods()
+    boxes.has_phase("Running")
+    label = {"metadata": {"labels": {names.POOL_LABEL: "pool"}}}
+    image = [{"op": "replace", "path": "/spec/containers/0/image", "value": "alpine"}]
+
+    def configmap(name):
+        return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": home}}
+
+    assert "only the metadata of Pods with" in refusal(lambda: operator.patch("Pod", "box", label, home))
+    assert "only the metadata of Pods with" in refusal(lambda: operator.patch("Pod", warm, image, home))
+    assert "only the ConfigMap" in refusal(lambda: operator.create(configmap("other")))
+    assert "only the operator" in refusal(lambda: objects.create(configmap(launcher.CONFIGMAP)))

@@ -1,0 +1,116 @@
+"""Warm Pods in the ledger, in the score, and when they give way."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from sandberth.control.pools.quota import quota_victims
+from sandberth.core.constraints import Constraints
+from sandberth.core.placement import Parameters, choose, choose_among
+from sandberth.core.preemption import Demand, Plan
+from sandberth.core.views import View
+from sandberth.kube import names
+from sandberth.kube.pods import convert_pod
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, some_requirements
+
+EXACT = Parameters(view=View.RECONCILED)
+
+
+def fleet_with(**warm):
+    """Return nodes with room for eight Pods of 1 GiB, and so many warm ones on each."""
+    fleet = a_fleet(
+        *(a_node(name, labels={"name": name}, allocatable=an_allocatable(64_000, 8 * GIB)) for name in warm)
+    )
+    for name, count in warm.items():
+        for slot in range(count):
+            fleet.ledger.pod_observed(a_pod(f"{name}.{slot}", pod_uid=f"{name}-{slot}", node_name=name))
+            fleet.ledger.set_warm(f"{name}.{slot}", warm=True)
+    return fleet
+
+
+def test_a_claim_changes_no_sum_whichever_id_the_reports_list():
+    fleet = fleet_with(a=1)
+    account = fleet.by_name("a").account
+    fleet.accept_report(a_report("uid-of-a", 2, allocated=a_size(), sandboxes={"a.0": a_size()}), NOW_S)
+    assert (account.warm, account.sandboxes) == (1, 0)
+
+    for sequence, listed in enumerate(["a.0", "box.1", "box.1"], 3):
+        fleet.ledger.pod_claimed(a_pod("box.1", pod_uid="a-0", node_name="a"))
+        assert {account.accounted(view, NOW_S) for view in View} == {a_size()}
+        fleet.accept_report(a_report("uid-of-a", sequence, allocated=a_size(), sandboxes={listed: a_size()}), NOW_S)
+
+    assert (account.warm, account.sandboxes, account.zombies) == (0, 1, 0)
+    fleet.ledger.verify()
+
+
+def test_warm_pods_are_no_load_for_a_cold_start():
+    fleet = fleet_with(a=6, b=0)
+    hold(fleet, "b", pod_uid="busy", nominal=a_size())
+
+    assert (
+        choose(fleet, some_requirements(), parameters=EXACT, rng=Random(1), now_s=NOW_S).chosen.node.facts.name == "a"
+    )
+
+
+def test_a_burst_of_claims_evens_out_the_load_without_a_report():
+    fleet, claims, rng = fleet_with(a=8, b=4, c=4), Counter(), Random(1)
+    hold(fleet, "c", pod_uid="busy", nominal=a_size(3_000))
+
+    for _ in range(9):
+        decision = choose_among(fleet, "abc", some_requirements(), usable=bool, parameters=EXACT, rng=rng, now_s=NOW_S)
+        name = decision.chosen.node.facts.name
+        fleet.ledger.set_warm(f"{name}.{claims[name]}", warm=False)
+        claims[name] += 1
+
+    assert claims == {"a": 4, "b": 4, "c": 1}
+
+
+@pytest.mark.parametrize(
+    ("demand", "victims"),
+    [
+        (Demand(some_requirements()), {}),
+        (Demand(some_requirements(memory_bytes=GIB // 4), count=9), {"a": 2}),
+        (Demand(some_requirements(memory_bytes=5 * GIB), count=3), {"a": 5, "b": 4}),
+        (Demand(some_requirements(memory_bytes=9 * GIB)), {}),
+        (Demand(some_requirements(constraints=Constraints((("name", "a"),))), by_scheduler=True), {"a": 1}),
+        (Demand(some_requirements(memory_bytes=2 * GIB), by_scheduler=True, on_every_node=True), {"a": 2, "b": 1}),
+    ],
+)
+def test_only_as_many_give_way_as_help(demand, victims):
+    fleet = fleet_with(a=8, b=7)
+    plan = Plan(fleet, EXACT)
+
+    plan.add(demand)
+
+    assert Counter(uid[0] for uid in set(plan.victims)) == victims
+    assert [account.warm for account in fleet.ledger.accounts()] == [8, 7]
+
+
+@pytest.mark.parametrize("leaving", ["a-3", "b-3"])
+def test_a_pod_that_is_leaving_already_is_the_victim_again(leaving):
+    plan = Plan(fleet_with(a=8, b=8), EXACT, {leaving})
+
+    plan.add(Demand(some_requirements()))
+
+    assert plan.victims == [leaving]
+
+
+@pytest.mark.parametrize(
+    ("rejections", "count"),
+    [
+        ([("pods", 1, 4, 4)] * 3, 3),
+        ([("limits.cpu", "2500m", 4, 5)], 2),
+        ([("requests.cpu", "500m", 1, 1)], 2),
+        ([("limits.cpu", 9, 4, 5), ("count/pods", 1, 4, 4)], 1),
+        ([("requests.example.com/gpu", 1, 1, 1)], 0),
+        ([("pods", "many", 4, 4)], 0),
+    ],
+)
+def test_only_as_many_give_way_as_the_quota_needs(rejections, count):
+    owner = {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "uid": "pool", "controller": True}
+    container = {"resources": {"requests": {"cpu": "250m"}, "limits": {"cpu": "1"}}}
+    pod = convert_pod({"metadata": {"ownerReferences": [owner]}, "spec": {"containers": [container]}})
+    text = "exceeded quota: q, requested: {0}={1}, used: {0}={2}, limited: {0}={3}"
+
+    assert len(quota_victims([text.format(*each) for each in rejections], [pod] * 4)) == count

@@ -1,0 +1,103 @@
+"""Which Sandboxes match a pool, and which field is named if one does not."""
+
+import pytest
+
+from docs.site.poolschema import POOL_CRD, pool_crd
+from sandberth.kube.matching import shape_of, unsupported_field
+from sandberth.kube.names import RunAs
+from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.sandboxpool import Selector, UnreadablePool, read_pool
+
+IMAGE = {"image": "python", "resources": {"cpu": "1", "memory": "1Gi"}}
+SECRET = {"name": "KEY", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}
+PROGRAM = {"command": ["run"], "args": ["it"], "env": [{"name": "A", "value": "1"}]}
+
+
+def templated(pod=None, **container):
+    return {"podTemplate": {"spec": {"containers": [{"name": "main", "image": "python", **container}], **(pod or {})}}}
+
+
+def a_pool(template, start="OnClaim"):
+    spec = {"template": {"spec": template}, "start": start, "freeKeys": ["job"]}
+    return read_pool({"metadata": {"name": "pool"}, "spec": spec})
+
+
+def differences(pool, spec, **metadata):
+    sandbox = Sandbox.from_object({"metadata": {"name": "box", **metadata}, "spec": spec})
+    own, template = (shape_of(each, pool.spec, RunAs.ROOT) for each in (sandbox, pool.sandbox))
+    assert (own.digest == template.digest) == (not own.differences(template))
+    return own.differences(template)
+
+
+@pytest.mark.parametrize(
+    ("change", "fields"),
+    [
+        (PROGRAM, []),
+        ({"resources": {"memory": "1024Mi", "cpu": "1000m"}}, []),
+        ({"lifetime": {"ttlSecondsAfterFinished": 1}, "recovery": "Never", "runAs": "Root"}, []),
+        ({"image": "node"}, ["spec.image"]),
+        ({"resources": {"cpu": "1001m", "memory": "1Gi"}}, ["spec.resources.cpu"]),
+        ({"env": [SECRET]}, ["spec.env"]),
+        ({"runAs": "NonRoot"}, ["spec.runAs"]),
+        ({"serviceAccountName": "admin"}, ["spec.serviceAccountName"]),
+        ({"placement": {"nodeSelector": {"a.b/c": "d"}}}, ["spec.placement.nodeSelector[a.b/c]"]),
+    ],
+)
+def test_fields_next_to_image(change, fields):
+    assert differences(a_pool(IMAGE), IMAGE | change) == fields
+
+
+def test_a_running_program_must_be_the_same():
+    assert differences(a_pool(IMAGE, "AtOnce"), IMAGE | PROGRAM) == ["spec.command", "spec.args", "spec.env"]
+
+
+def test_only_free_keys_and_those_of_tools_may_differ():
+    free = {"job": "7", "app.kubernetes.io/managed-by": "Helm", "argocd.argoproj.io/tracking-id": "a"}
+
+    assert differences(a_pool(IMAGE), IMAGE, labels=free, annotations=free) == []
+    assert differences(a_pool(IMAGE), IMAGE, labels={"net": ""}) == ["metadata.labels[net]"]
+
+
+def test_templates_are_compared_by_the_pod_that_they_give():
+    pool = a_pool(templated(resources={"limits": {"cpu": 0.5}}))
+    same = templated({"restartPolicy": "Never", "volumes": None}, resources={"limits": {"cpu": "500m"}}, **PROGRAM)
+
+    assert differences(pool, same) == []
+    assert differences(pool, templated()) == ["spec.podTemplate.spec.containers[0].resources"]
+
+
+@pytest.mark.parametrize(
+    ("spec", "field", "at_once"),
+    [
+        (templated(readinessProbe={"tcpSocket": {"port": 1}}), "readinessProbe", True),
+        (templated(volumeMounts=[{"subPathExpr": "$(A)"}]), "subPathExpr", True),
+        (templated({"activeDeadlineSeconds": 1}), "activeDeadlineSeconds", False),
+        (
+            IMAGE | {"env": [{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]},
+            "fieldRef",
+            False,
+        ),
+    ],
+)
+def test_fields_that_would_act_differently_are_named(spec, field, at_once):
+    waiting, running = a_pool(spec), a_pool(spec, "AtOnce")
+
+    assert field in unsupported_field(waiting.sandbox, waiting.spec)
+    assert (unsupported_field(running.sandbox, running.spec) is None) == at_once
+
+
+def test_a_selector_needs_all_of_its_parts():
+    selector = Selector(match_labels={"a": "1"}, match_expressions=[{"key": "b", "operator": "DoesNotExist"}])
+
+    assert [selector.selects(labels) for labels in ({"a": "1"}, {"a": "1", "b": ""}, {})] == [True, False, False]
+
+
+def test_a_pool_of_another_schema_names_its_field():
+    pool = a_pool(IMAGE, "Later")
+
+    assert isinstance(pool, UnreadablePool)
+    assert pool.problem.startswith("spec.start")
+
+
+def test_the_crd_has_the_current_schema_of_a_sandbox():
+    assert POOL_CRD.read_text() == pool_crd(), "run make reference"
