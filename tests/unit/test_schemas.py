@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 import yaml
 from pydantic import BaseModel
-from pydantic.alias_generators import to_camel
 
 from sandberth.kube import names
 from sandberth.kube.nodecapacity import NodeCapacity
@@ -180,7 +179,7 @@ def test_every_field_is_described_for_kubectl_explain(crd_name: str) -> None:
 
 def test_the_decision_which_the_schema_leaves_open_is_described_field_by_field() -> None:
     text = crd_schema("sandboxes.sandberth.dev")["properties"]["status"]["properties"]["placement"]["description"]
-    fields = {to_camel(name) for model in (Decision, DecisionFlags, Candidate) for name in model.model_fields}
+    fields = {field.alias for model in (Decision, DecisionFlags, Candidate) for field in model.model_fields.values()}
 
     assert fields - set(re.findall(r"\w+", text)) == set()
 
