@@ -150,3 +150,19 @@ def test_neither_help_nor_a_run_loads_what_it_does_not_need(arguments: list[str]
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
 
     assert done.stdout == "[]\n"
+
+
+def test_a_pool_adds_a_table_of_hits_and_start_times() -> None:
+    _, output, _ = run("--burst", "40", "--pool", "30", "--create-latency", "2", "--claim-latency", "0.1")
+
+    assert "reconciled 75.0% 30 10 0 0 0.100 2.000 2.000 2.000" in " ".join(output.split())
+
+
+@pytest.mark.parametrize(
+    ("arguments", "fix"), [("--pool 1 --replicas 2", "--replicas"), ("--claim-latency 1", "--pool")]
+)
+def test_pool_options_that_cannot_work_name_the_fix(arguments: str, fix: str) -> None:
+    code, _, errors = run(*arguments.split())
+
+    assert code == 2
+    assert fix in errors

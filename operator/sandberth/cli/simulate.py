@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sandberth.sim.settings import Settings
 
 _WORK, _NODES, _OPERATOR = "Workload", "Nodes and reports", "The operator"
-_RESULT = "Runs and output"
+_POOL, _RESULT = "Warm pool", "Runs and output"
 
 
 class ScenarioName(StrEnum):
@@ -121,6 +121,13 @@ def simulate(
         str | None,
         _option(_OPERATOR, "Time until an operator sees another's placements; none: only through reports. (none)"),
     ] = None,
+    pool: Annotated[
+        int | None,
+        _option(_POOL, "Ready Pods of the first --sandbox-cpu size; 0 shows the cold start times.", min=0, max=10_000),
+    ] = None,
+    claim_latency: Annotated[
+        str | None, _option(_POOL, "Time of a warm start; a cold one takes --create-latency. (0.015)")
+    ] = None,
     measure_after: Annotated[
         str | None, _option(_RESULT, "Measure each second from here and average; end: once, at the end. (article: end)")
     ] = None,
@@ -147,6 +154,8 @@ def simulate(
     mode counted less on a node than it held or might still get; overcount: the most CPU it ever counted too much.
 
     Example: sandberth simulate --scenario storm --accounting optimistic,reconciled --repeat 5
+
+    Example: sandberth simulate --rate 5 --arrivals poisson --create-latency 2 --pool 15
     """
     given = {
         "duration": duration,
@@ -169,6 +178,7 @@ def simulate(
         "too_many_starting": too_many_starting,
         "max_starting": max_starting,
         "replicas": replicas,
+        "pool": pool,
     }
     changes = {name: value for name, value in given.items() if value is not None}
     if burst and rate is None:
@@ -179,6 +189,7 @@ def simulate(
         ("node-cpu", node_cpu, lambda text: {"node_cpu": options.sizes(text)}),
         ("lifetime", lifetime, lambda text: {"lifetime": parse_times(text)}),
         ("create-latency", create_latency, lambda text: {"create_latency": parse_times(text)}),
+        ("claim-latency", claim_latency, lambda text: {"claim_latency": parse_times(text)}),
         ("report-delay", report_delay, lambda text: {"report_delay": parse_times(text)}),
         ("heartbeat", heartbeat, lambda text: {"heartbeat": options.period_or_none(text)}),
         ("exit-watch-delay", exit_watch_delay, lambda text: {"exit_watch_delay": options.times_or_none(text)}),
@@ -208,6 +219,10 @@ def _simulate(
         raise typer.BadParameter("is later than the end of a run", param_hint="'--measure-after'")
     if settings.burst and settings.burst_seconds > settings.duration:
         raise typer.BadParameter("is longer than a run", param_hint="'--burst-seconds'")
+    if settings.pool is not None and settings.replicas > 1:
+        raise typer.BadParameter("needs one operator; add --replicas 1", param_hint="'--pool'")
+    if settings.pool is None and "claim_latency" in changes:
+        raise typer.BadParameter("has no effect without a pool; add --pool", param_hint="'--claim-latency'")
     with interruptible(), progress_bar(f"{scenario}, {settings.repeat * len(settings.accounting)} runs") as progress:
         outcomes = run_all(settings, workers, progress)
     results = as_json(settings, outcomes)
@@ -222,11 +237,15 @@ def _simulate(
 def _print(results: dict[str, Any]) -> None:
     from rich.console import Console  # noqa: PLC0415
 
-    from sandberth.sim.text import LEGEND, WIDTH, histograms, table  # noqa: PLC0415
+    from sandberth.sim.text import LEGEND, POOL_LEGEND, WIDTH, histograms, pool_table, table  # noqa: PLC0415
 
     typer.echo(histograms(results["results"]) + "\n")
     Console(highlight=False, width=WIDTH).print(table(results["results"], results["runs"]))
     typer.echo(f"\n{LEGEND}")
+    if "pool" in results["parameters"]:
+        typer.echo("")
+        Console(highlight=False, width=WIDTH).print(pool_table(results["results"]))
+        typer.echo(f"\n{POOL_LEGEND}")
 
 
 def _save(settings: "Settings", outcomes: "list[Outcome]", path: Path) -> None:

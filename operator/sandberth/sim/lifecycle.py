@@ -5,15 +5,17 @@ takes effect at 0.9 of its latency. With a Pod watch, the operator sees changes 
 delete responses, and reads a Pod if a report omits it.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import replace
 
 from sandberth.core.fit import Requirements
 from sandberth.core.ledger import PodAllocation
+from sandberth.core.preemption import Demand
 from sandberth.core.resources import Requests, Resources
 from sandberth.sim.distributions import MICROSECONDS, Distribution
 from sandberth.sim.node import GIB, Attempt, TrueNode
+from sandberth.sim.pool import Pool, WarmPod
 from sandberth.sim.replica import Replica
 from sandberth.sim.workload import Request, requests
 from sandberth.sim.world import World
@@ -36,9 +38,13 @@ class Lifecycle:
         self._requests = requests(world.settings, world.run)
         self._asks: dict[int, Requirements] = {}
         self._waiting: deque[PendingRequest] = deque()
+        self._claim_latencies = world.stream("claim latencies")
+        self.pool = None if world.settings.pool is None else Pool(world, world.settings.pool)
 
     def start(self) -> None:
-        """Schedule the first request."""
+        """Fill the pool, and schedule the first request."""
+        if self.pool is not None:
+            self.pool.start()
         self._next_request()
 
     # --- placing ---
@@ -50,7 +56,27 @@ class Lifecycle:
     def _asked(self, request: Request) -> None:
         self._next_request()
         self._tally.asked += 1
-        self._place((request, 1, NOWHERE))
+        if self.pool is not None and (warm := self.pool.claim(self._ask(request.cpu_millicores))) is not None:
+            self._claim(request, warm)
+        else:
+            self._place((request, 1, NOWHERE))
+
+    def _claim(self, request: Request, warm: WarmPod) -> None:
+        attempt_id, node = f"{request.number}.1", warm.node
+        attempt = Attempt(attempt_id, 1, request, 0, node, node.uid, replace(warm.pod, attempt_id=attempt_id))
+        node.assigned[attempt_id] = attempt
+        self._tally.starting += 1
+        attempt.answer_us = self._clock.now_us + self._settings.claim_latency.draw(self._claim_latencies)
+        self._clock.at(attempt.answer_us, self._claim_answered, attempt)
+
+    def _claim_answered(self, attempt: Attempt) -> None:
+        attempt.answered = True
+        self._world.replicas[attempt.owner].ledger.pod_claimed(attempt.pod)
+        attempt.node.remove_warm(attempt.pod.pod_uid)
+        self._registered(attempt)
+        if attempt.orphaned:
+            self._end_seen(attempt)
+        self._world.compare(attempt.node)
 
     def _place(self, pending: PendingRequest) -> None:
         if not self._try(pending):
@@ -75,6 +101,9 @@ class Lifecycle:
                 continue
             smallest_refused = size if smallest_refused is None else min(size, smallest_refused)
             self._waiting.append((request, number, NOWHERE))
+        if self.pool is not None:
+            sizes = Counter(request.cpu_millicores for request, _, _ in self._waiting)
+            self.pool.give_way(Demand(self._ask(size), count) for size, count in sizes.items())
         if self._waiting:
             self._clock.after(RETRY_US, self._try_waiting)
 
@@ -148,6 +177,8 @@ class Lifecycle:
                 self._see_later(attempt, self._end_seen)
             return
         self._tally.starting -= 1
+        if self.pool is not None:
+            self._tally.start_us.setdefault(request.number, attempt.answer_us - request.at_us)
         attempt.present = True
         node.present[attempt.attempt_id] = attempt.pod.nominal
         node.sandbox_cpu += request.cpu_millicores

@@ -1,4 +1,4 @@
-"""Aggregates the spread over samples and runs."""
+"""Aggregates measures over samples and runs."""
 
 import math
 from collections.abc import Sequence
@@ -23,4 +23,13 @@ def summary(values: Sequence[float]) -> dict[str, float]:
         "p95": ordered[math.ceil(0.95 * len(ordered)) - 1],
         "min": ordered[0],
         "max": ordered[-1],
+    }
+
+
+def percentiles(values: Sequence[float]) -> dict[str, float | None]:
+    """Return percentiles by nearest rank; each is None without values."""
+    ordered = sorted(values)
+    percents = {"p50": 50, "p95": 95, "p99": 99, "max": 100}
+    return {
+        key: ordered[math.ceil(each * len(ordered) / 100) - 1] if ordered else None for key, each in percents.items()
     }

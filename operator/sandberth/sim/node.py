@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from sandberth.core.ledger import PodAllocation
 from sandberth.core.node import Allocatable, NodeFacts
 from sandberth.core.report import Report
-from sandberth.core.resources import Requests, Resources
+from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.sim.workload import Request
 
 GIB = 1024**3
@@ -48,6 +48,8 @@ class TrueNode:
     is_up: bool = True
     sandbox_cpu: int = 0
     need_cpu: int = 0
+    warm_cpu: int = 0
+    warm: dict[str, Resources] = field(default_factory=dict)  # running Pods of the pool
     present: dict[str, Resources] = field(default_factory=dict)
     assigned: dict[str, Attempt] = field(default_factory=dict)  # running, or may still be created
     unseen_ends: dict[str, Attempt] = field(default_factory=dict)
@@ -66,9 +68,14 @@ class TrueNode:
         return f"{self.name}/{self.incarnation}"
 
     @property
+    def allocated_cpu(self) -> int:
+        """The millicores of all its Pods."""
+        return self.noise_millicores + self.sandbox_cpu + self.warm_cpu
+
+    @property
     def allocated_fraction(self) -> float:
         """The share of its CPU that is taken; above 1 if it is overcommitted."""
-        return (self.noise_millicores + self.sandbox_cpu) / self.cpu_millicores
+        return self.allocated_cpu / self.cpu_millicores
 
     @property
     def facts(self) -> NodeFacts:
@@ -86,9 +93,13 @@ class TrueNode:
         size = Resources(self.noise_millicores, 0)
         return PodAllocation(f"noise/{self.uid}", None, self.name, size, Requests(size.cpu_millicores))
 
+    def remove_warm(self, uid: str) -> None:
+        """Remove a Pod of the pool, if it runs."""
+        self.warm_cpu -= self.warm.pop(uid, ZERO).cpu_millicores
+
     def has_room(self, millicores: int) -> bool:
         """Whether the node itself would admit it."""
-        total = self.noise_millicores + self.sandbox_cpu + millicores
+        total = self.allocated_cpu + millicores
         return total * 100 <= self.overcommit_percent * self.cpu_millicores
 
     def report(self, usage_ratio: float, interval_seconds: float) -> Report:
@@ -100,7 +111,7 @@ class TrueNode:
             sequence=self.sequence,
             node_uid=self.uid,
             interval_seconds=interval_seconds,
-            allocated=Resources(self.noise_millicores + self.sandbox_cpu, len(self.present) * GIB),
+            allocated=Resources(self.allocated_cpu, (len(self.present) + len(self.warm)) * GIB),
             used=Resources(round(usage_ratio * self.sandbox_cpu), len(self.present) * GIB),
-            sandboxes=dict(self.present),
+            sandboxes=self.present | self.warm,
         )

@@ -77,8 +77,8 @@ class NodeEvents:
         node.is_up = False
         for attempt in node.assigned.values():
             self._lifecycle.lose(attempt)
-        node.present = {}
-        node.sandbox_cpu = 0
+        node.present, node.warm = {}, {}
+        node.sandbox_cpu = node.warm_cpu = 0
         self._clock.after(round(self._settings.failure_detection * MICROSECONDS), self._notice, node)
 
     def _notice(self, node: TrueNode) -> None:
@@ -89,6 +89,8 @@ class NodeEvents:
         node.assigned, node.unseen_ends = {}, {}
         self._clock.after(round(self._settings.node_repair * MICROSECONDS), self._return, node)
         self._lifecycle.node_lost(lost)
+        if self._lifecycle.pool is not None:
+            self._lifecycle.pool.node_lost(node)
 
     def _return(self, node: TrueNode) -> None:
         node.incarnation += 1

@@ -1,12 +1,13 @@
 """The operator's side of a simulation: one replica with the production fleet and ledger, and what it gets to know."""
 
+from collections.abc import Iterable
 from random import Random
 
 from sandberth.core.account import Account
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.ledger import Ledger
-from sandberth.core.placement import Parameters, place
+from sandberth.core.placement import Parameters, admits, choose_among, place
 from sandberth.core.report import Report
 from sandberth.core.views import View
 from sandberth.sim.node import Attempt, TrueNode
@@ -52,6 +53,19 @@ class Replica:
             now_s=now_s,
         )
         return None if decision.chosen is None else self._indices[decision.chosen.node.facts.uid]
+
+    def choose_ready(self, node_names: Iterable[str], requirements: Requirements, now_s: float) -> str | None:
+        """Return the name of the best of these nodes for a claim, or None."""
+        decision = choose_among(
+            self.fleet,
+            node_names,
+            requirements,
+            usable=lambda node: admits(node, requirements),
+            parameters=self._parameters,
+            rng=self._rng,
+            now_s=now_s,
+        )
+        return None if decision.chosen is None else decision.chosen.node.facts.name
 
     def report_arrived(self, report: Report, now_s: float) -> None:
         """Apply a report."""

@@ -11,8 +11,9 @@ from multiprocessing import get_context
 from typing import Any
 
 from sandberth.core.views import View
+from sandberth.sim.distributions import MICROSECONDS
 from sandberth.sim.engine import Outcome, simulate
-from sandberth.sim.measures import summary
+from sandberth.sim.measures import percentiles, summary
 from sandberth.sim.settings import Settings
 
 Progress = Callable[[float], None]  # takes the share that is done
@@ -70,7 +71,10 @@ def as_json(settings: Settings, outcomes: list[Outcome]) -> dict[str, Any]:
     return {
         "parameters": settings.as_json(),
         "runs": settings.repeat,
-        "results": {view.value: _result(runs) for view, runs in views.items()},
+        "results": {
+            view.value: _result(runs) | ({} if settings.pool is None else {"pool": _pool_result(runs)})
+            for view, runs in views.items()
+        },
     }
 
 
@@ -89,4 +93,15 @@ def _result(runs: list[Outcome]) -> dict[str, Any]:
         "undercount": sum(run.tally.undercount for run in runs),
         "overcount_max_cpu": max(run.tally.overcount_max for run in runs) / 1000,
         "refused": sum(run.tally.refused for run in runs),
+    }
+
+
+def _pool_result(runs: list[Outcome]) -> dict[str, Any]:
+    seconds = [each / MICROSECONDS for run in runs for each in run.tally.start_us.values()]
+    return {
+        "hits": sum(run.tally.hits for run in runs),
+        "misses": sum(run.tally.misses for run in runs),
+        "preempted": sum(run.tally.preempted for run in runs),
+        "not_started": sum(run.tally.asked for run in runs) - len(seconds),
+        "start_seconds": percentiles(seconds),
     }

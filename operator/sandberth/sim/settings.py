@@ -14,6 +14,7 @@ from sandberth.sim.distributions import Distribution, fixed
 DEFAULT_INTERVAL_SECONDS = 20.0
 _AT_ONCE, _FOR_EVER = fixed(0), fixed(0)
 _EVERY_20_S, _AFTER_A_MILLISECOND, _SOON = fixed(20), fixed(0.001), fixed(0.2)
+_CLAIM = fixed(0.015)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,8 @@ class Settings:
     accounting: tuple[View, ...] = tuple(View)
     seed: int = 0
     repeat: int = 1
+    pool: int | None = None  # ready Pods; needs replicas = 1
+    claim_latency: Distribution = _CLAIM
 
     @property
     def sandboxes_per_second(self) -> float:
@@ -93,6 +96,8 @@ class Settings:
             values[name] = _plain(original) if not isinstance(value, tuple) else [_plain(each) for each in original]
         values["rate"] = _plain(self.sandboxes_per_second)
         del values["rate_is_per_node"]
+        if self.pool is None:
+            del values["pool"], values["claim_latency"]
         values["sample_size"] = "all" if self.sample_size is None else self.sample_size
         for name in ("heartbeat", "exit_watch_delay", "share_delay"):
             values[name] = values[name] or "none"

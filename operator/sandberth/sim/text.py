@@ -16,6 +16,10 @@ LEGEND = (
     "CV is standard deviation / mean. UNDER: events after which the view counted less on a node than it held or might\n"
     "still get. OVER: the most CPU that it ever counted too much on a node. REFUSED: sandboxes without a node at first."
 )
+POOL_LEGEND = (
+    "Counts are sums over all runs. GAVE WAY: warm Pods deleted for other sandboxes. P50 to MAX: seconds from request\n"
+    "to start, without those NOT STARTED at the end. A cold start takes --create-latency, a warm one --claim-latency."
+)
 
 
 def table(results: dict[str, Any], runs: int) -> "Table":
@@ -37,6 +41,24 @@ def table(results: dict[str, Any], runs: int) -> "Table":
             *(str(values[key]) for key in ("max", "min", "undercount")),
             f"{values['overcount_max_cpu']:g}",
             str(values["refused"]),
+        )
+    return made
+
+
+def pool_table(results: dict[str, Any]) -> "Table":
+    """Return the hits, misses and start times, one row per view."""
+    from rich.table import Table  # noqa: PLC0415
+
+    made = Table("VIEW", box=None, header_style="bold", pad_edge=False)
+    for heading in ("WARM", "HITS", "MISSES", "GAVE WAY", "NOT STARTED", "P50", "P95", "P99", "MAX"):
+        made.add_column(heading, justify="right", no_wrap=True)
+    for view, values in results.items():
+        pool = values["pool"]
+        made.add_row(
+            view,
+            f"{pool['hits'] / max(1, pool['hits'] + pool['misses']):.1%}",
+            *(str(pool[key]) for key in ("hits", "misses", "preempted", "not_started")),
+            *("-" if seconds is None else f"{seconds:.3f}" for seconds in pool["start_seconds"].values()),
         )
     return made
 

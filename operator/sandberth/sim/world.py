@@ -1,6 +1,6 @@
 """What the parts of one run share: the clock, the true nodes, the replicas, and the comparison of both sides."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 
 from sandberth.core.views import View
@@ -23,6 +23,10 @@ class Tally:
     failed: int = 0  # attempts that ended with their node
     undercount: int = 0
     overcount_max: int = 0  # millicores
+    hits: int = 0
+    misses: int = 0
+    preempted: int = 0  # warm Pods that gave way
+    start_us: dict[int, int] = field(default_factory=dict)  # with a pool: request number -> time to its first start
 
 
 class World:
