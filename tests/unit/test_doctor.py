@@ -332,3 +332,53 @@ def test_what_the_server_adds_does_not_make_it_another() -> None:
 )
 def test_the_version_of_an_image_is_its_tag(image: str, version: str) -> None:
     assert image_version(image) == version
+
+
+# --- warm pools ---
+
+
+def a_pool(reason: str | None = "Full", created: str = "2030-01-01T11:00:00Z") -> Object:
+    metadata = {"name": "python", "namespace": "team", "uid": "pool-uid", "creationTimestamp": created}
+    status = {"conditions": [{"type": "Ready", "reason": reason, "message": "why"}]} if reason else None
+    return {"metadata": metadata, "status": status}
+
+
+def rights_without(*texts: str) -> dict[Any, bool]:
+    return {right: not any(text in right.text for text in texts) for right in SHIPPED.rights("sandberth-operator")}
+
+
+def test_an_installation_that_lacks_only_what_pools_need_gets_warnings() -> None:
+    found = findings(
+        definitions=without(DEFINITIONS, "sandboxpools.sandberth.dev", ABSENT),
+        policies=without(POLICIES, "pools.sandberth.dev", ABSENT),
+        rights=rights_without("sandboxpools", "patch pods", "create configmaps", "launcher"),
+    )
+
+    assert [each.check for each in found] == ["crds", "admission", "rights"]
+    assert all(each.severity is Severity.WARNING and "warm pools" in each.message for each in found)
+
+
+@pytest.mark.parametrize("needed", ["create pods", "get configmaps sandberth-flags"])
+def test_another_missing_permission_is_still_an_error_and_comes_first(needed: str) -> None:
+    [found] = findings(rights=rights_without("sandboxpools", "patch pods", needed))
+
+    assert found.severity is Severity.ERROR
+    assert f"may not {needed}" in found.message
+
+
+def test_only_pools_that_cannot_fill_get_a_warning() -> None:
+    healthy = [a_pool("Full"), a_pool("Filling"), a_pool("Replacing"), a_pool(None, "2030-01-01T11:59:50Z")]
+
+    found = findings(pools=[*healthy, a_pool("QuotaExceeded"), a_pool(None)])
+
+    assert [(each.severity, each.message) for each in found] == [
+        (Severity.WARNING, "team/python cannot fill (QuotaExceeded): why"),
+        (Severity.WARNING, "team/python cannot fill (no status for over a minute)"),
+    ]
+
+
+def test_warm_pods_are_not_orphans_and_do_not_close_a_node() -> None:
+    full = [a_capacity(name, schedulable="Full", sandboxes=["pool-uid.7 1000 1024"]) for name in "ab"]
+
+    assert findings(capacities=full, pools=[a_pool()]) == []
+    assert [each.check for each in findings(capacities=full)] == ["nodes", "left running"]

@@ -20,10 +20,17 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
     elif isinstance(capacities, Unread):
         yield skipped(check, capacities)
     else:
-        yield from _judged(check, nodes, capacities, now)
+        yield from _judged(check, nodes, capacities, _pool_uids(installation), now)
 
 
-def _judged(check: str, nodes: Sequence[Object], capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
+def _pool_uids(installation: Installation) -> set[str]:
+    pools = installation.pools
+    return set() if isinstance(pools, Unread) else {pool["metadata"]["uid"] for pool in pools}
+
+
+def _judged(
+    check: str, nodes: Sequence[Object], capacities: Sequence[Object], pools: set[str], now: datetime
+) -> Iterator[Finding]:
     if not nodes:
         yield warning(check, "there are no nodes", "add one")
         return
@@ -34,11 +41,11 @@ def _judged(check: str, nodes: Sequence[Object], capacities: Sequence[Object], n
         *_left_over(check, capacities, uids),
         *_unreported(check, owned, uids),
         *_outdated(check, list(owned.values()), now),
-        *_closed(check, list(owned.values())),
+        *_closed(check, list(owned.values()), pools),
     ]
     yield from findings
     if not findings:
-        taking = sum(_condition(capacity, "Schedulable").get("status") == "True" for capacity in owned.values())
+        taking = sum(_takes_sandboxes(capacity, pools) for capacity in owned.values())
         yield ok(check, f"all {counted(len(nodes), 'node')} are reported, {taking} take Sandboxes")
 
 
@@ -48,6 +55,7 @@ def check_orphans(installation: Installation) -> Iterator[Finding]:
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
         return  # the node and Sandbox checks report this
     attempts = {sandbox["metadata"]["uid"]: _attempt(sandbox) for sandbox in sandboxes}
+    attempts |= dict.fromkeys(_pool_uids(installation), 0)  # reports list warm Pods under the UID of their pool
     by_node: dict[str, int] = {}
     for capacity in capacities:
         reported = (_report(capacity)).get("sandboxes") or ()
@@ -56,6 +64,8 @@ def check_orphans(installation: Installation) -> Iterator[Finding]:
             by_node[capacity["metadata"]["name"]] = gone
     if by_node:
         nodes = some([f"{name} ({count})" for name, count in sorted(by_node.items())])
+        if isinstance(installation.pools, Unread):
+            nodes += "; they may be warm Pods, because the pools cannot be read"
         yield warning(
             check,
             f"{counted(sum(by_node.values()), 'orphaned sandbox', 'orphaned sandboxes')} on {nodes}",
@@ -128,11 +138,18 @@ def _outdated(check: str, capacities: Sequence[Object], now: datetime) -> Iterat
         )
 
 
-def _closed(check: str, capacities: Sequence[Object]) -> Iterator[Finding]:
+def _takes_sandboxes(capacity: Object, pools: set[str]) -> bool:
+    """A full node does if it has warm Pods, because they are claimed or give way."""
+    schedulable = _condition(capacity, "Schedulable")
+    owners = (str(line).partition(".")[0] for line in _report(capacity).get("sandboxes") or ())
+    return schedulable.get("status") == "True" or (schedulable.get("reason") == "Full" and not pools.isdisjoint(owners))
+
+
+def _closed(check: str, capacities: Sequence[Object], pools: set[str]) -> Iterator[Finding]:
     reasons: dict[str, int] = defaultdict(int)
     for capacity in capacities:
         schedulable = _condition(capacity, "Schedulable")
-        if schedulable.get("status") == "True":
+        if _takes_sandboxes(capacity, pools):
             return
         reasons[str(schedulable.get("reason") or "not evaluated yet")] += 1
     if reasons:

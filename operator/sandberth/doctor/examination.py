@@ -1,4 +1,4 @@
-"""Runs all checks in display order: installed objects, running components, pending Sandboxes."""
+"""Runs all checks in display order: installed objects, running components, pending Sandboxes, pools."""
 
 from datetime import datetime
 
@@ -6,6 +6,7 @@ from sandberth.doctor.coverage import check_coverage, check_orphans
 from sandberth.doctor.finding import Finding
 from sandberth.doctor.installation import Installation
 from sandberth.doctor.objects import check_definitions, check_policies, check_rights, check_server
+from sandberth.doctor.pools import check_pools
 from sandberth.doctor.programs import check_operator, check_reporters
 from sandberth.doctor.settings import check_flags, check_host_features, check_node_settings
 from sandberth.doctor.shipped import Shipped
@@ -27,4 +28,5 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_coverage(installation, now),
         *check_orphans(installation),
         *check_waiting(installation, now),
+        *check_pools(installation, now),
     ]

@@ -58,6 +58,7 @@ class Installation:
     rights: Mapping[Right, bool] | Unread
     stray_flags: Sequence[str] = ()  # other namespaces that have a ConfigMap of flags
     namespaces: Sequence[Object] = ()
+    pools: Sequence[Object] | Unread = ()  # none if their CRD is missing
 
 
 def image_of(workload: Object) -> str:

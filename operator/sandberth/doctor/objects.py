@@ -4,12 +4,13 @@ from collections.abc import Iterator, Mapping
 
 from sandberth.doctor.finding import Finding, Severity, error, ok, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread
-from sandberth.doctor.shipped import Shipped, contained
+from sandberth.doctor.shipped import POOL_CRD, POOL_POLICY, Shipped, contained, is_for_pools
 from sandberth.kube import names
 
 OLDEST_MINOR = 33
 INSTALL = "apply your overlay, or helm upgrade --install (docs/install.md)"
 _APPLY_CRDS = "kubectl apply -k crds (docs/install.md)"
+_NOT_NARROWED = "; it limits the permissions that the operator gets for warm pools"
 _INSPECTOR = "have an administrator bind the ClusterRole sandberth-inspector to you (docs/security.md)"
 
 
@@ -36,14 +37,17 @@ def check_server(installation: Installation) -> Iterator[Finding]:
 
 
 def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
-    """Check that both CRDs exist, are served and match this version."""
+    """Check that the CRDs exist, are served and match this version."""
     check = "crds"
     for name, wanted in shipped.of("CustomResourceDefinition").items():
         found = installation.definitions[name]
+        judge, so = (warning, ", so warm pools are off") if name == POOL_CRD else (error, "")
         if isinstance(found, Unread):
-            yield error(check, f"{name} is not installed", _APPLY_CRDS) if found.is_absent else skipped(check, found)
+            yield (
+                judge(check, f"{name} is not installed{so}", _APPLY_CRDS) if found.is_absent else skipped(check, found)
+            )
         elif not _is_established(found):
-            yield error(check, f"{name} is not served", f"kubectl describe crd {name}")
+            yield judge(check, f"{name} is not served{so}", f"kubectl describe crd {name}")
         elif not contained(_schemas(wanted), _schemas(found)):
             yield warning(check, f"{name} does not match this version", _APPLY_CRDS)
         else:
@@ -67,14 +71,19 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
         policy, binding = installation.policies[name], installation.bindings.get(name)
         wanted_binding = shipped.of("ValidatingAdmissionPolicyBinding").get(name, {})
         unread = next((part for part in (policy, binding) if isinstance(part, Unread)), None)
+        judge, so = (warning, _NOT_NARROWED) if name == POOL_POLICY else (error, "")
         if unread is not None:
             lacks = f"policy {name} is not installed" if policy is unread else f"policy {name} is not bound"
             yield (
-                error(check, f"{lacks}, so it is not enforced", INSTALL) if unread.is_absent else skipped(check, unread)
+                judge(check, f"{lacks}, so it is not enforced{so}", INSTALL)
+                if unread.is_absent
+                else skipped(check, unread)
             )
         elif isinstance(policy, Mapping) and isinstance(binding, Mapping):
             if "Deny" not in (binding["spec"].get("validationActions") or ()):
-                yield error(check, f"policy {name} does not deny anything: its binding lacks the Deny action", INSTALL)
+                yield judge(
+                    check, f"policy {name} does not deny anything: its binding lacks the Deny action{so}", INSTALL
+                )
             elif not (
                 contained(wanted["spec"], policy["spec"]) and contained(wanted_binding.get("spec"), binding["spec"])
             ):
@@ -92,10 +101,12 @@ def check_rights(installation: Installation) -> Iterator[Finding]:
         yield skipped(check, rights)
         return
     for account in dict.fromkeys(right.account for right in rights):
-        lacking = [right.text for right, allowed in rights.items() if right.account == account and not allowed]
+        lacking = [right for right, allowed in rights.items() if right.account == account and not allowed]
         if lacking:
             file = "rbac-operator.yaml" if account == names.OPERATOR_SERVICE_ACCOUNT else "rbac-reporter.yaml"
-            yield error(check, f"{account} may not {some(lacking)}", f"{INSTALL}; the roles are in {file}")
+            judge, so = (warning, ", so warm pools do not work") if all(map(is_for_pools, lacking)) else (error, "")
+            texts = [right.text for right in sorted(lacking, key=is_for_pools)]
+            yield judge(check, f"{account} may not {some(texts)}{so}", f"{INSTALL}; the roles are in {file}")
         else:
             count = sum(right.account == account for right in rights)
             yield ok(check, f"{account} has all of its {count} permissions")

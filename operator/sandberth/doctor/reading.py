@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from sandberth.doctor.installation import Installation, Object, Right, Unread
-from sandberth.doctor.shipped import Shipped
+from sandberth.doctor.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
@@ -17,6 +17,7 @@ from sandberth.kube.paths import (
     namespace_path,
     node_path,
     path_of,
+    pool_path,
     sandbox_path,
 )
 
@@ -79,7 +80,14 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         rights=rights,
         stray_flags=await read_stray_flags(client, namespace),
         namespaces=await _namespaces(client, namespace),
+        pools=await _pools(client, definitions[POOL_CRD]),
     )
+
+
+async def _pools(client: Client, definition: Object | Unread) -> Sequence[Object] | Unread:
+    """Without the CRD there are no pools, even if the user may not list them."""
+    found = await _or_unread(list_objects(client, pool_path()))
+    return () if any(isinstance(each, Unread) and each.is_absent for each in (definition, found)) else found
 
 
 async def read_stray_flags(client: Client, namespace: str) -> list[str]:

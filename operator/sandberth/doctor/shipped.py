@@ -10,13 +10,17 @@ from sandberth.cluster.assets import assets_directory
 from sandberth.doctor.installation import Object, Right
 from sandberth.kube import names
 
+POOL_CRD = f"{names.SANDBOXPOOLS}.{names.GROUP}"
+POOL_POLICY = f"pools.{names.GROUP}"
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _FILES = (
     "crds/sandboxes.sandberth.dev.yaml",
     "crds/nodecapacities.sandberth.dev.yaml",
+    "crds/sandboxpools.sandberth.dev.yaml",
     "manifests/base/admission-sandboxes.yaml",
     "manifests/base/admission-hostfeatures.yaml",
     "manifests/base/admission-reports.yaml",
+    "manifests/base/admission-pools.yaml",
     "manifests/base/rbac-operator.yaml",
     "manifests/base/rbac-reporter.yaml",
     "manifests/components/api-reporter/rbac.yaml",
@@ -65,6 +69,15 @@ def _rights_of(role: Object, account: str, namespace: str) -> Iterator[Right]:
                 for name in rule.get("resourceNames") or ("",):
                     for verb in rule["verbs"]:
                         yield Right(account, verb, group, resource, subresource, name, namespace)
+
+
+def is_for_pools(right: Right) -> bool:
+    """Return whether only warm pools need a permission. Their ConfigMap holds the launcher."""
+    return right.account == names.OPERATOR_SERVICE_ACCOUNT and (
+        right.resource == names.SANDBOXPOOLS
+        or (right.verb, right.resource) == ("patch", "pods")
+        or (right.resource == "configmaps" and right.name != names.FLAGS_CONFIGMAP)
+    )
 
 
 def contained(part: Any, whole: Any) -> bool:
