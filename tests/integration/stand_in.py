@@ -33,6 +33,8 @@ def a_row(name: str, **fields: Any) -> list[Any]:
         "report_age_seconds": 2,
         "fresh": "Reported",
         "schedulable": "Schedulable",
+        "warm": 0,
+        "warm_cpu": 0,
         **fields,
     }
     return [row[field] for field in FIELDS]
@@ -77,6 +79,7 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
             for key, value in Flags().by_key().items()
         ],
         "nodes": {"fields": list(FIELDS), "rows": list(rows)},
+        "pools": [],
         "placements": [],
         **fields,
     }

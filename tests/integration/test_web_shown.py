@@ -312,3 +312,21 @@ def test_a_page_that_nobody_sees_asks_for_nothing(browser: Browser, server: Stan
             document.dispatchEvent(new Event("visibilitychange")); }"""
         )
         visitor.is_live()
+
+
+def test_pools_and_warm_pods_are_shown_while_there_are_pools(browser: Browser, server: StandIn) -> None:
+    counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
+    pool = {"namespace": "team", "name": MARKUP, "reason": "GivingWay", **counts}
+    server.show(a_snapshot(a_row("node-1", warm=3, warm_cpu=1500), pools=[pool]))
+
+    with visit(browser, server.url, viewport=PHONE) as visitor:
+        page = visitor.page
+        expect(page.locator("#pool-rows td")).to_have_text(
+            [f"team/{MARKUP}", "9", "2", "1", "4", "1,200", "6", "GivingWay"]
+        )
+        expect(page.get_by_text("3 warm Pods with 1.5 CPU")).to_be_visible()
+        expect(page.locator("#rows")).to_contain_text("26 + 3 warm")
+        assert visitor.overflow() <= 0
+
+        server.show(a_snapshot(a_row("node-1")))
+        expect(page.locator("#pools")).to_be_hidden()

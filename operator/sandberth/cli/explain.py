@@ -1,5 +1,6 @@
 """`sandberth explain`: a Sandbox's recorded placement decision, and the decision as of now."""
 
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -8,7 +9,7 @@ from sandberth.cli.output import Column, Output, OutputOption, print_answer, pri
 from sandberth.cli.question import Context, Kubeconfig, Namespace, OperatorNamespace
 from sandberth.cli.sandboxes import QUALIFIED, name_of
 from sandberth.cli.snapshot import query_snapshot
-from sandberth.cli.what_if import example, obstacle_entry
+from sandberth.cli.what_if import example, obstacle_entry, print_starts, starts_entry
 from sandberth.core.constraints import Rejection
 from sandberth.kube import names
 
@@ -65,6 +66,10 @@ def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) ->
     where = f" on {status.node_name}" if status.node_name else ""
     typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
     _print_conditions(answer)
+    if (start := answer.start) is not None and start.pool:
+        typer.echo("\n" + printable(f"Warm start: Pod {start.pod} from pool {start.pool}."))
+    elif start is not None and start.reason:
+        typer.echo("\n" + printable(f"Cold start: {start.reason}."))
     typer.echo("")
     _print_record(status.placement, waits=answer.waits)
     typer.echo("")
@@ -127,7 +132,15 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         return
     who = "it" if waits else "one more like it"
     total = len(snapshot.fleet.nodes)
-    typer.echo(f"Now: {len(now.candidates)} of {total} nodes could take {who} ({snapshot.parameters.view.value} mode)")
+    needs_warm_pods = not now.candidates and (now.starts.warm or now.giving_way)
+    if needs_warm_pods:
+        typer.echo(f"Now: warm Pods hold the room for {who}")
+    else:
+        typer.echo(
+            f"Now: {len(now.candidates)} of {total} nodes could take {who} ({snapshot.parameters.view.value} mode)"
+        )
+    if snapshot.uses_pools:
+        print_starts(now.starts, now.giving_way, "  ")
     shown = now.candidates if wide else now.candidates[:_SHOWN]
     if shown:
         from sandberth.core.quantity import format_cpu  # noqa: PLC0415
@@ -148,7 +161,7 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         )
     if len(now.candidates) > len(shown):
         typer.echo(f"  ... and {len(now.candidates) - len(shown)} more (--output wide)")
-    if now.obstacles:
+    if now.obstacles and not needs_warm_pods:
         typer.echo("")
         needs_help = waits and not now.candidates
         print_table(
@@ -175,6 +188,7 @@ def _document(answer: "Explanation") -> dict[str, Any]:
         "waits": answer.waits,
         "conditions": [{**condition.to_api(), "inWords": in_words(condition)} for condition in status.conditions],
         "recorded": None if status.placement is None else status.placement.to_api(),
+        "start": None if answer.start is None else {"warm": bool(answer.start.pool), **asdict(answer.start)},
         "now": None if now is None else _now_entry(now),
     }
 
@@ -196,4 +210,5 @@ def _now_entry(now: "Now") -> dict[str, Any]:
         ],
         "passedOver": [obstacle_entry(each) for each in now.obstacles],
         "boundByScheduler": list(now.by_scheduler),
+        "warm": starts_entry(now.starts, now.giving_way),
     }

@@ -13,12 +13,21 @@ from sandberth.cli.snapshot import query_snapshot
 from sandberth.kube import names
 
 if TYPE_CHECKING:
+    from sandberth.control.dashboard.pools import PoolRow
     from sandberth.core.resources import Resources
     from sandberth.inspection.nodes import NodeRow
     from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.kube.sandbox import Sandbox
 
 _BAR = 20
+_WARM_AT = 3  # after SANDBOXES
+_WARM_COLUMNS = (Column("WARM", is_number=True), Column("WARM-CPU", is_number=True))
+_POOL_COLUMNS = (
+    Column("NAMESPACE"),
+    Column("POOL"),
+    *(Column(name, is_number=True) for name in ("DESIRED", "READY", "STARTING", "USED", "HITS", "MISSES")),
+    Column("REASON"),
+)
 _COLUMNS = (
     Column("NODE"),
     Column("STATUS"),
@@ -82,7 +91,8 @@ def show_top(
 
     ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
     since then. IN-PROGRESS counts creates without a response, and can be ten seconds old. The lowest SCORE wins; a node
-    that cannot take the Sandbox shows why instead.
+    that cannot take the Sandbox shows why instead. If there are pools, they are listed, and WARM counts their
+    unclaimed Pods.
 
     Example: sandberth top --cpu 2 --memory 4Gi --sort score
 
@@ -95,6 +105,8 @@ def show_top(
 
     async def question(snapshot: "ClusterSnapshot") -> None:
         await snapshot.take()
+        if snapshot.pools_problem:
+            typer.echo(f"sandberth: {snapshot.pools_problem}", err=True)
         if watch:
             from sandberth.cli.live import show_live  # noqa: PLC0415
 
@@ -134,6 +146,7 @@ class View:
         rows = self._rows(snapshot)
         document = {
             "nodes": [_entry(row) for row in rows],
+            "pools": [pool._asdict() for pool in _pools(snapshot)],
             "summary": _summary(rows),
             "flags": snapshot.state.flags.by_key(),
         }
@@ -144,14 +157,18 @@ class View:
         rows = self._rows(snapshot)
         figures = [self._figure(row) for row in rows]
         most = max(figures, default=0.0)
-        columns = _COLUMNS if self._bars is Bars.NONE else (*_COLUMNS, Column("HISTOGRAM"))
+        columns = [*_COLUMNS] if self._bars is Bars.NONE else [*_COLUMNS, Column("HISTOGRAM")]
+        if snapshot.uses_pools:
+            columns[_WARM_AT:_WARM_AT] = _WARM_COLUMNS
+        pools = [[None if value is None else str(value) for value in pool] for pool in _pools(snapshot)]
         cells = [
-            (*_cells(row), *(() if self._bars is Bars.NONE else (_bar(figure, most),)))
+            (*_cells(row, warm=snapshot.uses_pools), *(() if self._bars is Bars.NONE else (_bar(figure, most),)))
             for row, figure in zip(rows, figures, strict=True)
         ]
         return [
             *table_lines(columns, cells, wide=self._output is Output.WIDE),
             "",
+            *([*table_lines(_POOL_COLUMNS, pools), ""] if pools else ()),
             _summary_line(rows),
             _flags_line(snapshot),
         ]
@@ -186,7 +203,13 @@ class View:
                 return float("-inf") if row.report_age_seconds is None else -row.report_age_seconds
 
 
-def _cells(row: "NodeRow") -> tuple[Cell, ...]:
+def _pools(snapshot: "ClusterSnapshot") -> "list[PoolRow]":
+    from sandberth.control.dashboard.pools import pool_rows  # noqa: PLC0415
+
+    return pool_rows(snapshot.state.streams.pools)
+
+
+def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
     from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
 
     def cpu(amount: "Resources | None") -> str | None:
@@ -200,6 +223,7 @@ def _cells(row: "NodeRow") -> tuple[Cell, ...]:
         row.name,
         Styled(row.reason, status_style) if status_style else row.reason,
         str(row.sandboxes),
+        *((str(row.warm), format_cpu(row.warm_cpu_millicores)) if warm else ()),
         Styled(row.rejection or "", "red") if row.score is None else f"{row.score:.4f}",
         cpu(row.allocatable),
         cpu(row.accounted),
@@ -240,6 +264,7 @@ def _summary(rows: "list[NodeRow]") -> dict[str, Any]:
         "nodes": len(rows),
         "schedulable": sum(row.is_schedulable for row in rows),
         "sandboxes": sum(counts),
+        "warm": sum(row.warm for row in rows),
         "unconfirmed": sum(row.unconfirmed_count for row in rows),
         "mostSandboxes": max(counts, default=0),
         "cvSandboxes": round(even.cv_count, 4),
@@ -254,7 +279,7 @@ def _summary_line(rows: "list[NodeRow]") -> str:
         f"{found['nodes']} nodes, {found['schedulable']} schedulable; {found['sandboxes']} Sandboxes, at most "
         f"{found['mostSandboxes']} on a node, CV {found['cvSandboxes']:.3f}; share of CPU accounted: "
         f"CV {found['cvAccounted']:.3f}, max/mean {found['maxOverMeanAccounted']:.2f}"
-    )
+    ) + (f"; {found['warm']} warm Pods" if found["warm"] else "")
 
 
 def _flags_line(snapshot: "ClusterSnapshot") -> str:
@@ -267,9 +292,9 @@ def _flags_line(snapshot: "ClusterSnapshot") -> str:
 
 
 def _entry(row: "NodeRow") -> dict[str, Any]:
-    def amounts(amount: "Resources | None") -> dict[str, str] | None:
-        from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
+    from sandberth.core.quantity import format_bytes, format_cpu  # noqa: PLC0415
 
+    def amounts(amount: "Resources | None") -> dict[str, str] | None:
         if amount is None:
             return None
         return {"cpu": format_cpu(amount.cpu_millicores), "memory": format_bytes(amount.memory_bytes)}
@@ -289,6 +314,7 @@ def _entry(row: "NodeRow") -> dict[str, Any]:
         "inProgress": row.in_progress,
         "sandboxes": row.sandboxes,
         "starting": row.starting,
+        "warm": {"count": row.warm, "cpu": format_cpu(row.warm_cpu_millicores)},
         "pods": row.pods,
         "reportAgeSeconds": None if age is None else round(age, 1),
         "freshness": row.freshness.value,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from sandberth.inspection.estimate import Estimate
     from sandberth.inspection.obstacles import Obstacle
     from sandberth.inspection.snapshot import ClusterSnapshot
+    from sandberth.inspection.warmstarts import Starts
     from sandberth.kube.sandbox import Sandbox
 
 _COLUMNS = (Column("NODE"), Column("NOW", is_number=True), Column("MORE", is_number=True), Column(""))
@@ -53,6 +54,7 @@ def show_forecast(
     The operator's placement code runs on the current cluster state. The number that fit is exact. The choice of nodes
     is random, so MORE is one possible outcome. Quotas, policies and webhooks for Pods are not checked. Exit code 1 if
     not all fit. A file is read as by kubectl apply, and checked in a dry run if you may create Sandboxes.
+    Warm Pods that match the file are used first, and others give way.
 
     Example: sandberth what-if --cpu 1 --memory 2Gi --count 200 --selector pool=a
 
@@ -74,7 +76,7 @@ def show_forecast(
 
     snapshot, answer = query_snapshot(kubeconfig, context, operator_namespace, question, seed=seed)
     if output in {Output.TABLE, Output.WIDE}:
-        _print(answer, snapshot.parameters, wide=output is Output.WIDE)
+        _print(answer, snapshot, wide=output is Output.WIDE)
     else:
         print_answer(output, (), (), _document(answer), (f"node/{name}" for name in answer.forecast.by_node))
     if answer.forecast.fit < count:
@@ -102,11 +104,13 @@ def _requested_sandbox(
         raise typer.BadParameter(f"--filename: {error}") from error
 
 
-def _print(answer: "Estimate", parameters: "Parameters", *, wide: bool) -> None:
+def _print(answer: "Estimate", snapshot: "ClusterSnapshot", *, wide: bool) -> None:
     from sandberth.sim.histogram import bar_length  # noqa: PLC0415
 
     found = answer.forecast
-    typer.echo(printable(_headline(answer, parameters)))
+    typer.echo(printable(_headline(answer, snapshot.parameters)))
+    if snapshot.uses_pools:
+        print_starts(answer.starts, answer.giving_way)
     if found.at_once < found.fit:
         typer.echo(f"{found.at_once} at once, the others as those start: the number of starting Sandboxes is limited.")
     most = max(found.by_node.values(), default=0)
@@ -125,6 +129,29 @@ def _print(answer: "Estimate", parameters: "Parameters", *, wide: bool) -> None:
         print_table(_OBSTACLES, [(o.reason.value, str(o.count), example(o)) for o in answer.obstacles])
     for note in answer.notes:
         typer.echo(f"\n{note}")
+
+
+def print_starts(starts: "Starts", giving_way: int, indent: str = "") -> None:
+    """Print which Sandboxes would start warm, why the others would not, and how many warm Pods give way."""
+    lines = [f"{count} would start warm, from pool {pool}." for pool, count in starts.by_pool.items()]
+    if starts.cold_reason:
+        lines.append(f"No {'further ' if starts.warm else ''}warm start: {starts.cold_reason}.")
+    if starts.unknown_reason:
+        lines.append(f"Warm starts are not predicted: {starts.unknown_reason}.")
+    if giving_way:
+        lines.append(f"{giving_way} warm Pod{'s' if giving_way > 1 else ''} would give way.")
+    for line in lines:
+        typer.echo(printable(indent + line))
+
+
+def starts_entry(starts: "Starts", giving_way: int) -> dict[str, Any]:
+    """Return the same as a JSON object; `starts` is null if the pools could not be compared."""
+    return {
+        "starts": None if starts.unknown_reason else starts.warm,
+        "pools": [{"name": name, "starts": count} for name, count in starts.by_pool.items()],
+        "reason": starts.cold_reason or starts.unknown_reason or None,
+        "givingWay": giving_way,
+    }
 
 
 def example(obstacle: "Obstacle") -> str:
@@ -160,6 +187,7 @@ def _document(answer: "Estimate") -> dict[str, Any]:
         ],
         "stopped": [obstacle_entry(obstacle) for obstacle in answer.obstacles],
         "notes": list(answer.notes),
+        "warm": starts_entry(answer.starts, answer.giving_way),
     }
 
 

@@ -1,6 +1,7 @@
 """Estimates the placement of many identical Sandboxes on a cluster snapshot."""
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
@@ -9,9 +10,10 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import evaluate_all
 from sandberth.inspection.forecast import Forecast, forecast
-from sandberth.inspection.manifest import in_namespace
+from sandberth.inspection.manifest import in_namespace, is_only_a_size
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.snapshot import ClusterSnapshot
+from sandberth.inspection.warmstarts import Starts, claim, victims
 from sandberth.kube.errors import ApiError
 from sandberth.kube.paths import namespace_path, path_of
 from sandberth.kube.sandbox import Sandbox
@@ -31,6 +33,8 @@ class Estimate:
     present: Mapping[str, int]
     obstacles: tuple[Obstacle, ...]
     notes: tuple[str, ...]
+    starts: Starts
+    giving_way: int  # warm Pods
 
 
 async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> Estimate:
@@ -41,11 +45,26 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> E
     if requirements is None:
         raise NotRunnable(f"no such Sandbox may run: {verdict.message}")
     present = {node.facts.name: node.account.sandboxes for node in snapshot.fleet.nodes.values()}
-    found = forecast(
-        snapshot.fleet, requirements, count, parameters=parameters, rng=snapshot.state.rng, now_s=snapshot.now_s
+    warm = snapshot.state.warm
+    if is_only_a_size(sandbox) and sandbox.namespace in warm.pools:
+        starts = Starts(unknown_reason="a size alone cannot be compared with a pool; use --filename")
+    else:
+        starts = claim(snapshot, sandbox, requirements, count)
+    giving_way = victims(snapshot, requirements, count - starts.warm)
+    _end_warm_pods(snapshot, giving_way)
+    cold = forecast(
+        snapshot.fleet,
+        requirements,
+        count - starts.warm,
+        parameters=parameters,
+        rng=snapshot.state.rng,
+        now_s=snapshot.now_s,
     )
+    by_node = starts.by_node + Counter(cold.by_node)
+    found = Forecast(count, starts.warm + cold.fit, starts.warm + cold.at_once, by_node, cold.stopped)
     stops: list[Obstacle] = []
     if found.stopped is not None:
+        _end_warm_pods(snapshot, (uid for uid in warm.pods if not warm.is_held(uid)))  # they are never the obstacle
         _, rejected = evaluate_all(snapshot.fleet, requirements, parameters=parameters, now_s=snapshot.now_s)
         stops = obstacles(rejected, requirements, parameters)
     notes = [*_notes(snapshot, sandbox), *await _namespace_notes(snapshot, sandbox.namespace)]
@@ -53,7 +72,13 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> E
         notes.append(
             f"No node lists {', '.join(unlisted)}: these go to kube-scheduler, for a DRA driver or an autoscaler."
         )
-    return Estimate(requirements, found, present, tuple(stops), tuple(notes))
+    return Estimate(requirements, found, present, tuple(stops), tuple(notes), starts, len(giving_way))
+
+
+def _end_warm_pods(snapshot: ClusterSnapshot, uids: Iterable[str]) -> None:
+    for uid in uids:
+        pod = snapshot.state.warm.pods[uid]
+        snapshot.state.ledger.pod_ended(uid, pod.attempt_id, pod.node_name)
 
 
 def _notes(snapshot: ClusterSnapshot, sandbox: Sandbox) -> list[str]:

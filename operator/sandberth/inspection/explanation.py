@@ -1,6 +1,7 @@
 """Explains why a Sandbox is on its node or pending, and computes the decision as of now."""
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from http import HTTPStatus
 
 from pydantic import ValidationError
@@ -12,11 +13,15 @@ from sandberth.core.fit import Requirements
 from sandberth.core.placement import Candidate, evaluate_all
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.snapshot import ClusterSnapshot
+from sandberth.inspection.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.kube.errors import ApiError
+from sandberth.kube.names import SandboxCondition
 from sandberth.kube.objects import describe
 from sandberth.kube.paths import sandbox_path
 from sandberth.kube.sandbox import Sandbox
 from sandberth.kube.template import scheduler_features
+
+_MISS = re.compile(r"cold start, not from (pool [^;]+)")  # in the message of the condition Placed
 
 
 class NoSuchSandbox(SandberthError):  # noqa: N818 - an answer, not a fault
@@ -35,6 +40,17 @@ class Now:
     candidates: tuple[Candidate, ...] = ()
     obstacles: tuple[Obstacle, ...] = ()
     by_scheduler: tuple[str, ...] = ()
+    starts: Starts = field(default_factory=Starts)
+    giving_way: int = 0  # warm Pods
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """How a Sandbox got its Pod. `pool` is None for a cold start; `reason` is None in a cluster without pools."""
+
+    pod: str
+    pool: str | None
+    reason: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +64,7 @@ class Explanation:
     waits: bool
     now: Now | None
     missing_right: ApiError | None = None
+    start: Start | None = None  # None without a Pod
 
 
 async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
@@ -60,11 +77,26 @@ async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Expla
     waits = sandbox.status.node_name is None and not (phase is not None and phase.is_terminal)
     try:
         await snapshot.take()
-        return Explanation(sandbox, waits, await now_of(snapshot, sandbox))
+        return Explanation(sandbox, waits, await now_of(snapshot, sandbox), start=_start(sandbox, snapshot))
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
-        return Explanation(sandbox, waits, None, error)
+        return Explanation(sandbox, waits, None, error, _start(sandbox, None))
+
+
+def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> Start | None:
+    status = sandbox.status
+    if status.pod_name is None or status.node_name is None:
+        return None
+    if status.placement is not None and status.placement.pool:
+        return Start(status.pod_name, status.placement.pool)
+    placed = status.condition(SandboxCondition.PLACED)
+    if placed is not None and (miss := _MISS.search(placed.message)):
+        return Start(status.pod_name, None, miss[1])
+    if snapshot is None or not snapshot.uses_pools:
+        return Start(status.pod_name, None)
+    reason = "" if snapshot.pools_problem else why_no_pool(snapshot.state, sandbox)
+    return Start(status.pod_name, None, reason or "no reason is recorded; it may be older than the pools")
 
 
 async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
@@ -76,7 +108,15 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
         snapshot.fleet, verdict.requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
     )
     found = obstacles(rejected, verdict.requirements, snapshot.parameters)
-    return Now(verdict.requirements, "", candidates, tuple(found), tuple(scheduler_features(sandbox.spec)))
+    placement = sandbox.status.placement
+    if placement is not None and (placement.cold_attempt or 0) > placement.attempt:
+        starts = Starts(cold_reason="it got no warm Pod when this attempt began")
+    else:
+        starts = claim(snapshot, sandbox, verdict.requirements, 1)
+    giving_way = len(victims(snapshot, verdict.requirements, 1 - starts.warm))
+    return Now(
+        verdict.requirements, "", candidates, tuple(found), tuple(scheduler_features(sandbox.spec)), starts, giving_way
+    )
 
 
 async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:

@@ -31,6 +31,11 @@ def sized(cpu: str, memory: str, node_selector: Mapping[str, str], namespace: st
     return _sandbox({"metadata": {"name": _NAME, "namespace": namespace}, "spec": spec})
 
 
+def is_only_a_size(sandbox: Sandbox) -> bool:
+    """Return whether a Sandbox comes from `sized`."""
+    return sandbox.spec.image == _NAME
+
+
 def manifest_of(text: str, namespace: str) -> dict[str, Any]:
     """Return the one Sandbox of a file; `namespace` is the default namespace. Raises InvalidManifest."""
     try:

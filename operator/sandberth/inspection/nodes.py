@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from sandberth.control.nodes.capacities import schedulable_reason
+from sandberth.control.nodes.metrics import starting_sandboxes
 from sandberth.core.constraints import Rejection
 from sandberth.core.evenness import Evenness, evenness
 from sandberth.core.fit import Requirements
@@ -36,6 +37,8 @@ class NodeRow:
     in_progress: int
     sandboxes: int
     starting: int
+    warm: int
+    warm_cpu_millicores: int
     pods: int
     report_age_seconds: float | None
     freshness: Freshness
@@ -97,7 +100,9 @@ def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: 
         unconfirmed_count=account.unconfirmed(),
         in_progress=0 if view is None else view.in_progress,
         sandboxes=account.sandboxes,
-        starting=account.starting,
+        starting=starting_sandboxes(account),
+        warm=account.warm,
+        warm_cpu_millicores=account.warm_cpu,
         pods=len(account.allocations),
         report_age_seconds=account.report_age_seconds(snapshot.now_s),
         freshness=account.freshness(snapshot.now_s),
@@ -107,6 +112,6 @@ def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: 
 
 
 def evenness_of(rows: list[NodeRow]) -> Evenness:
-    """Return how even the nodes are that take Sandboxes, or already have some."""
-    counted = [row for row in rows if row.is_schedulable or row.sandboxes]
+    """Return how even the nodes are that take Sandboxes, or already have some or warm Pods."""
+    counted = [row for row in rows if row.is_schedulable or row.sandboxes or row.warm]
     return evenness([row.sandboxes for row in counted], [row.load_fraction for row in counted])

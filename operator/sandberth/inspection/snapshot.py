@@ -7,6 +7,7 @@ without a response, nodes that rejected a Sandbox, ended Pods that reports still
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from http import HTTPStatus
 from random import Random
 from typing import Any
 
@@ -22,13 +23,15 @@ from sandberth.core.placement import Parameters
 from sandberth.flags import Flags, Reading, read_configmap
 from sandberth.kube import names
 from sandberth.kube.client import Client, decoded
+from sandberth.kube.errors import ApiError
 from sandberth.kube.informer import Informer
 from sandberth.kube.listing import list_objects
 from sandberth.kube.names import Phase
 from sandberth.kube.nodecapacity import Report
 from sandberth.kube.objects import moment
-from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, sandbox_path
+from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.pods import PodFacts
+from sandberth.kube.warmpod import slot_of
 
 _PAGE_SIZE = 2_000
 
@@ -44,6 +47,7 @@ class ClusterSnapshot:
         self.has_flags = True  # whether the ConfigMap exists
         self.now_s = self.state.now_s()
         self._client = client
+        self._may_list_pools = True
         streams, handlers = self.state.streams, EventHandlers(self.state, self._first_seen_s)
         handlers.connect()
         self._sandboxes: Informer[CachedSandbox] = Informer(
@@ -80,6 +84,18 @@ class ClusterSnapshot:
             for problem in self.reading.problems
         ]
 
+    @property
+    def uses_pools(self) -> bool:
+        """Whether the cluster has a pool or a warm Pod."""
+        return bool(self.state.warm.pools or self.state.warm.pods)
+
+    @property
+    def pools_problem(self) -> str:
+        """Why the pools are unknown although there are warm Pods, or ""."""
+        if self._may_list_pools or not self.uses_pools:
+            return ""
+        return "you may not list SandboxPools; the ClusterRole sandberth-inspector of this version allows it"
+
     def without_pod(self) -> int:
         """Return how many Sandboxes still need a Pod: they wait, or are being placed."""
         over = {Phase.SUCCEEDED, Phase.FAILED}
@@ -93,19 +109,20 @@ class ClusterSnapshot:
     async def take(self) -> None:
         """Read everything as it is now. Raises ApiError, Unreachable or BrokenStream."""
         await asyncio.gather(self._sandboxes.read(), self._pods.read(), self.refresh())
+        self._drop_claimed_from_reports()
         self.state.ledger.rebuild_optimistic_sums()
 
     async def refresh(self) -> None:
         """Reread the objects that are not watched. Raises ApiError or Unreachable."""
         try:
-            await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_flags())
+            await asyncio.gather(self._read_nodes(), self._read_capacities(), self._read_flags(), self._read_pools())
         finally:
             self.now_s = self.state.now_s()
             self.state.ledger.rebuild_optimistic_sums()
 
     @asynccontextmanager
     async def following(self) -> AsyncIterator[None]:
-        """Watch Sandboxes and Pods within the context; Nodes, NodeCapacities and flags change with `refresh`."""
+        """Watch Sandboxes and Pods within the context; everything else changes with `refresh`."""
         following = [asyncio.create_task(stream.run()) for stream in (self._sandboxes, self._pods)]
         try:
             yield
@@ -132,6 +149,28 @@ class ClusterSnapshot:
         streams = self.state.streams
         for item in await self.list(capacity_path()):
             streams.observe_capacity(item)
+
+    async def _read_pools(self) -> None:
+        streams = self.state.streams
+        try:
+            items, self._may_list_pools = await self.list(pool_path()), True
+        except ApiError as error:
+            if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+                raise
+            items, self._may_list_pools = [], error.status != HTTPStatus.FORBIDDEN
+        listed = {item["metadata"]["uid"] for item in items}
+        for pool in streams.pools:
+            if pool.uid not in listed:
+                streams.pools.observe(pool, deleted=True, in_stream=False)
+        for item in items:
+            streams.observe_pool(item)
+
+    def _drop_claimed_from_reports(self) -> None:
+        """Count a Pod once that was claimed after its node's last report, which lists it under the pool's ID."""
+        for (namespace, name), pods in self.state.warm.used.items():
+            if cached := self.state.warm.pools.get(namespace, {}).get(name):
+                for pod in pods.values():
+                    self.state.ledger.pod_ended("", cached.pool.attempt_id(slot_of(pod)), pod.node_name)
 
     async def _read_flags(self) -> None:
         body = await self.state.api.get(configmap_path(self.state.settings.namespace, names.FLAGS_CONFIGMAP))

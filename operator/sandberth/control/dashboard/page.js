@@ -67,7 +67,7 @@ function fill(row, n, end) {
   put(row.cells[0], `${cores(n.held)} / ${cores(n.limit)}`);
   put(row.cells[1], n.used === null ? "–" : cores(n.used));
   put(row.cells[2], n.memory ? percent(n.memory_held / n.memory) : "–");
-  put(row.cells[3], whole.format(n.sandboxes));
+  put(row.cells[3], whole.format(n.sandboxes) + (n.warm ? ` + ${whole.format(n.warm)} warm` : ""));
   put(row.tag, n.state); row.tag.dataset.tone = n.tone; row.tr.classList.toggle("shut", !n.open);
 }
 function drawNodes() {
@@ -105,6 +105,22 @@ function drawQuay(end) {
   $("skyline").setAttribute("aria-label", text); put($("skyline-text"), text);
 }
 
+// --- pools ---
+const HEALTHY = new Set(["Full", "Filling", "Replacing"]);
+function drawPools(pools) {
+  const body = $("pool-rows"), total = field => nodes.reduce((sum, n) => sum + n[field], 0);
+  $("pools").hidden = !pools.length;
+  put($("warm"), `${plural(total("warm"), "warm Pod")} with ${cores(total("warm_cpu"))} CPU`);
+  while (body.rows.length > pools.length) body.deleteRow(-1);
+  pools.forEach((p, i) => {
+    const tr = body.rows[i] || body.insertRow();
+    const counts = [p.desired, p.ready, p.starting, p.used, p.hits, p.misses].map(n => n === null ? "–" : whole.format(n));
+    if (!tr.cells.length) tr.append(make("td", "name"), ...counts.map(() => make("td", "number")), make("td", "tag"));
+    [`${p.namespace}/${p.name}`, ...counts, p.reason ?? "–"].forEach((text, k) => put(tr.cells[k], text));
+    tr.lastChild.dataset.tone = HEALTHY.has(p.reason) ? "" : "warn";
+  });
+}
+
 // --- spread ---
 function drawSpread(spread) {
   const values = spread.history, known = values.filter(v => v !== null), most = known.length ? Math.max(...known) : 0, end = most > 0 ? Math.max(.1, nice(most)) : .1;
@@ -129,7 +145,7 @@ function entry(p) {
   const what = make("span", "what"); what.append(make("span", "", `${p.namespace}/`), make("b", "", p.name));
   summary.append(what, make("span", "quiet", p.decidedAt ? clock(new Date(p.decidedAt)) : ""));
   const passed = Object.entries(p.rejected);
-  summary.append(make("span", "more", p.node === null ? `no node: ${passed.map(([why, n]) => `${n} ${why}`).join(", ") || "there is none"}` : `to ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`));
+  summary.append(make("span", "more", p.node === null ? `no node: ${passed.map(([why, n]) => `${n} ${why}`).join(", ") || "there is none"}` : `${p.pool ? "warm, " : ""}to ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`));
   const body = make("div");
   body.append(make("p", "", p.message));
   if (p.candidates.length) {
@@ -196,7 +212,7 @@ function draw(s) {
   put($("role"), role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);
   put($("no-entries"), role === "standby" ? "This process stands by: the leader decides." : "None yet. Apply a Sandbox, and it shows here.");
   put($("about"), `Read-only. Sandberth ${s.process.version}, up for ${duration(s.process.upSeconds)}.`);
-  drawNodes(); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.view);
+  drawNodes(); drawPools(s.pools); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.view);
 }
 
 // --- the connection ---

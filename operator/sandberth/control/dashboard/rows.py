@@ -1,8 +1,10 @@
 """Computes one dashboard row per node, without I/O or a clock."""
 
+from collections.abc import Container
 from typing import NamedTuple
 
 from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
+from sandberth.control.nodes.metrics import starting_sandboxes
 from sandberth.core.account import Account
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.report import Report
@@ -32,6 +34,8 @@ class Row(NamedTuple):
     report_age_seconds: int | None
     fresh: str
     schedulable: str
+    warm: int  # unclaimed Pods of pools
+    warm_cpu: int  # part of the reconciled sum
 
 
 FIELDS = Row._fields
@@ -45,10 +49,13 @@ class Rows:
     def __init__(self) -> None:
         self._known: dict[str, tuple[bytes, Report | None, _Sums]] = {}  # Node UID -> (block, report) and the sums
 
-    def of(self, fleet: Fleet, *, overcommit_percent: int, now_s: float) -> list[Row]:
+    def of(self, fleet: Fleet, *, overcommit_percent: int, now_s: float, pool_uids: Container[str] = ()) -> list[Row]:
         """Return a row for each node, by name."""
         known, self._known = self._known, {}
-        rows = [_row(node, self._sums(node, known), overcommit_percent, now_s) for node in tuple(fleet.nodes.values())]
+        rows = [
+            _row(node, self._sums(node, known), overcommit_percent, now_s, pool_uids)
+            for node in tuple(fleet.nodes.values())
+        ]
         rows.sort()
         return rows
 
@@ -69,7 +76,7 @@ def _sums(account: Account) -> _Sums:
     return confirmed, unconfirmed, account.in_progress_cpu, reported
 
 
-def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float) -> Row:
+def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_uids: Container[str]) -> Row:
     account, allocatable = node.account, node.facts.allocatable
     age = account.report_age_seconds(now_s)
     cells = (
@@ -80,11 +87,13 @@ def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float) -> Row:
         account.reported_used_cpu,
         allocatable.memory_bytes,
         max(account.held_memory, account.requested_memory),
-        account.sandboxes + len(account.reported_only),
-        account.starting,
+        account.sandboxes + sum(attempt_id.rpartition(".")[0] not in pool_uids for attempt_id in account.reported_only),
+        starting_sandboxes(account),
         account.zombies,
         None if age is None else max(0, int(age)),
         fresh_reason(account, now_s)[1].value,
         schedulable_reason(node, overcommit_percent, now_s)[1].value,
+        account.warm,
+        account.warm_cpu,
     )
     return Row._make(min(cell, _LARGEST) if isinstance(cell, int) else cell for cell in cells)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sandberth.control.dashboard.history import Spread
+from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.dashboard.rows import FIELDS, Row
 from sandberth.control.telemetry.decisions import Entry
 from sandberth.flags import Flags
@@ -52,6 +53,7 @@ def snapshot(
     flags: Flags,
     entries: Iterable[Entry],
     history_interval_seconds: float,
+    pools: Iterable[PoolRow] = (),
 ) -> dict[str, Any]:
     """Return a snapshot. Only `stale.names` is truncated, after twenty names."""
     stale = [row.name for row in rows if row.fresh != FreshReason.REPORTED]
@@ -82,6 +84,7 @@ def snapshot(
         "view": flags.view.value,
         "flags": _flags(flags.by_key()),
         "nodes": {"fields": FIELDS, "rows": [tuple(row) for row in rows]},
+        "pools": [pool._asdict() for pool in pools],
         "placements": [_placement(entry) for entry in entries],
     }
 
@@ -101,6 +104,7 @@ def _placement(entry: Entry) -> dict[str, Any]:
         "name": entry.name,
         "attempt": decision.attempt,
         "node": decision.node,
+        "pool": decision.pool,
         "score": decision.score,
         "view": decision.view,
         "sampled": decision.sampled,

@@ -9,6 +9,7 @@ import orjson
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
 from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, shares_of, spread_of
+from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
 from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
@@ -45,7 +46,13 @@ class Page:
             snapshot(
                 process,
                 queues=self._queues(),
-                rows=self._rows.of(state.fleet, overcommit_percent=state.flags.best_of_k_max_overcommit, now_s=now_s),
+                rows=self._rows.of(
+                    state.fleet,
+                    overcommit_percent=state.flags.best_of_k_max_overcommit,
+                    now_s=now_s,
+                    pool_uids=state.streams.pools,
+                ),
+                pools=pool_rows(state.streams.pools),
                 spread=spread_of(shares_of(state.fleet)),
                 history=self._history.values(),
                 flags=state.flags,

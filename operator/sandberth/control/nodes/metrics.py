@@ -36,6 +36,13 @@ class NodeMetric:
     value: Callable[[NodeSample], float | None]
 
 
+def starting_sandboxes(account: Account) -> int:
+    """Return how many Sandboxes do not run yet. `Account.starting` also counts warm Pods."""
+    if not (account.starting and account.warm):
+        return account.starting
+    return account.starting - sum(each.warm and each.starting for each in account.allocations.values())
+
+
 def _used_cpu(sample: NodeSample) -> float | None:
     used = sample.account.reported_used_cpu
     return None if used is None else used / 1000
@@ -77,8 +84,9 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_starting_sandboxes",
         "Sandboxes on the node that do not run yet.",
-        lambda sample: sample.account.starting,
+        lambda sample: starting_sandboxes(sample.account),
     ),
+    NodeMetric("sandberth_node_warm_pods", "Unclaimed Pods of pools on the node.", lambda sample: sample.account.warm),
     NodeMetric(
         "sandberth_node_overcommit_ratio",
         "Limit of nominal CPU, as a multiple of allocatable CPU.",
@@ -125,12 +133,12 @@ NODE_METRICS: Final = (
     ),
     NodeMetric(
         "sandberth_node_unconfirmed_cpu_cores",
-        "CPU of Sandboxes that exist and are not in the last report.",
+        "CPU of Sandboxes and warm Pods that exist and are not in the last report.",
         lambda sample: sample.unconfirmed.cpu_millicores / 1000,
     ),
     NodeMetric(
         "sandberth_node_unconfirmed_memory_bytes",
-        "Memory of Sandboxes that exist and are not in the last report.",
+        "Memory of Sandboxes and warm Pods that exist and are not in the last report.",
         lambda sample: sample.unconfirmed.memory_bytes,
     ),
     NodeMetric(

@@ -1,0 +1,33 @@
+"""One row for each SandboxPool, from the status that the leader last wrote."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool
+
+
+class PoolRow(NamedTuple):
+    """One pool, without its messages: they can quote the template or a program's output."""
+
+    namespace: str
+    name: str
+    desired: int | None  # None if the spec cannot be read
+    ready: int
+    starting: int
+    used: int
+    hits: int
+    misses: int
+    reason: str | None  # None until the operator has written a status
+
+
+def pool_rows(pools: Iterable[SandboxPool | UnreadablePool]) -> list[PoolRow]:
+    """Return the rows by namespace and name."""
+    return sorted(map(_row, pools), key=lambda row: (row.namespace, row.name))
+
+
+def _row(pool: SandboxPool | UnreadablePool) -> PoolRow:
+    status = pool.status
+    desired = pool.spec.ready if isinstance(pool, SandboxPool) else None
+    reason = next((each.reason for each in status.conditions if each.type == "Ready"), None)
+    counts = status.ready, status.starting, status.used, status.hits, status.misses
+    return PoolRow(pool.metadata.namespace, pool.name, desired, *counts, reason)

@@ -1,0 +1,79 @@
+"""Predicts which Sandboxes would get a warm Pod, and which warm Pods would give way to the others."""
+
+from collections import Counter
+from dataclasses import dataclass, field, replace
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.scheduling.warmstart import Hit, find_warm_pod, template_shape
+from sandberth.core.fit import Requirements
+from sandberth.core.preemption import Demand, Plan
+from sandberth.inspection.snapshot import ClusterSnapshot
+from sandberth.kube.names import RunAs
+from sandberth.kube.sandbox import Sandbox
+
+
+@dataclass(slots=True)
+class Starts:
+    """The warm starts among some equal Sandboxes, and why the rest would get no warm Pod."""
+
+    by_pool: Counter[str] = field(default_factory=Counter)
+    by_node: Counter[str] = field(default_factory=Counter)
+    cold_reason: str = ""
+    unknown_reason: str = ""  # set if the pools could not be compared
+
+    @property
+    def warm(self) -> int:
+        """How many would start warm."""
+        return self.by_pool.total()
+
+
+def claim(snapshot: ClusterSnapshot, sandbox: Sandbox, requirements: Requirements, count: int) -> Starts:
+    """Take up to `count` matching Pods, which the snapshot counts as Sandboxes from then on."""
+    state, starts = snapshot.state, Starts()
+    if snapshot.pools_problem:
+        return Starts(unknown_reason=snapshot.pools_problem)
+    _infer_default_user(state)
+    for number in range(count):
+        found = find_warm_pod(state, sandbox, requirements)
+        if not isinstance(found, Hit):
+            starts.cold_reason = (
+                why_no_pool(state, sandbox) if found is None else f"pool {found.cached.pool.name}: {found.detail}"
+            )
+            break
+        state.warm.hold(f"what-if.{number}", found.pod.uid)
+        starts.by_pool[found.cached.pool.name] += 1
+        starts.by_node[found.pod.node_name] += 1
+    return starts
+
+
+def why_no_pool(state: State, sandbox: Sandbox) -> str:
+    """Return why no pool selects a Sandbox, or "" if one does."""
+    pools = state.warm.pools.get(sandbox.namespace, {}).values()
+    if not pools:
+        return f"namespace {sandbox.namespace} has no SandboxPool"
+    is_selected = any(cached.pool.spec.selector.selects(sandbox.labels) for cached in pools)
+    return "" if is_selected else "its labels match the spec.selector of no pool"
+
+
+def victims(snapshot: ClusterSnapshot, requirements: Requirements, count: int) -> list[str]:
+    """Return the UIDs of the warm Pods that would give way to `count` cold starts."""
+    plan = Plan(snapshot.fleet, snapshot.parameters)
+    if snapshot.state.warm.pods:
+        plan.add(Demand(requirements, count))
+    return plan.victims
+
+
+def _infer_default_user(state: State) -> None:
+    """Adopt the operator's --run-as. It is part of every digest, so the right value makes the most Pods match."""
+
+    def matches_with(user: RunAs) -> int:
+        state.settings = replace(state.settings, run_as=user)
+        digests = set()
+        for pools in state.warm.pools.values():
+            for cached in pools.values():
+                cached.shape = None
+                if shape := template_shape(state, cached):
+                    digests.add(shape.digest)
+        return sum(pod.warm is not None and pod.warm.digest in digests for pod in state.warm.pods.values())
+
+    matches_with(max((state.settings.run_as, *RunAs), key=matches_with))
