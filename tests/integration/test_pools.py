@@ -147,6 +147,7 @@ def test_warm_pods_give_way_to_sandboxes_and_to_other_pods(berths, objects, home
     berths.add_node(memory="6Gi")
     pool = Pool(objects, home, on(berths), ready=6).full()
     warm = set(pool.pods())
+    berths.counted("schedulable", {berths.nodes[0]: 1})
 
     berths.apply("too-large", an_image_spec("1", "7Gi"))
     berths.apply("large", an_image_spec("1", "2Gi"))

@@ -377,8 +377,8 @@ def test_only_pools_that_cannot_fill_get_a_warning() -> None:
     ]
 
 
-def test_warm_pods_are_not_orphans_and_do_not_close_a_node() -> None:
-    full = [a_capacity(name, schedulable="Full", sandboxes=["pool-uid.7 1000 1024"]) for name in "ab"]
+def test_warm_pods_are_not_orphans() -> None:
+    warm = [a_capacity(name, sandboxes=["pool-uid.7 1000 1024"]) for name in "ab"]
 
-    assert findings(capacities=full, pools=[a_pool()]) == []
-    assert [each.check for each in findings(capacities=full)] == ["nodes", "left running"]
+    assert findings(capacities=warm, pools=[a_pool()]) == []
+    assert [each.check for each in findings(capacities=warm)] == ["left running"]

@@ -114,3 +114,23 @@ def test_only_as_many_give_way_as_the_quota_needs(rejections, count):
     text = "exceeded quota: q, requested: {0}={1}, used: {0}={2}, limited: {0}={3}"
 
     assert len(quota_victims([text.format(*each) for each in rejections], [pod] * 4)) == count
+
+
+def test_the_least_loaded_node_makes_room():
+    fleet = fleet_with(a=7, b=8)
+    hold(fleet, "a", pod_uid="busy", nominal=a_size())
+    plan = Plan(fleet, EXACT)
+
+    plan.add(Demand(some_requirements()))
+
+    assert plan.kept == {"uid-of-b"}
+
+
+def test_a_claim_raises_the_projected_usage_and_a_refill_does_not():
+    fleet = fleet_with(a=0)
+    fleet.accept_report(a_report("uid-of-a", 2, used=a_size(0)), NOW_S)
+    fleet.ledger.pod_observed(a_pod("a.0", node_name="a"))
+
+    for warm, used in ((True, 0), (False, 1_000)):
+        fleet.ledger.set_warm("a.0", warm=warm)
+        assert fleet.by_name("a").account.figures.projected_cpu(NOW_S, 1.0) == used

@@ -143,6 +143,7 @@ class Operator:
                 await self.resync.read_all()
                 group.create_task(self.pods.run(), name="pods")  # EventHandlers.decode_pod needs the Sandboxes first
                 await self.pods.synced()
+                self.state.warm.end_former_attempts()
                 self._is_synced = True
                 LOG.info(
                     "Ready: %d nodes, %d Sandboxes, %d Pods known.",

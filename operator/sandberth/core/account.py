@@ -78,6 +78,7 @@ class Account:
     sandboxes: int = 0
     warm: int = 0  # unclaimed Pods of pools; they are not in `sandboxes`
     warm_cpu: int = 0
+    warm_at_report_cpu: int = 0
     starting: int = 0
     in_progress: int = 0  # creates without a response: the article's InProgress
     changes: int = 0  # grows when an allocation ends or changes, so rejected Sandboxes can retry
@@ -115,7 +116,7 @@ class Account:
             self.in_progress_cpu,
             self.delta_cpu,
             -1 if self.reported_used_cpu is None else self.reported_used_cpu,
-            self.accounted_at_report_cpu,
+            self.accounted_at_report_cpu + self.warm_cpu - self.warm_at_report_cpu,  # a claim adds usage, a refill none
             self.in_progress,
             self.report_seen_at_s,
             self.usage_counts_until_s,
@@ -162,6 +163,10 @@ class Account:
                 delta=self.delta_memory,
             ),
         )
+
+    def idle_cpu(self, view: View) -> int:
+        """Return the part of the accounted CPU that warm Pods hold. It is not load."""
+        return self.warm_at_report_cpu if view is View.METRICS else self.warm_cpu
 
     @property
     def held(self) -> Resources:
@@ -249,6 +254,7 @@ class Account:
         self._count(allocation, -1)
         allocation.warm = warm
         self._count(allocation, 1)
+        self._pack()
 
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the last report; the optimistic sum starts again from it."""
@@ -262,7 +268,7 @@ class Account:
 
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
         """Set the reconciled CPU at the time of the last report."""
-        self.accounted_at_report_cpu = cpu_millicores
+        self.accounted_at_report_cpu, self.warm_at_report_cpu = cpu_millicores, self.warm_cpu
         self._pack()
 
     def set_allocatable(self, allocatable: Allocatable) -> None:

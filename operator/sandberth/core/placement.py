@@ -273,8 +273,8 @@ def _best(
     scored: list[tuple[float, float, Node, Figures]] = []
     for node, figures in eligible:
         accounted = figures.accounted_cpu(parameters.view, now_s)
-        if node.account.warm_cpu and not requirements.warm:  # warm Pods are idle, but should be spread themselves
-            accounted = max(0.0, accounted - node.account.warm_cpu)
+        if not requirements.warm:  # warm Pods must see each other, to be spread
+            accounted = max(0.0, accounted - node.account.idle_cpu(parameters.view))
         load = score(
             requirements.nominal.cpu_millicores,
             accounted,

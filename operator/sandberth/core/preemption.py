@@ -44,7 +44,7 @@ class Plan:
 
     def add(self, demand: Demand) -> bool:
         """Plan for a demand, using free capacity first. Return whether any of it gets a node."""
-        uids = self._order = self._order or sorted(self._fleet.nodes, key=self._count_leaving, reverse=True)
+        uids = self._order = self._order or sorted(self._fleet.nodes, key=self._rank)
         if demand.on_every_node:
             return sum(self._assign(uid, demand, may_evict=True) for uid in uids) > 0
         left = demand.count
@@ -54,9 +54,11 @@ class Plan:
                     left -= 1
         return left < demand.count
 
-    def _count_leaving(self, uid: str) -> int:
+    def _rank(self, uid: str) -> tuple[int, float]:
+        """Put nodes with leaving Pods first, and then the least loaded."""
         account = self._fleet.nodes[uid].account
-        return account.warm and sum(each.pod_uid in self._leaving for each in account.allocations.values())
+        leaving = account.warm and sum(each.pod_uid in self._leaving for each in account.allocations.values())
+        return -leaving, (account.held_cpu - account.warm_cpu) / max(1, account.allocatable.cpu_millicores)
 
     def _assign(self, uid: str, demand: Demand, *, may_evict: bool) -> bool:
         node = self._planned.get(uid) or self._fleet.nodes[uid]

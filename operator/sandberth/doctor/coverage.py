@@ -20,7 +20,7 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
     elif isinstance(capacities, Unread):
         yield skipped(check, capacities)
     else:
-        yield from _judged(check, nodes, capacities, _pool_uids(installation), now)
+        yield from _judged(check, nodes, capacities, now)
 
 
 def _pool_uids(installation: Installation) -> set[str]:
@@ -28,9 +28,7 @@ def _pool_uids(installation: Installation) -> set[str]:
     return set() if isinstance(pools, Unread) else {pool["metadata"]["uid"] for pool in pools}
 
 
-def _judged(
-    check: str, nodes: Sequence[Object], capacities: Sequence[Object], pools: set[str], now: datetime
-) -> Iterator[Finding]:
+def _judged(check: str, nodes: Sequence[Object], capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
     if not nodes:
         yield warning(check, "there are no nodes", "add one")
         return
@@ -41,11 +39,11 @@ def _judged(
         *_left_over(check, capacities, uids),
         *_unreported(check, owned, uids),
         *_outdated(check, list(owned.values()), now),
-        *_closed(check, list(owned.values()), pools),
+        *_closed(check, list(owned.values())),
     ]
     yield from findings
     if not findings:
-        taking = sum(_takes_sandboxes(capacity, pools) for capacity in owned.values())
+        taking = sum(_condition(capacity, "Schedulable").get("status") == "True" for capacity in owned.values())
         yield ok(check, f"all {counted(len(nodes), 'node')} are reported, {taking} take Sandboxes")
 
 
@@ -138,18 +136,11 @@ def _outdated(check: str, capacities: Sequence[Object], now: datetime) -> Iterat
         )
 
 
-def _takes_sandboxes(capacity: Object, pools: set[str]) -> bool:
-    """A full node does if it has warm Pods, because they are claimed or give way."""
-    schedulable = _condition(capacity, "Schedulable")
-    owners = (str(line).partition(".")[0] for line in _report(capacity).get("sandboxes") or ())
-    return schedulable.get("status") == "True" or (schedulable.get("reason") == "Full" and not pools.isdisjoint(owners))
-
-
-def _closed(check: str, capacities: Sequence[Object], pools: set[str]) -> Iterator[Finding]:
+def _closed(check: str, capacities: Sequence[Object]) -> Iterator[Finding]:
     reasons: dict[str, int] = defaultdict(int)
     for capacity in capacities:
         schedulable = _condition(capacity, "Schedulable")
-        if _takes_sandboxes(capacity, pools):
+        if schedulable.get("status") == "True":
             return
         reasons[str(schedulable.get("reason") or "not evaluated yet")] += 1
     if reasons:

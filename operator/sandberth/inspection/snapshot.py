@@ -31,7 +31,6 @@ from sandberth.kube.nodecapacity import Report
 from sandberth.kube.objects import moment
 from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.pods import PodFacts
-from sandberth.kube.warmpod import slot_of
 
 _PAGE_SIZE = 2_000
 
@@ -109,7 +108,7 @@ class ClusterSnapshot:
     async def take(self) -> None:
         """Read everything as it is now. Raises ApiError, Unreachable or BrokenStream."""
         await asyncio.gather(self._sandboxes.read(), self._pods.read(), self.refresh())
-        self._drop_claimed_from_reports()
+        self.state.warm.end_former_attempts()
         self.state.ledger.rebuild_optimistic_sums()
 
     async def refresh(self) -> None:
@@ -164,13 +163,6 @@ class ClusterSnapshot:
                 streams.pools.observe(pool, deleted=True, in_stream=False)
         for item in items:
             streams.observe_pool(item)
-
-    def _drop_claimed_from_reports(self) -> None:
-        """Count a Pod once that was claimed after its node's last report, which lists it under the pool's ID."""
-        for (namespace, name), pods in self.state.warm.used.items():
-            if cached := self.state.warm.pools.get(namespace, {}).get(name):
-                for pod in pods.values():
-                    self.state.ledger.pod_ended("", cached.pool.attempt_id(slot_of(pod)), pod.node_name)
 
     async def _read_flags(self) -> None:
         body = await self.state.api.get(configmap_path(self.state.settings.namespace, names.FLAGS_CONFIGMAP))

@@ -15,6 +15,7 @@ from sandberth.kube.matching import Shape
 from sandberth.kube.names import Phase
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool
+from sandberth.kube.warmpod import slot_of
 
 
 @dataclass(slots=True)
@@ -77,6 +78,15 @@ class WarmPods:
         if pod_uid in self.pods:
             self.discarded.add(pod_uid)
             self._reindex(pod_uid)
+
+    def end_former_attempts(self) -> None:
+        """After the first lists, count a claimed Pod once although the last report has it under the pool's ID."""
+        for (namespace, name), pods in self.used.items():
+            if cached := self.pools.get(namespace, {}).get(name):
+                for pod in pods.values():
+                    self._ledger.pod_ended(
+                        pod_uid="", attempt_id=cached.pool.attempt_id(slot_of(pod)), node_name=pod.node_name
+                    )
 
     # --- changes from the streams ---
 

@@ -159,7 +159,7 @@ def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tup
 
 def _is_full(node: Node, overcommit_percent: int) -> bool:
     account, allocatable, limit = node.account, node.facts.allocatable, node.settings.max_sandboxes
-    return (
+    return not account.warm and (  # warm Pods are claimed or give way
         len(account.allocations) >= allocatable.pods
         or account.requested_cpu >= allocatable.cpu_millicores
         or account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores

@@ -95,6 +95,7 @@ class Preemption:
         """Delete the victims of one plan; return the pause before the next."""
         state = self._state
         if not state.warm.pools and not state.warm.pods:
+            self.kept = set()
             return 0.0
         due = (each for each in reversed(self._unschedulable.values()) if each.ignored_until_s <= state.now_s())
         waiting = list(islice(due, _MOST_DEMANDS))
