@@ -242,3 +242,16 @@ def test_a_template_that_the_server_refuses_is_told_by_its_field(bench: Bench, t
     assert "job.yaml" in errors
     assert "spec.template.spec.restartPolicy" in errors
     assert len(errors.splitlines()) == 1
+
+
+def test_warm_sandboxes_use_a_pool_that_cold_ones_do_not_find(
+    bench: Bench, objects: Objects, is_empty: Callable[[], bool]
+) -> None:
+    code, output, errors = bench.run("--compare", "warm,sandbox", "--count", "5")
+
+    assert code == 0, errors
+    assert [(line["target"], "warm" in line) for line in bench.lines] == [("warm", True)] * 5 + [("sandbox", False)] * 5
+    assert 2 <= bench.document["medians"]["runs"]["warm"]["writes_per_claim"] <= 3
+    assert "started warm" in output
+    assert is_empty()
+    assert not objects.list(names.SANDBOXPOOL_KIND, bench.namespace)

@@ -219,3 +219,20 @@ def test_help_loads_nothing_slow() -> None:
     answer = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
 
     assert answer.stdout == "[]\n"
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--pool 3", "--pool requires"),
+        ("--target warm --pool-file p.yaml", "--pool-file requires"),
+        ("--on-claim /pause", "--on-claim requires"),
+        ("--target warm --cpu 1,2", "--cpu takes one size"),
+        ("--target warm --probes 1", "--probes run in"),
+    ],
+)
+def test_options_that_would_not_use_the_pool_are_rejected(asked: list[Parameters], options: str, message: str) -> None:
+    code, _, errors = run(*options.split())
+
+    assert (code, asked) == (2, [])
+    assert message in errors

@@ -197,3 +197,40 @@ def test_the_listener_hears_of_every_new_stage_once(recorder: Recorder) -> None:
     recorder.pod_seen(a_pod(node="node-1"))
 
     assert heard == ["a"] * 4  # submitted, created, pod_created, placed
+
+
+@pytest.mark.parametrize("response_first", [True, False])
+def test_a_pod_that_ran_before_the_create_is_a_warm_start_at_its_claim(
+    recorder: Recorder, clock: Clock, response_first: bool
+) -> None:
+    recorder.pod_seen(a_pod("pool-1", owners=("pool",), running=True))
+    clock.now = 1.0
+    record = created(recorder, uid="uid-a" if response_first else "")
+
+    clock.now = 2.0
+    recorder.pod_seen(a_pod("pool-1", owners=("uid-a",), running=True))
+    recorder.created(record, "uid-a")
+
+    assert (record.warm, record.running, record.pods) == (True, 2.0, 1)
+
+
+@pytest.mark.parametrize(
+    ("order", "warm"), [("pod create status", True), ("create pod status", False), ("create status pod", False)]
+)
+def test_a_claim_gets_the_pod_that_its_status_names(clock: Clock, order: str, warm: bool) -> None:
+    recorder = Recorder(clock, Readiness(), named_in_status=True)
+    pod = a_pod("pool-x", owners=("between",), running=True)
+    steps = {
+        "pod": lambda: recorder.pod_seen(pod),
+        "create": lambda: created(recorder),
+        "status": lambda: recorder.object_seen(an_object(status={**READY, "sandbox": {"name": "pool-x"}})),
+    }
+    recorder.pod_seen(a_pod("pool-y", "pod-2", running=True))
+
+    for step in order.split():
+        clock.now += 1
+        steps[step]()
+    recorder.pod_gone(pod)
+
+    record = recorder.records["a"]
+    assert (recorder.ran, record.warm, record.pods, record.live_pods) == (1, warm, 1, set())

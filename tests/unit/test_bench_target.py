@@ -150,3 +150,29 @@ def test_the_servers_refusal_names_the_field(tmp_path: Path) -> None:
     ):
         asyncio.run(check_accepted(cast("Client", client), target, "here", "1"))
     assert client.posted[0][2] == {"dryRun": "All", "fieldValidation": "Strict"}
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (BOX + "metadata: {name: a}", "spec.replicas: set it"),
+        (BOX + "spec: {replicas: 1}", "metadata.name: give the Box a name"),
+        ("[]", "is not a Kubernetes object"),
+    ],
+)
+def test_a_wrong_pool_file_is_rejected_with_the_field(tmp_path: Path, text: str, message: str) -> None:
+    with pytest.raises(TemplateError, match=f"pool.yaml: {message}"):
+        found(Parameters(targets=(a_file(tmp_path, BOX),), pool_file=a_file(tmp_path, text, "pool.yaml")))
+
+
+def test_only_files_get_the_pool_of_a_file(tmp_path: Path) -> None:
+    text = f"{BOX}metadata: {{name: a}}\n---\n{BOX}metadata: {{name: b}}\nspec: {{replicas: 1}}"
+
+    targets = found(Parameters(("sandbox", a_file(tmp_path, BOX)), pool_file=a_file(tmp_path, text, "pool.yaml")))
+
+    assert [[part.name for part in each.pool] for each in targets] == [[], ["a", "b"]]
+
+
+def test_warm_starts_need_the_crd_of_pools() -> None:
+    with pytest.raises(BenchError, match="does not serve SandboxPools"):
+        found(Parameters(targets=("warm",)))

@@ -14,6 +14,7 @@ Requests = Counter[tuple[str, str]]  # (verb, resource or resource/subresource) 
 
 # Per-node or periodic writes do not depend on the load, so they are listed but not counted per object.
 _OF_NODES = frozenset({"leases", "nodes", "nodes/status", "nodecapacities", "nodecapacities/status"})
+_OF_CLAIMS = frozenset({"sandboxes", "sandboxes/status", "pods"})
 _PREFIX = "apiserver_request_total{"
 _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
@@ -55,3 +56,15 @@ def per_object(before: Requests, after: Requests, own: Mapping[tuple[str, str], 
         "writes": writes,
         "by": {f"{verb} {resource}".rstrip(): round(number, 3) for (verb, resource), number in ordered},
     }
+
+
+def claim_writes(before: Requests, after: Requests) -> int:
+    """Return the updates of Sandboxes and Pods, failed ones too.
+
+    That leaves out the refill, which creates Pods and writes their status and the pool's.
+    """
+    return sum(
+        number
+        for (verb, resource), number in (after - before).items()
+        if verb in {"PUT", "PATCH", "APPLY"} and resource in _OF_CLAIMS
+    )

@@ -28,6 +28,7 @@ class Milestones:
     millicores: int = 0  # the nominal size if a Pod states one, else what it requests
     pods: int = 0  # how many it has had, one after another or at once
     doubled: bool = False  # whether two Pods existed at once
+    warm: bool = False  # whether its newest Pod was running before the create was sent
     tries: int = 0  # creates sent
     error: str = ""  # why it was not created
     live_pods: set[str] = field(default_factory=set)
@@ -41,7 +42,7 @@ class Milestones:
         """Return one line of the JSONL file."""
         times = {stage: _rounded(getattr(self, stage)) for stage in ("due", *STAGES)}
         line: dict[str, Any] = {"name": self.name, "node": self.node, **times, "millicores": self.millicores}
-        line |= {"pods": self.pods, "tries": self.tries}
+        line |= {"pods": self.pods, "tries": self.tries} | ({"warm": True} if self.warm else {})
         return line | ({"doubled": True} if self.doubled else {}) | ({"error": self.error} if self.error else {})
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -44,7 +44,7 @@ async def prepare(client: Client, namespace: str, targets: Sequence[Target], *, 
     """
     made = await _ensure(client, namespace)
     if not made:
-        await _reject_or_clean(client, namespace, _resources(targets), clean=clean)
+        await _reject_or_clean(client, namespace, targets, clean=clean)
     try:
         await _wait_for_account(client, namespace)
     except BaseException:  # Ctrl-C too
@@ -59,7 +59,6 @@ async def empty(client: Client, namespace: str, targets: Sequence[Target], concu
     """Delete our objects in the namespace and wait for it; return how many are left at the timeout."""
     deadline = time.monotonic() + GONE_SECONDS
     places = asyncio.Semaphore(concurrency)
-    resources = _resources(targets)
 
     async def delete(resource: Resource, name: str) -> None:
         async with places:
@@ -67,7 +66,7 @@ async def empty(client: Client, namespace: str, targets: Sequence[Target], concu
 
     asked: set[tuple[Resource, str]] = set()
     while True:
-        left = [(each, item) for each in resources for item in await _listed(client, each.path(namespace))]
+        left = await _contents(client, namespace, targets)
         # An owned Pod is deleted with its owner, which would otherwise recreate it.
         mine = {(each, item.name) for each, item in left if _is_ours(item) and not item.owner_references} - asked
         await asyncio.gather(*(delete(*each) for each in mine))
@@ -113,8 +112,8 @@ async def _is_created(client: Client, namespace: str) -> bool:
     return True
 
 
-async def _reject_or_clean(client: Client, namespace: str, resources: Iterable[Resource], *, clean: bool) -> None:
-    found = [(resource, item) for resource in resources for item in await _listed(client, resource.path(namespace))]
+async def _reject_or_clean(client: Client, namespace: str, targets: Sequence[Target], *, clean: bool) -> None:
+    found = await _contents(client, namespace, targets)
     left_over = sum(_is_ours(item) for _, item in found)
     for resource, item in found:
         # An owned object may belong to one of our current or deleted objects.
@@ -146,6 +145,17 @@ async def _wait_for_account(client: Client, namespace: str) -> None:
         if time.monotonic() > deadline:
             raise BenchError(f"namespace {namespace} has no service account default, so no Pod can be created in it")
         await asyncio.sleep(_POLL_SECONDS)
+
+
+async def _contents(client: Client, namespace: str, targets: Sequence[Target]) -> list[tuple[Resource, _Metadata]]:
+    """Return the parts of our pools, and all Pods and objects of the targets' kinds."""
+    measured = _resources(targets)
+    return [
+        (resource, item)
+        for resource in dict.fromkeys([*(part.resource for target in targets for part in target.pool), *measured])
+        for item in await _listed(client, resource.path(namespace))
+        if resource in measured or _is_ours(item)
+    ]
 
 
 async def _listed(client: Client, path: str) -> list[_Metadata]:

@@ -7,6 +7,7 @@ from typing import Any
 
 SANDBOX_TARGET = "sandbox"
 POD_TARGET = "pod"
+WARM_TARGET = "warm"
 
 
 class Arrivals(StrEnum):
@@ -38,6 +39,9 @@ class Parameters:
     deadline_seconds: float = 300.0  # of one run, from its first create
     seed: int = 0
     processes: tuple[str, ...] = ()
+    pool: int = 0  # ready Pods before each run of a target with a pool
+    pool_file: str = ""  # the pool of the targets that are files
+    on_claim: tuple[str, ...] = ()  # the command of the Sandboxes; with one, their pool has `start: OnClaim`
 
     def as_json(self) -> dict[str, Any]:
         """Return the parameters for bench.json."""

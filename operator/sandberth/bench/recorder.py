@@ -1,7 +1,7 @@
 """Turns a run's responses and watch events, in any order, into milestones. No I/O; the clock is an argument."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -40,10 +40,18 @@ class Recorder:
 
     A Pod belongs to the object that owns it by UID or, if a controller puts another object between (a Deployment's
     ReplicaSet), to the one whose name it has or continues after a dash. An object has run once its Pod is Running and,
-    with a `readiness`, its own status meets that rule. With `is_pod` the objects are Pods themselves.
+    with a `readiness`, its own status meets that rule. With `is_pod` the objects are Pods themselves. With
+    `named_in_status` a Pod also belongs to the object whose status holds its name, as with claims of other controllers.
     """
 
-    def __init__(self, clock: Callable[[], float], readiness: Readiness | None, *, is_pod: bool = False) -> None:
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        readiness: Readiness | None,
+        *,
+        is_pod: bool = False,
+        named_in_status: bool = False,
+    ) -> None:
         self.records: dict[str, Milestones] = {}
         self.counts: Counter[str] = Counter()
         self.ran = 0
@@ -55,6 +63,10 @@ class Recorder:
         self._by_uid: dict[str, Milestones] = {}
         self._object_gone: set[str] = set()
         self._unclaimed: dict[str, tuple[SeenPod, float]] = {}
+        self._named_in_status = named_in_status
+        self._by_status_text: dict[str, Milestones] = {}
+        self._spare: dict[str, SeenPod] = {}  # name -> newest version of a Pod that belongs to no object yet
+        self._running_since: dict[str, float] = {}  # by UID, for such Pods
 
     @property
     def settled(self) -> int:
@@ -96,6 +108,11 @@ class Recorder:
         if record is None:
             return
         self._learn(record, seen.uid)
+        if self._named_in_status:
+            for text in _texts(seen.status):
+                self._by_status_text[text] = record
+                if text in self._spare:
+                    self._take(record, self._spare[text], self._clock())
         if record.ready is None and self._readiness is not None and self._readiness.holds(seen.status):
             self._reach(record, "ready", self._clock())
 
@@ -110,14 +127,19 @@ class Recorder:
         """Record one version of a Pod."""
         now = self._clock()
         record = self._owner(pod)
-        if record is None:
-            self._unclaimed.setdefault(pod.uid, (pod, now))
-        else:
+        if record is not None:
             self._take(record, pod, now)
+            return
+        if pod.uid not in self._unclaimed or self._unclaimed[pod.uid][0].owners != pod.owners:
+            self._unclaimed[pod.uid] = pod, now
+        self._spare[pod.name] = pod
+        if pod.running:
+            self._running_since.setdefault(pod.uid, now)
 
     def pod_gone(self, pod: SeenPod) -> None:
         """Record the end of a Pod."""
         self._unclaimed.pop(pod.uid, None)
+        self._spare.pop(pod.name, None)
         record = self._owner(pod)
         if record is not None:
             record.live_pods.discard(pod.uid)
@@ -128,6 +150,10 @@ class Recorder:
     def _take(self, record: Milestones, pod: SeenPod, now: float) -> None:
         if pod.uid not in record.live_pods:
             record.live_pods.add(pod.uid)
+            self._unclaimed.pop(pod.uid, None)
+            self._spare.pop(pod.name, None)
+            since = self._running_since.pop(pod.uid, None)
+            record.warm = since is not None and record.submitted is not None and since <= record.submitted
             record.pods += 1
             record.doubled |= len(record.live_pods) > 1
         record.millicores = pod.millicores
@@ -146,7 +172,6 @@ class Recorder:
             return
         self._by_uid[uid] = record
         for pod, seen_at in [each for each in self._unclaimed.values() if uid in each[0].owners]:
-            del self._unclaimed[pod.uid]
             self._take(record, pod, seen_at)
 
     def _owner(self, pod: SeenPod) -> Milestones | None:
@@ -156,7 +181,7 @@ class Recorder:
         name = pod.name
         while name and name not in self.records:
             name = name.rpartition("-")[0]
-        return self.records.get(name)
+        return self.records.get(name) or self._by_status_text.get(pod.name)
 
     def _check_gone(self, record: Milestones) -> None:
         if record.name in self._object_gone and not record.live_pods:
@@ -174,3 +199,11 @@ class Recorder:
     def _notify(self, record: Milestones) -> None:
         if self.listener is not None:
             self.listener(record)
+
+
+def _texts(status: Any) -> Iterator[str]:
+    if isinstance(status, str):
+        yield status
+    elif isinstance(status, dict):
+        for value in status.values():
+            yield from _texts(value)

@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 from sandberth.bench.arrivals import due_seconds
@@ -14,11 +14,12 @@ from sandberth.bench.milestones import Milestones
 from sandberth.bench.namespaces import GONE_SECONDS
 from sandberth.bench.nodeload import Census
 from sandberth.bench.parameters import Parameters
+from sandberth.bench.pools import Pool
 from sandberth.bench.recorder import Recorder
 from sandberth.bench.retiring import Retiring
 from sandberth.bench.sending import Sender
 from sandberth.bench.summary import Reading, Readings, Run, failures, summarize
-from sandberth.bench.target import Target
+from sandberth.bench.target import SANDBOXES, Target
 from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Advance, Display
 from sandberth.kube.client import Client
@@ -27,6 +28,7 @@ from sandberth.sim.distributions import parse_times
 _POLL_SECONDS = 0.1
 _SINGLE_SECONDS = 60.0  # timeout for a single object
 _TRIED = 10
+_LATE_WRITES_SECONDS = 1.0  # the last write of a claim follows its start
 _MAX_FAILURES = 3  # consecutive failures after which the remaining objects are skipped
 
 
@@ -48,12 +50,26 @@ class Stage:
         """Return the meters of one run."""
         return Meters(self.client, self.pids, scrape=self.scrape)
 
+    def pool(self, target: Target, *, trial: bool = False) -> Pool:
+        """Return the pool of one run. A trial needs only a few Pods."""
+        asked = replace(self.parameters, pool=min(self.parameters.pool, _TRIED)) if trial else self.parameters
+        return Pool(self.client, target, asked, self.watches)
+
 
 class _Scene:
     """The recorder and sender of one namespace, with a wake-up at each change."""
 
     def __init__(self, stage: Stage, target: Target, watches: Watches, namespace: str, began: float) -> None:
-        self.recorder = Recorder(lambda: time.monotonic() - began, target.readiness, is_pod=target.is_pod)
+        self.recorder = Recorder(
+            lambda: time.monotonic() - began,
+            target.readiness,
+            is_pod=target.is_pod,
+            named_in_status=bool(target.pool) and target.resource != SANDBOXES,
+        )
+        self._has_pool = bool(target.pool)
+        if target.pool:
+            for pod in watches.pods.store:
+                self.recorder.pod_seen(pod)
         self.sender = Sender(stage.client, target, namespace, self.recorder)
         self.watches = watches
         self.began = began
@@ -105,6 +121,10 @@ class _Scene:
                 await retiring.done()
         while True:
             left = self.watches.left
+            if self._has_pool:  # its unclaimed Pods stay
+                left -= len(self.watches.pods.store) - sum(
+                    len(each.live_pods) for each in self.recorder.records.values()
+                )
             if not left or time.monotonic() > deadline:
                 return left
             await asyncio.sleep(_POLL_SECONDS)
@@ -135,7 +155,9 @@ async def try_out(stage: Stage, target: Target, number: int) -> str:
     finally:
         scene.close()
     records, needs_ready = list(scene.recorder.records.values()), target.readiness is not None
-    wrong = failures(summarize(Run(target.name, "trial", 0, records, needs_ready, left=left)))
+    wrong = failures(
+        summarize(Run(target.name, "trial", 0, records, needs_ready, left=left, has_pool=bool(target.pool)))
+    )
     return "; ".join(wrong)
 
 
@@ -169,9 +191,12 @@ async def run_load(stage: Stage, target: Target, repeat: int, number: int) -> li
                         finally:
                             probes.cancel()
                             await asyncio.gather(probes, return_exceptions=True)
+                if target.pool:
+                    await asyncio.sleep(_LATE_WRITES_SECONDS)
                 with stage.display.count(f"{label}: deleting them", asked.count) as advance:
                     async with _shown(advance, lambda: recorder.counts["gone"]):
                         left = await scene.gone(retiring)
+                await stage.pool(target).until_full()  # the whole life includes the refill
                 end = await meters.end(sender.sent)
         finally:
             scene.close()
@@ -186,6 +211,8 @@ async def run_load(stage: Stage, target: Target, repeat: int, number: int) -> li
         readings=Readings(start, ran, after, end, meters.rss_bytes),
         generator=_generator(stage, records, meters),
         left=left,
+        has_pool=bool(target.pool),
+        of_sandboxes=target.resource == SANDBOXES,
     )
     return [run, *probed]
 
@@ -211,7 +238,17 @@ async def run_singles(stage: Stage, target: Target, number: int) -> Run:
     records = list(scene.recorder.records.values())
     needs_ready = target.readiness is not None
     generator = _generator(stage, records, meters)
-    return Run(target.name, "singles", 0, records, needs_ready, generator=generator, census=stage.census, left=left)
+    return Run(
+        target.name,
+        "singles",
+        0,
+        records,
+        needs_ready,
+        generator=generator,
+        census=stage.census,
+        left=left,
+        has_pool=bool(target.pool),
+    )
 
 
 async def _create(scene: _Scene, jobs: list[tuple[Milestones, str]], concurrency: int, seconds: float) -> None:

@@ -62,7 +62,8 @@ async def run_benchmark(
                 if not made and clean:
                     await empty(client, namespace, targets, parameters.concurrency)
             for target in targets:
-                await check_accepted(client, target, parameters.namespace, parameters.cpu[0])
+                for each in (*target.pool, target):
+                    await check_accepted(client, each, parameters.namespace, parameters.cpu[0])
             stage = await _stage(
                 client,
                 parameters=parameters,
@@ -80,18 +81,21 @@ async def run_benchmark(
 async def _run_all(stage: Stage, targets: Sequence[Target], show: Show) -> None:
     by_name = {target.name: target for target in targets}
     for number, target in enumerate(targets):
-        if wrong := await try_out(stage, target, number):
-            raise BenchError(wrong)
+        async with stage.pool(target, trial=True).filled(stage.display):
+            if wrong := await try_out(stage, target, number):
+                raise BenchError(wrong)
     number = len(targets)
     if stage.parameters.count:
         for repeat, name in interleaved(tuple(by_name), stage.parameters.repeat):
-            for run in await run_load(stage, by_name[name], repeat, number):
-                show(run)
+            async with stage.pool(by_name[name]).filled(stage.display):
+                for run in await run_load(stage, by_name[name], repeat, number):
+                    show(run)
             number += 1
             await asyncio.sleep(_PAUSE_SECONDS)
     if stage.parameters.singles:
         for target in targets:
-            show(await run_singles(stage, target, number))
+            async with stage.pool(target).filled(stage.display):
+                show(await run_singles(stage, target, number))
             number += 1
             await asyncio.sleep(_PAUSE_SECONDS)
 

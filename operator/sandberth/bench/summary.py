@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sandberth.bench.apirequests import Requests, per_object
+from sandberth.bench.apirequests import Requests, claim_writes, per_object
 from sandberth.bench.milestones import Milestones
 from sandberth.bench.nodeload import Census, node_figures
 from sandberth.bench.statistics import rate, spread
@@ -58,6 +58,8 @@ class Run:
     readings: Readings | None = None
     generator: Mapping[str, Any] = field(default_factory=dict)  # how well the load generator kept up
     left: int = 0  # objects or Pods that were still there at the timeout
+    has_pool: bool = False
+    of_sandboxes: bool = False  # with other controllers, the writes of claims and of the refill look alike
 
     def has_run(self, record: Milestones) -> bool:
         """Return whether the object reached its final stage."""
@@ -92,6 +94,9 @@ def summarize(run: Run) -> dict[str, Any]:
     }
     if run.readings is not None:
         figures |= _costs(run.readings, max(1, created))
+    if run.has_pool:
+        figures["warm"] = sum(record.warm for record in records)
+        figures["writes_per_claim"] = _writes_per_claim(run)
     return figures
 
 
@@ -106,6 +111,8 @@ def failures(figures: Mapping[str, Any]) -> list[str]:
         found.append(f"{figures['lost']} of {asked} did not run before the deadline{stuck}")
     if missing := asked - figures["created"] - figures["refused"]:
         found.append(f"{missing} of {asked} had no response to their create before the deadline")
+    if figures["ran"] and figures.get("warm") == 0:
+        found.append("none started warm; check that the objects match the pool")
     if figures["doubled"]:
         found.append(f"{figures['doubled']} had two Pods at once")
     if figures["left"]:
@@ -122,6 +129,14 @@ def _where_stuck(figures: Mapping[str, Any]) -> str:
     if latencies["created_to_ready"] is None:
         return ": Pods are Running but no status says ready; see --ready-when"
     return ""
+
+
+def _writes_per_claim(run: Run) -> float | None:
+    """Return None if cold starts, which also write a status, were part of the run."""
+    if run.readings is None or not run.of_sandboxes or not all(record.warm for record in run.records):
+        return None
+    before, after = run.readings.start.requests, run.readings.end.requests
+    return None if before is None or after is None else claim_writes(before, after) / len(run.records)
 
 
 def _latencies(records: Sequence[Milestones], first: str, second: str) -> dict[str, float | int] | None:

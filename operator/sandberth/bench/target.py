@@ -1,13 +1,13 @@
-"""What is created: Sandboxes, plain Pods through the default scheduler, or the objects of a file."""
+"""What is created: cold or warm Sandboxes, plain Pods through the default scheduler, or the objects of a file."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from sandberth.bench.decoding import LABEL, LABEL_VALUE
 from sandberth.bench.errors import BenchError, TemplateError
-from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, Parameters
+from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, WARM_TARGET, Parameters
 from sandberth.bench.readiness import Readiness, parse_readiness
 from sandberth.kube import names
 from sandberth.kube.client import Client
@@ -33,6 +33,7 @@ class Resource:
 
 PODS = Resource("", "v1", "pods")
 SANDBOXES = Resource(names.GROUP, names.VERSION, names.SANDBOXES)
+POOLS = Resource(names.GROUP, names.VERSION, names.SANDBOXPOOLS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,7 @@ class Target:
     resource: Resource
     make: Callable[[str], Body]
     readiness: Readiness | None
+    pool: tuple["Target", ...] = ()  # the objects that make up its pool, each under its `name`
 
     @property
     def is_pod(self) -> bool:
@@ -66,13 +68,18 @@ async def find_targets(client: Client, parameters: Parameters) -> list[Target]:
         if name == SANDBOX_TARGET:
             await _require_sandboxes(client)
             target = Target(name, "--target sandbox", SANDBOXES, _sandbox_maker(parameters), Readiness())
+        elif name == WARM_TARGET:
+            await _require_pools(client)
+            target = Target(name, "--target warm", SANDBOXES, _sandbox_maker(parameters), Readiness())
+            target = with_sandbox_pool(target, on_claim=bool(parameters.on_claim))
         elif name == POD_TARGET:
             target = Target(name, "--target pod", PODS, _pod_maker(parameters), Readiness())
         else:
             template = load_template(Path(name))
             resource = await _served(client, name, template)
             rule = Readiness() if resource == PODS else parse_readiness(parameters.ready_when)
-            target = Target(Path(name).stem, name, resource, _copier(template), rule)
+            pool = await _load_pool(client, parameters.pool_file) if parameters.pool_file else ()
+            target = Target(Path(name).stem, name, resource, _copier(template), rule, pool)
         targets.append(target)
     repeated = {each.name for each in targets if [other.name for other in targets].count(each.name) > 1}
     if repeated:
@@ -80,20 +87,55 @@ async def find_targets(client: Client, parameters: Parameters) -> list[Target]:
     return targets
 
 
+def with_sandbox_pool(target: Target, *, on_claim: bool) -> Target:
+    """Return a target of Sandboxes with a SandboxPool that they match. Pools ignore the benchmark's label."""
+
+    def make(cpu: str) -> Body:
+        template = {"spec": target.make(cpu)["spec"]}
+        spec = {"ready": 1, "start": "OnClaim" if on_claim else "AtOnce", "template": template}
+        return {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "spec": spec}
+
+    return replace(target, pool=(Target("pool", target.source, POOLS, make, None),))
+
+
+def size_field(body: Body) -> str | None:
+    """Return the key in `spec` that holds the size of a pool, or None for another object."""
+    spec = body.get("spec")
+    return next((key for key in ("replicas", "ready") if isinstance(spec, dict) and key in spec), None)
+
+
+async def _load_pool(client: Client, source: str) -> tuple[Target, ...]:
+    bodies = [_checked(source, each) for each in _documents(Path(source), "check --pool-file")]
+    if sum(size_field(each) is not None for each in bodies) != 1:
+        raise TemplateError(source, "spec.replicas", "set it, or spec.ready, in exactly one object: the pool")
+    parts = []
+    for body in bodies:
+        name = (body.get("metadata") or {}).get("name")
+        if not name or not isinstance(name, str):
+            raise TemplateError(source, "metadata.name", f"give the {body['kind']} a name")
+        parts.append(Target(name, source, await _served(client, source, body), _copier(body), None))
+    return tuple(parts)
+
+
 def load_template(path: Path) -> Body:
     """Return the one object of a YAML or JSON file. Raises TemplateError, which names the field."""
+    documents = _documents(path, "a target is sandbox, warm, pod or a file")
+    if len(documents) != 1:
+        raise TemplateError(str(path), "", f"holds {len(documents)} objects; a target is one")
+    return _checked(str(path), documents[0])
+
+
+def _documents(path: Path, hint: str) -> list[Any]:
     source = str(path)
     try:
-        documents = read_documents(text_of(path.read_bytes()))
+        return read_documents(text_of(path.read_bytes()))
     except OSError as error:
-        raise TemplateError(
-            source, "", f"cannot be read: {error.strerror}; a target is sandbox, pod or a file"
-        ) from error
+        raise TemplateError(source, "", f"cannot be read: {error.strerror}; {hint}") from error
     except ValueError as error:
         raise TemplateError(source, "", f"is not YAML: {error}") from error
-    if len(documents) != 1:
-        raise TemplateError(source, "", f"holds {len(documents)} objects; a target is one")
-    document = documents[0]
+
+
+def _checked(source: str, document: Any) -> Body:
     if not isinstance(document, dict):
         raise TemplateError(source, "", "is not a Kubernetes object")
     for field in ("apiVersion", "kind"):
@@ -137,6 +179,13 @@ async def _require_sandboxes(client: Client) -> None:
         raise
 
 
+async def _require_pools(client: Client) -> None:
+    await _require_sandboxes(client)
+    served = await client.get(f"/apis/{names.API_VERSION}")
+    if not any(each["name"] == names.SANDBOXPOOLS for each in served.get("resources") or []):
+        raise BenchError("--target warm: this cluster does not serve SandboxPools; apply the CRDs of this version")
+
+
 async def _served(client: Client, source: str, template: Body) -> Resource:
     """Return the resource of the template's kind, from discovery."""
     group, _, version = template["apiVersion"].rpartition("/")
@@ -163,6 +212,8 @@ def _sandbox_maker(parameters: Parameters) -> Callable[[str], Body]:
             "image": parameters.image,
             "resources": {"cpu": cpu, "memory": parameters.memory},
         }
+        if parameters.on_claim:
+            spec["command"] = list(parameters.on_claim)
         if parameters.node_labels:
             spec["placement"] = {"nodeSelector": dict(parameters.node_labels)}
         return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "spec": spec}

@@ -7,6 +7,7 @@ from typing import Any
 _Row = tuple[str, tuple[str, ...], float, int]
 _RUNS: tuple[_Row, ...] = (
     ("ran", ("ran",), 1, 0),
+    ("started warm", ("warm",), 1, 0),
     ("lost", ("lost",), 1, 0),
     ("created per second", ("rates", "created"), 1, 1),
     ("placed per second", ("rates", "placed"), 1, 1),
@@ -28,6 +29,7 @@ _RUNS: tuple[_Row, ...] = (
 _RARE = 0.05  # for each object
 _SINGLES: tuple[_Row, ...] = (
     ("ran", ("ran",), 1, 0),
+    ("started warm", ("warm",), 1, 0),
     ("created to placed, p50 ms", ("latency_seconds", "created_to_placed", "p50"), 1000, 1),
     ("created to placed, p99 ms", ("latency_seconds", "created_to_placed", "p99"), 1000, 1),
     ("submitted to ready, p50 ms", ("latency_seconds", "submitted_to_ready", "p50"), 1000, 1),
@@ -60,6 +62,7 @@ def tables(medians: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, list[str
 def _request_rows(by_target: Mapping[str, Any]) -> list[_Row]:
     """Return the writes, and every kind of request that is not rare."""
     rows: list[_Row] = [
+        ("writes per claim, without the refill", ("writes_per_claim",), 1, 2),
         ("writes per object, until it ran", ("requests", "until_ran", "writes"), 1, 2),
         ("writes per object, whole life", ("requests", "whole_life", "writes"), 1, 2),
     ]

@@ -2,13 +2,14 @@
 
 import json
 import re
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.bench.parameters import Arrivals, Parameters
+from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, WARM_TARGET, Arrivals, Parameters
 from sandberth.bench.readiness import parse_readiness
 from sandberth.cli.checking import checked_by
 from sandberth.cli.flags import checked
@@ -58,11 +59,25 @@ def run_bench(
     target: Annotated[
         str,
         typer.Option(
-            help="What to create: sandbox; pod, plain Pods through the default scheduler; or a FILE with one object of "
-            "any other controller, whose Pods are recognised by owner or name."
+            help="What to create: sandbox; warm, Sandboxes with a pool; pod, plain Pods through the default "
+            "scheduler; or a FILE with one object of any other controller, whose Pods are recognised by owner or name."
         ),
     ] = "sandbox",
     compare: Annotated[str, typer.Option(help="Several targets, A,B; their runs alternate.")] = "",
+    pool: Annotated[
+        int | None,
+        typer.Option(min=1, max=10_000, help="Ready Pods before each run with a pool; default: one for each object."),
+    ] = None,
+    pool_file: Annotated[
+        str, typer.Option(help="File with the pool of a FILE target, and its template. --pool sets its spec.replicas.")
+    ] = "",
+    on_claim: Annotated[
+        str,
+        typer.Option(
+            callback=checked_by(shlex.split),
+            help="Command of the Sandboxes, such as /pause. The pool of warm then has start: OnClaim.",
+        ),
+    ] = "",
     count: Annotated[
         int, typer.Option(min=0, max=100_000, help="Objects per run; may be 0 with --singles.")
     ] = _DEFAULTS.count,
@@ -174,6 +189,8 @@ def run_bench(
 
     Example: sandberth bench --compare sandbox,pod --count 500 --burst --repeat 3
 
+    Example: sandberth bench --compare warm,sandbox --pool 300 --count 100 --concurrency 100 --singles 200
+
     Example: sandberth bench --target my-sandbox.yaml --rate 5 --arrivals poisson --count 200 --lifetime exp:30
 
     Example: sandberth bench --bed bench --compare sandbox,pod --count 1000 --burst --singles 200
@@ -205,7 +222,11 @@ def run_bench(
         deadline_seconds=duration_seconds(deadline),
         seed=seed,
         processes=tuple(process or ()),
+        pool=pool or (max(count, singles) if WARM_TARGET in targets or pool_file else 0),
+        pool_file=pool_file,
+        on_claim=tuple(shlex.split(on_claim)),
     )
+    _check_pool_options(parameters)
     usage, flags, interval = _background(background), checked(flag or []), duration_seconds(report_interval)
     with one_line_errors(), interruptible():
         from sandberth.bench.localcluster import ClusterPlan  # noqa: PLC0415
@@ -228,6 +249,20 @@ def _require_bed_option(bed: str, options: Mapping[str, object]) -> None:
     for name, value in options.items():
         if value and not bed:
             raise typer.BadParameter(f"--{name} requires --bed")
+
+
+def _check_pool_options(asked: Parameters) -> None:
+    is_warm = WARM_TARGET in asked.targets
+    if asked.pool_file and set(asked.targets) <= {SANDBOX_TARGET, WARM_TARGET, POD_TARGET}:
+        raise typer.BadParameter("--pool-file requires a FILE as target")
+    if asked.pool and not (is_warm or asked.pool_file):
+        raise typer.BadParameter("--pool requires the target warm, or --pool-file")
+    if asked.on_claim and not is_warm:
+        raise typer.BadParameter("--on-claim requires the target warm")
+    if is_warm and len(asked.cpu) > 1:
+        raise typer.BadParameter("--cpu takes one size with the target warm, because a pool has one template")
+    if asked.pool and asked.probes:
+        raise typer.BadParameter("--probes run in a namespace without the pool; leave them out")
 
 
 def _print(content: dict[str, Any], runs: "list[Run]", output: TableOrJson, directory: Path) -> None:

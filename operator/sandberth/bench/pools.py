@@ -1,0 +1,70 @@
+"""Keeps a target's pool for one run, so that each run begins with a full pool and cold targets find none."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from sandberth.bench.errors import BenchError
+from sandberth.bench.namespaces import empty
+from sandberth.bench.parameters import Parameters
+from sandberth.bench.target import Body, Target, size_field
+from sandberth.bench.watching import Watches
+from sandberth.cluster.display import Display
+from sandberth.kube.client import Client
+
+_POLL_SECONDS = 0.5
+_READY_FIELDS = ("ready", "readyReplicas", "availableReplicas")
+
+
+@dataclass(frozen=True, slots=True)
+class Pool:
+    """The pool of a target, with `parameters.pool` Pods. Does nothing for a target without a pool."""
+
+    client: Client
+    target: Target
+    parameters: Parameters
+    watches: Watches
+
+    @asynccontextmanager
+    async def filled(self, display: Display) -> AsyncIterator[None]:
+        """Create the pool, wait until it is full, and delete it afterwards. After an error the caller cleans up."""
+        target, asked = self.target, self.parameters
+        if not target.pool:
+            yield
+            return
+        with display.step(f"{target.name}: filling a pool of {asked.pool}"):
+            for part in target.pool:
+                body = part.body(asked.namespace, part.name, asked.cpu[0])
+                if field := size_field(body):
+                    body["spec"] = {**body["spec"], field: asked.pool}
+                await self.client.post(part.resource.path(asked.namespace), body)
+            await self.until_full()
+        yield
+        with display.step(f"{target.name}: deleting the pool"):
+            if left := await empty(self.client, asked.namespace, [target], asked.concurrency):
+                raise BenchError(f"{target.source}: {left} objects or Pods are left after the pool was deleted")
+
+    async def until_full(self) -> None:
+        """Wait until the Pods are ready and the controller knows it. No claim may exist. Raises BenchError."""
+        asked = self.parameters
+        deadline = time.monotonic() + asked.deadline_seconds
+        sized = next((part for part in self.target.pool if size_field(part.make(asked.cpu[0]))), None)
+        while sized is not None:
+            status = (await self.client.get(sized.resource.path(asked.namespace, sized.name))).get("status") or {}
+            reported = max(status.get(field) or 0 for field in _READY_FIELDS)
+            ready = min(reported, sum(pod.ready for pod in self.watches.pods.store))
+            if ready >= asked.pool:
+                return
+            if time.monotonic() > deadline:
+                raise BenchError(
+                    f"{self.target.source}: pool {sized.name} has {ready} of {asked.pool} ready Pods "
+                    f"({_reasons(status)}); lower --pool or raise --deadline"
+                )
+            await asyncio.sleep(_POLL_SECONDS)
+
+
+def _reasons(status: Body) -> str:
+    found = (f"{each.get('reason', '')}: {each.get('message', '')}" for each in status.get("conditions") or ())
+    return "; ".join(each.strip(": ") for each in found) or "its status gives no reason; does its controller run?"

@@ -1,0 +1,280 @@
+"""Time from a Sandbox's create to its program's first output, on the real kubelets of an existing kind cluster.
+
+    python -m tests.bench.warm_starts --name kind --parts singles burst steady
+
+singles and burst compare `start: OnClaim` with cold starts on one node. steady claims at a fixed rate on all nodes
+while the pool refills. The container runtime stamps each log line with this machine's clock, so logs are read later.
+Containers have no CPU limit, because a small one would slow down cold starts.
+"""
+
+import argparse
+import asyncio
+import json
+import math
+import os
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from datetime import datetime
+from itertools import count
+from pathlib import Path
+
+import uvloop
+
+from sandberth.bench.errors import BenchError
+from sandberth.bench.namespaces import empty, prepare, remove
+from sandberth.bench.parameters import Parameters
+from sandberth.bench.pools import Pool
+from sandberth.bench.sending import delete_object
+from sandberth.bench.statistics import percentile
+from sandberth.bench.target import SANDBOXES, Body, Target, with_sandbox_pool
+from sandberth.bench.watching import Watches
+from sandberth.cluster.display import QuietDisplay
+from sandberth.cluster.kind.cluster import KindCluster
+from sandberth.core.errors import SandberthError
+from sandberth.kube import names
+from sandberth.kube.client import Client
+from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.paths import pod_path
+from tests.chaos.waiting import until
+from tests.kind.bed import GREETING, IMAGE, KindBed
+
+PARTS = ("singles", "burst", "steady")
+EXITING = ("echo", "hello")  # a finished Pod frees its place on the node, and its deletion stops nothing
+PODS_PER_NODE = 100  # of 110; the rest is for system Pods
+_CPU = "10m"
+_QUIET_SECONDS = 1.5
+_DELETES_AT_ONCE = 4
+
+
+@dataclass(slots=True)
+class Start:
+    """One Sandbox. `seconds` is None if its program printed nothing before the timeout."""
+
+    name: str
+    sent_at: float
+    seconds: float | None = None
+    warm: bool = False
+    node: str = ""
+    problem: str = ""
+
+
+def first_output_at(log: str) -> float | None:
+    """Return the Unix time of the greeting in a log with timestamps. An error of the launcher does not count."""
+    moment, _, text = log.partition("\n")[0].partition(" ")
+    return datetime.fromisoformat(moment).timestamp() if text == "hello" else None
+
+
+def seconds_at(starts: Sequence[Start], fraction: float) -> float:
+    """Return a percentile, in which a program without output counts as infinitely late."""
+    return percentile(sorted(math.inf if each.seconds is None else each.seconds for each in starts), fraction)
+
+
+def summary(starts: Sequence[Start]) -> str:
+    times = [each.seconds for each in starts if each.seconds is not None]
+    p50, p99, longest = (f"{1000 * seconds_at(starts, fraction):.0f} ms" for fraction in (0.5, 0.99, 1))
+    problem = next((f"; {each.name}: {each.problem}" for each in starts if each.seconds is None), "")
+    return (
+        f"{len(starts)} Sandboxes, {sum(each.warm for each in starts)} warm, p50 {p50}, p99 {p99}, max {longest}, "
+        f"{sum(each <= 2 for each in times)} within 2 s, {sum(each <= 5 for each in times)} within 5 s, "
+        f"{len(starts) - len(times)} without output{problem}"
+    )
+
+
+def a_target(command: Sequence[str], node: str = "") -> Target:
+    """Return Sandboxes with their pool."""
+
+    def make(cpu: str) -> Body:
+        resources = {"requests": {"cpu": cpu, "memory": "16Mi"}}
+        container = {"name": "main", "image": IMAGE, "command": list(command), "resources": resources}
+        pod: Body = {"restartPolicy": "Never", "terminationGracePeriodSeconds": 2, "containers": [container]}
+        if node:
+            pod["nodeSelector"] = {"kubernetes.io/hostname": node}
+        return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "spec": {"podTemplate": {"spec": pod}}}
+
+    return with_sandbox_pool(Target("warm", "warm starts", SANDBOXES, make, None), on_claim=True)
+
+
+class Starts:
+    """Starts Sandboxes in one namespace. It waits on watches, so it sends few requests while programs start."""
+
+    def __init__(self, client: Client, watches: Watches, namespace: str, deadline_seconds: float) -> None:
+        self._client = client
+        self._watches = watches
+        self._namespace = namespace
+        self._seconds = deadline_seconds
+        self._numbers = count(1)
+
+    async def bursts(self, target: Target, size: int, rounds: int) -> list[Start]:
+        """Start `size` Sandboxes at once, each round on an idle node with a full pool."""
+        pool, starts = self._pool(target, size), []
+        async with pool.filled(QuietDisplay()):
+            for _ in range(rounds):
+                await pool.until_full()
+                await asyncio.sleep(_QUIET_SECONDS)
+                starts += await self._burst(target, size)
+        return starts
+
+    async def steady(self, target: Target, *, pool: int, claims: int, rate: float, backlog: int) -> list[Start]:
+        """Start programs that exit, on a fixed schedule. Stops early when `backlog` of them are unfinished."""
+        tasks: list[asyncio.Task[Start]] = []
+        async with self._pool(target, pool).filled(QuietDisplay()), asyncio.TaskGroup() as group:
+            began = time.monotonic() + _QUIET_SECONDS
+            for number in range(claims):
+                await asyncio.sleep(max(0, began + number / rate - time.monotonic()))
+                done = [task.result() for task in tasks if task.done()]
+                if number - len(done) >= backlog:
+                    print(f"  stopped after {number}: {backlog} are unfinished; lower --rate or raise --backlog")
+                    break
+                if done and number % 100 == 0:
+                    print(f"  so far: {summary(done)}", flush=True)
+                tasks.append(group.create_task(self._run_to_end(target)))
+        return [task.result() for task in tasks]
+
+    def _pool(self, target: Target, size: int) -> Pool:
+        asked = Parameters(namespace=self._namespace, cpu=(_CPU,), pool=size, deadline_seconds=self._seconds)
+        return Pool(self._client, target, asked, self._watches)
+
+    async def _burst(self, target: Target, size: int) -> list[Start]:
+        starts = await asyncio.gather(*(self._create(target) for _ in range(size)))
+        await self._until(lambda: all(self._is_in(each, "Running", "Failed") for each in starts))
+        await asyncio.sleep(_QUIET_SECONDS)  # a warm Sandbox is Running before its program starts
+        for start in starts:
+            await self._read_log(start)
+        pods = {self._status(each).get("podName") for each in starts}
+        for start in starts:
+            await delete_object(self._client, SANDBOXES, self._namespace, start.name)
+        if not await self._until(lambda: not any(pod.name in pods for pod in self._watches.pods.store)):
+            raise BenchError(f"Pods are left {self._seconds:g} s after their Sandboxes were deleted; raise --deadline")
+        return starts
+
+    async def _run_to_end(self, target: Target) -> Start:
+        start = await self._create(target)
+        await self._until(lambda: self._is_in(start, "Succeeded", "Failed"))
+        await self._read_log(start)
+        await delete_object(self._client, SANDBOXES, self._namespace, start.name)
+        return start
+
+    async def _create(self, target: Target) -> Start:
+        start = Start(f"box-{next(self._numbers)}", time.time())
+        try:
+            await self._client.post(SANDBOXES.path(self._namespace), target.body(self._namespace, start.name, _CPU))
+        except SandberthError as error:
+            start.problem = str(error)
+        return start
+
+    async def _read_log(self, start: Start) -> None:
+        """Set `seconds` or `problem`."""
+        while not start.problem:
+            status = self._status(start)
+            start.warm, start.node = bool(status.get("placement", {}).get("pool")), status.get("nodeName", "")
+            try:
+                log = await self._log(status.get("podName") or start.name)
+            except SandberthError as error:
+                log = str(error)
+            if (printed_at := first_output_at(log)) is not None:
+                start.seconds = printed_at - start.sent_at
+                return
+            if status.get("phase") == "Failed" or time.time() > start.sent_at + self._seconds:
+                messages = [each.get("message") for each in status.get("conditions", ())]
+                start.problem = f"phase {status.get('phase')}, log {log!r}, conditions {messages}"
+            else:
+                await asyncio.sleep(1)
+
+    async def _log(self, pod: str) -> str:
+        path = f"{pod_path(self._namespace, pod)}/log"
+        return (await self._client.send("GET", path, params={"timestamps": "true"}, accept="*/*")).decode()
+
+    def _status(self, start: Start) -> Body:
+        seen = self._watches.objects[0].store.by_name(self._namespace, start.name)
+        return (seen.status if seen else None) or {}
+
+    def _is_in(self, start: Start, *phases: str) -> bool:
+        return bool(start.problem) or self._status(start).get("phase") in phases
+
+    async def _until(self, condition: Callable[[], bool]) -> bool:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(until(condition, 0.25), self._seconds)
+        return condition()
+
+
+async def measure(starts: Starts, node: str, given: argparse.Namespace) -> bool:
+    """Print and save each result when it is known. Return whether all programs printed their greeting."""
+    results: dict[str, list[Start]] = {}
+
+    def record(label: str, found: list[Start]) -> list[Start]:
+        results[label] = found
+        print(f"{label}: {summary(found)}", flush=True)
+        given.output.parent.mkdir(parents=True, exist_ok=True)
+        given.output.write_text(json.dumps(results, default=asdict, indent=1) + "\n")
+        return found
+
+    target = a_target(GREETING, node)
+    for part, size, rounds in (("singles", 1, given.singles), ("burst", given.burst, given.rounds)):
+        if part in given.parts:
+            warm = record(f"{part}, warm", await starts.bursts(target, size, rounds))
+            cold = record(f"{part}, cold", await starts.bursts(replace(target, pool=()), size, rounds))
+            p50, longest = (seconds_at(cold, fraction) / seconds_at(warm, fraction) for fraction in (0.5, 1))
+            print(f"{part}, cold / warm: p50 {p50:.1f} times, max {longest:.1f} times", flush=True)
+    if "steady" in given.parts:
+        found = await starts.steady(
+            a_target(EXITING), pool=given.pool, claims=given.claims, rate=given.rate, backlog=given.backlog
+        )
+        if len(record("steady", found)) < given.claims:
+            return False
+    return all(each.seconds is not None for found in results.values() for each in found)
+
+
+async def run(kubeconfig: Path, node: str, given: argparse.Namespace) -> bool:
+    namespace, targets = f"warm-starts-{os.getpid()}", [a_target(GREETING)]
+    async with Client(cluster_access(kubeconfig), timeout_seconds=60) as client:
+        await prepare(client, namespace, targets, clean=False)
+        try:
+            async with Watches(client, namespace, targets) as watches:
+                return await measure(Starts(client, watches, namespace, given.deadline), node, given)
+        finally:
+            with suppress(SandberthError):  # the namespace takes the rest with it
+                await empty(client, namespace, targets, _DELETES_AT_ONCE)
+            await remove(client, namespace)
+
+
+def options() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--name", default="kind", help="the cluster, as in `sandberth cluster up --name`")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure")
+    parser.add_argument("--singles", type=int, default=15, help="singles: Sandboxes, one at a time")
+    parser.add_argument("--burst", type=int, default=20, help="burst: Sandboxes at once, and the size of their pool")
+    parser.add_argument("--rounds", type=int, default=3, help="burst: repetitions")
+    parser.add_argument("--claims", type=int, default=1000, help="steady: Sandboxes")
+    parser.add_argument("--rate", type=float, default=5, help="steady: Sandboxes per second")
+    parser.add_argument("--pool", type=int, default=60, help="steady: size of the pool")
+    parser.add_argument("--backlog", type=int, default=100, help="steady: stop at this many unfinished Sandboxes")
+    parser.add_argument("--deadline", type=float, default=120, help="seconds to wait for a pool or a program")
+    parser.add_argument("--output", type=Path, default=Path("build/warm-starts.json"), help="file for all starts")
+    return parser
+
+
+def main() -> int:
+    parser = options()
+    given = parser.parse_args()
+    for name, value in vars(given).items():
+        if isinstance(value, int | float) and value <= 0:
+            parser.error(f"--{name} must be above 0")
+    cluster = KindCluster.find(given.name)
+    if cluster is None:
+        parser.error(f"--name: there is no kind cluster {given.name!r}; start one with `make kind`")
+    nodes = KindBed(cluster).workers or [cluster.control_plane]
+    if 2 * given.burst > PODS_PER_NODE:
+        parser.error(f"--burst and its refill must fit on one node: use at most {PODS_PER_NODE // 2}")
+    if "steady" in given.parts and given.pool + given.backlog > PODS_PER_NODE * len(nodes):
+        parser.error(f"--pool plus --backlog must fit on the workers: use at most {PODS_PER_NODE * len(nodes)}")
+    try:
+        return 0 if uvloop.run(run(cluster.kubeconfig, nodes[0], given)) else 1
+    except SandberthError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

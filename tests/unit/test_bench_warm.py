@@ -1,0 +1,49 @@
+"""The figures of warm starts."""
+
+from collections import Counter
+
+import pytest
+
+from sandberth.bench.summary import Reading, Readings, failures, summarize
+from tests.bench.warm_starts import Start, first_output_at, summary
+from tests.unit.bench_builders import a_record, a_run
+
+
+@pytest.mark.parametrize(
+    ("warm", "of_sandboxes", "writes"), [(True, True, 3), (False, True, None), (True, False, None)]
+)
+def test_writes_per_claim_exclude_the_refill_or_are_unknown(warm: bool, of_sandboxes: bool, writes: int | None) -> None:
+    refill = {("POST", "pods"): 2, ("PATCH", "pods/status"): 2, ("PATCH", "sandboxpools/status"): 1}
+    start = Reading(requests=Counter({("PATCH", "pods"): 10}))
+    end = Reading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
+    records, readings = [a_record(warm=True), a_record("b", warm=warm)], Readings(start, start, start, end)
+
+    figures = summarize(a_run(records, readings=readings, has_pool=True, of_sandboxes=of_sandboxes))
+
+    assert (figures["warm"], figures["writes_per_claim"]) == (1 + warm, writes)
+
+
+def test_a_run_that_never_uses_its_pool_fails() -> None:
+    assert "none started warm" in failures(summarize(a_run([a_record()], has_pool=True)))[0]
+
+
+@pytest.mark.parametrize(
+    ("log", "seconds"),
+    [
+        ("1970-01-01T00:00:01.250000000Z hello\n", 1.25),
+        ("1970-01-01T02:00:01.250000000+02:00 hello\n", 1.25),
+        ("1970-01-01T00:00:01.250000000Z sh: not found\n", None),
+        ("", None),
+    ],
+)
+def test_only_the_greeting_counts_as_first_output(log: str, seconds: float | None) -> None:
+    assert first_output_at(log) == seconds
+
+
+def test_a_program_without_output_counts_as_late() -> None:
+    starts = [Start("a", 0, 0.1, warm=True), Start("b", 0, 3.0), Start("c", 0, problem="lost")]
+
+    assert summary(starts) == (
+        "3 Sandboxes, 1 warm, p50 3000 ms, p99 inf ms, max inf ms, 1 within 2 s, 2 within 5 s, "
+        "1 without output; c: lost"
+    )
