@@ -8,17 +8,18 @@ import asyncio
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import aiohttp
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube.names import SANDBOX_KIND
-from sandberth.kube.paths import capacity_path, node_path, pod_path, sandbox_path
+from sandberth.kube.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.pods import PodFacts, convert_pod
 from tests.chaos.deletions import Deletion, deletions_in
-from tests.chaos.history import PodLife
+from tests.chaos.history import History, PodLife
+from tests.chaos.programs import Replica
 from tests.chaos.stage import NAMESPACE, Stage
 from tests.integration.boxes import view_differences
 
@@ -57,10 +58,11 @@ class Inventory:
     pods: list[Object]
     nodes: list[Object]
     capacities: list[Object]
+    pools: list[Object] = field(default_factory=list)
 
     @classmethod
     async def read(cls, stage: Stage) -> "Inventory":
-        paths = (sandbox_path(NAMESPACE), pod_path(), node_path(), capacity_path())
+        paths = (sandbox_path(NAMESPACE), pod_path(), node_path(), capacity_path(), pool_path(NAMESPACE))
         lists = [await stage.until_success(lambda path=path: stage.client.get(path)) for path in paths]
         return cls(*(each["items"] for each in lists))
 
@@ -71,11 +73,13 @@ async def audit(stage: Stage, *, most_requests_each: float | None = None) -> lis
     findings = [
         *_one_pod_each(stage, before),
         *_no_pod_alone(before),
+        *_pools_are_full(before),
         *_nothing_ends_for_ever(before),
         *_fits(before),
         *(Finding(f"ledger: {each}") for each in view_differences(before.pods, before.nodes, before.capacities)),
         *_nothing_open(before),
         *_past(stage, deletions_in(stage.bed.audit_log)),
+        *_past_claims(stage.history),
         *await _gauges(stage),
     ]
     if all(finding.is_past for finding in findings):
@@ -141,7 +145,8 @@ def _one_pod_each(stage: Stage, now: Inventory) -> Iterable[Finding]:
         elif len(live) != 1:
             yield Finding(f"Sandbox {name} has {len(live)} live Pods", uid)
         elif (live[0].node_name, live[0].name) != (status.get("nodeName"), status.get("podName")):
-            yield Finding(f"Sandbox {name} says {status.get('nodeName')}, its Pod is on {live[0].node_name}", uid)
+            said = f"{status.get('podName')} on {status.get('nodeName')}"
+            yield Finding(f"Sandbox {name} says {said}, its Pod is on {live[0].node_name}: {live[0].name}", uid)
 
 
 def _no_pod_alone(now: Inventory) -> Iterable[Finding]:
@@ -150,6 +155,23 @@ def _no_pod_alone(now: Inventory) -> Iterable[Finding]:
         owners = [o["uid"] for o in body["metadata"].get("ownerReferences", ()) if o["kind"] == SANDBOX_KIND]
         if owners and owners[0] not in uids:
             yield Finding(f"Pod {body['metadata']['name']} lives without its Sandbox", owners[0])
+
+
+def _pools_are_full(now: Inventory) -> Iterable[Finding]:
+    """Each pool has exactly its size, and every other Pod belongs to a Sandbox."""
+    pods = [pod for pod in map(convert_pod, now.pods) if pod.namespace == NAMESPACE]
+    pools = {pool["metadata"]["uid"]: pool for pool in now.pools}
+    for pod in pods:
+        if pod.owner_uid is None and pod.controller_uid not in pools:
+            yield Finding(f"leaked: Pod {pod.name} belongs to no Sandbox and no pool")
+    for uid, pool in pools.items():
+        name, size = pool["metadata"]["name"], pool["spec"]["ready"]
+        phases = Counter(pod.phase for pod in pods if pod.controller_uid == uid)
+        if phases != Counter(Running=size):
+            leaked = "leaked: " if phases.total() > size else ""
+            yield Finding(f"{leaked}pool {name} of {size} has the Pods {dict(phases)}")
+        elif (ready := (pool.get("status") or {}).get("ready")) != size:
+            yield Finding(f"pool {name} has {size} Pods, and its status says {ready}")
 
 
 def _nothing_ends_for_ever(now: Inventory) -> Iterable[Finding]:
@@ -196,7 +218,7 @@ def _past(stage: Stage, deletions: Mapping[str, Sequence[Deletion]]) -> Iterable
         yield Finding(f"doubled: two live Pods of {stage.history.sandboxes[uid].name}: {seen}", uid, True)
     for life in stage.history.sandboxes.values():
         pods = sorted(life.pods.values(), key=lambda pod: pod.began_at)
-        if not stage.history.gaps and pods and max(pod.attempt for pod in pods) > len(pods):
+        if not stage.history.gaps and pods and max(pod.attempt for pod in pods) > len(pods) + life.lost_claims:
             attempts = [pod.attempt for pod in pods]
             yield Finding(f"{life.name}: attempts {attempts} for {len(pods)} Pods", life.uid, True)
         for pod in pods:
@@ -214,6 +236,17 @@ def _past(stage: Stage, deletions: Mapping[str, Sequence[Deletion]]) -> Iterable
                 )
 
 
+def _past_claims(history: History) -> Iterable[Finding]:
+    for uid, seen in history.reused.items():
+        yield Finding(f"used twice: {seen}", uid, True)
+    for life in history.sandboxes.values():
+        for pod in life.pods.values():
+            named = life.claims.get(pod.attempt)
+            if named != pod.uid and (named is not None or (pod.warm and not history.gaps)):
+                text = f"{life.name}: attempt {pod.attempt} got Pod {pod.uid}, and its status named {named}"
+                yield Finding(text, life.uid, named is not None)  # else the status may still be in the other watch
+
+
 def _only_kwok_removed(pod: PodLife, deletions: Sequence[Deletion]) -> bool:
     """Return whether the bed's kubelet took a Pod for its predecessor of the same name: it deletes without a UID."""
     assert pod.ended_at is not None
@@ -229,12 +262,22 @@ def repeated_attempts(stage: Stage) -> int:
     return sum(sum(n - 1 for n in Counter(pod.attempt for pod in life.pods.values()).values()) for life in lives)
 
 
+def warm_starts(stage: Stage) -> int:
+    """Return how many Sandboxes got a Pod from a pool."""
+    return sum(any(pod.warm for pod in life.pods.values()) for life in stage.history.sandboxes.values())
+
+
 # --- the operator ---
 
 
 async def _gauges(stage: Stage) -> list[Finding]:
+    leaders = stage.replicas if stage.setting.all_lead else [stage.active]
+    return [finding for leader in leaders for finding in await _gauges_of(stage, leader)]
+
+
+async def _gauges_of(stage: Stage, leader: Replica) -> list[Finding]:
     try:
-        metrics = await stage.active.metrics(stage.session)
+        metrics = await leader.metrics(stage.session)
     except (aiohttp.ClientError, OSError, TimeoutError) as error:
         return [Finding(f"the active operator does not answer: {error}")]
     wrong = [name for name, value in metrics.items() if name.partition("{")[0] in _AT_REST and value]

@@ -10,7 +10,7 @@ import sys
 import time
 from random import Random
 
-from tests.chaos.audit import repeated_attempts, report, settled
+from tests.chaos.audit import repeated_attempts, report, settled, warm_starts
 from tests.chaos.figures import spread, table
 from tests.chaos.mischief import Mischief
 from tests.chaos.stage import Setting, Stage, stage
@@ -46,6 +46,7 @@ def figures(made: Stage, mischief: Mischief, rested_seconds: float) -> str:
     return table(
         [
             ("Sandboxes created, deleted", f"{made.load.created}, {made.load.deleted}"),
+            ("started warm", warm_starts(made)),
             ("their Pods", sum(len(life.pods) for life in lives)),
             *((name, count) for name, count in sorted(mischief.done.items())),
             *((f"requests struck: {name}", count) for name, count in sorted(struck.items())),
@@ -87,9 +88,12 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=3)
     parser.add_argument("--replicas", type=int, default=None)
     parser.add_argument("--lease", type=float, default=5.0, help="lease duration in seconds, with two replicas")
+    parser.add_argument("--pool", type=int, default=0, help="size of a SandboxPool that most Sandboxes match")
+    parser.add_argument("--start", choices=("AtOnce", "OnClaim"), default="AtOnce", help="of that pool")
     given = parser.parse_args()
     extra = {} if given.replicas is None else {"replicas": given.replicas}
-    return asyncio.run(run(Setting(seed=given.seed, lease_seconds=given.lease, exiting=0.1, **extra), given.minutes))
+    setting = Setting(given.seed, lease_seconds=given.lease, exiting=0.1, pool=given.pool, start=given.start, **extra)
+    return asyncio.run(run(setting, given.minutes))
 
 
 if __name__ == "__main__":

@@ -15,7 +15,14 @@ import orjson
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client
-from sandberth.kube.names import ATTEMPT_LABEL, NODE_UID_ANNOTATION, SANDBOX_KIND
+from sandberth.kube.names import (
+    ATTEMPT_LABEL,
+    NODE_UID_ANNOTATION,
+    POOL_LABEL,
+    RESYNC_ANNOTATION,
+    SANDBOX_KIND,
+    WARM_LABEL,
+)
 from sandberth.kube.paths import pod_path, sandbox_path
 
 Object = Mapping[str, Any]
@@ -34,6 +41,9 @@ class PodLife:
     ended_at: float | None = None  # terminal, or the object gone
     was_terminal: bool = False
     end_was_seen: bool = True  # False: it went while a watch of the bench had lost its place
+    name: str = ""
+    warm: bool = False  # it came from a pool
+    needs_resync: bool = False
 
     @property
     def live(self) -> bool:
@@ -52,6 +62,19 @@ class SandboxLife:
     phase: str = ""
     pods: dict[str, PodLife] = field(default_factory=dict)
     timeline: list[tuple[float, str]] = field(default_factory=list)
+    pod_name: str = ""  # in the status
+    claims: dict[int, str] = field(default_factory=dict)  # attempt -> UID of the warm Pod that the status named first
+
+    @property
+    def has_started(self) -> bool:
+        """Whether it has succeeded, or runs on the Pod that its status names. A claim says Running before that."""
+        owns_it = any(pod.live and pod.name == self.pod_name and not pod.needs_resync for pod in self.pods.values())
+        return self.phase == "Succeeded" or (self.phase == "Running" and owns_it)
+
+    @property
+    def lost_claims(self) -> int:
+        """How many attempts named a warm Pod and did not get it."""
+        return len(self.claims.keys() - {pod.attempt for pod in self.pods.values()})
 
     def note(self, text: str) -> None:
         if not self.timeline or self.timeline[-1][1] != text:
@@ -75,6 +98,7 @@ class History:
     def __init__(self, client: Client, namespace: str) -> None:
         self.sandboxes: dict[str, SandboxLife] = {}
         self.doubled: dict[str, str] = {}  # UID of a Sandbox -> what was seen
+        self.reused: dict[str, str] = {}  # UID of a Sandbox -> who else got its Pod
         self.gaps = 0
         self._client = client
         self._namespace = namespace
@@ -144,7 +168,10 @@ class History:
         if life.began_at is None:
             life.began_at = now
             life.note("Sandbox created")
-        life.phase = status.get("phase", "")
+        life.phase, life.pod_name = status.get("phase", ""), status.get("podName", "")
+        placement = status.get("placement") or {}
+        if "podUID" in placement:
+            life.claims.setdefault(placement["attempt"], placement["podUID"])
         if life.phase == "Running" and life.running_at is None:
             life.running_at = now
         if gone:
@@ -152,34 +179,42 @@ class History:
             life.note("Sandbox gone")
             return
         placed: Object = next((c for c in status.get("conditions", ()) if c["type"] == "Placed"), {})
-        attempt = (status.get("placement") or {}).get("attempt")
+        attempt = placement.get("attempt")
         text = f"status {life.phase or 'empty'}, {placed.get('reason', '-')}, attempt {attempt}"
-        life.note(f"{text}, on {status.get('nodeName', '-')}")
+        life.note(f"{text}, on {status.get('nodeName', '-')}, Pod {life.pod_name or '-'}")
 
     def _pod(self, body: Object, gone: bool) -> None:
         metadata, status = body["metadata"], body.get("status") or {}
         if self._is_old(metadata):
             return
-        owner = next((o["uid"] for o in metadata.get("ownerReferences", ()) if o["kind"] == SANDBOX_KIND), None)
-        owner = owner or self._owners.get(metadata["uid"])
+        owners = [o["uid"] for o in metadata.get("ownerReferences", ()) if o["kind"] == SANDBOX_KIND]
+        owner = owners[0] if owners else self._owners.get(metadata["uid"])
         if owner is None:
             return
+        labels = metadata.get("labels") or {}
+        former = self._owners.get(metadata["uid"], owner)
+        if others := set(owners) - {former}:
+            self.reused[former] = f"Pod {metadata['name']} also went to Sandbox {min(others)}"
+        elif WARM_LABEL in labels:
+            self.reused[former] = f"Pod {metadata['name']} is offered by its pool after the claim"
         self._owners[metadata["uid"]] = owner
         life = self._life(owner)
         life.name = life.name or metadata["name"]
-        number = (metadata.get("labels") or {}).get(ATTEMPT_LABEL, "").rpartition(".")[2]
+        number = labels.get(ATTEMPT_LABEL, "").rpartition(".")[2]
         pod = life.pods.get(metadata["uid"])
         if pod is None:
             node_uid = (metadata.get("annotations") or {}).get(NODE_UID_ANNOTATION, "")
             node = body["spec"].get("nodeName", "")
             pod = PodLife(metadata["uid"], int(number or 0), node, node_uid, time.monotonic())
+            pod.name, pod.warm = metadata["name"], POOL_LABEL in labels
             life.pods[pod.uid] = pod
+        pod.needs_resync = RESYNC_ANNOTATION in (metadata.get("annotations") or {})
         phase = status.get("phase", "")
         if (gone or phase in _TERMINAL) and pod.ended_at is None:
             pod.ended_at = time.monotonic()
             pod.was_terminal = phase in _TERMINAL
         state = "gone" if gone else phase + (", deleting" if "deletionTimestamp" in metadata else "")
-        life.note(f"Pod {pod.uid[:8]} (attempt {pod.attempt}, {pod.node}): {state}")
+        life.note(f"Pod {pod.name} {pod.uid[:8]} (attempt {pod.attempt}, {pod.node}): {state}")
         live = [each for each in life.pods.values() if each.live]
         if len(live) > 1:
             self.doubled[owner] = " and ".join(f"Pod {each.uid} (attempt {each.attempt}, {each.node})" for each in live)

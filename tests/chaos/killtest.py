@@ -3,6 +3,9 @@
 Every second kill strikes at any moment, the others through the proxy where it hurts most: before a create is delivered,
 between the create and its answer, and after the answer before the status is written. After each, the burst must run
 and the users delete the one before. In the end the auditor looks at everything.
+
+With `--pool`, bursts are partly warm and partly cold, and kills also strike around each write of a claim and a refill.
+With `--two-leaders`, both replicas write at the same time.
 """
 
 import argparse
@@ -13,7 +16,8 @@ import time
 from dataclasses import dataclass
 from itertools import cycle
 
-from tests.chaos.audit import repeated_attempts, report, settled
+from sandberth.kube.names import CLAIMED_ANNOTATION, RESYNC_ANNOTATION
+from tests.chaos.audit import repeated_attempts, report, settled, warm_starts
 from tests.chaos.figures import spread, table
 from tests.chaos.programs import Replica
 from tests.chaos.rules import Fault, Rule
@@ -26,6 +30,25 @@ RUN_SECONDS = 120.0
 REST_SECONDS = 120.0
 MOST_REQUESTS_EACH = 20.0
 MOMENTS = ("any moment", "before a POST", "any moment", "between POST and answer", "any moment", "before the status")
+POOL_MOMENTS = (
+    "before a claim's patch",
+    "any moment",
+    "after a claim's status",
+    "after a claim's patch",
+    "any moment",
+    "after a refill's POST",
+)
+RESYNC = "before the second patch"
+TRAPS = {  # moment -> fault, verb, resource, text in the request
+    "before a POST": (Fault.TRAP, "create", "pods", '"Sandbox"'),
+    "between POST and answer": (Fault.TRAP_AFTER, "create", "pods", '"Sandbox"'),
+    "before the status": (Fault.TRAP, "update", "sandboxes/status", ""),
+    "after a claim's status": (Fault.TRAP_AFTER, "update", "sandboxes/status", '"podUID"'),
+    "before a claim's patch": (Fault.TRAP, "patch", "pods", CLAIMED_ANNOTATION),
+    "after a claim's patch": (Fault.TRAP_AFTER, "patch", "pods", CLAIMED_ANNOTATION),
+    "after a refill's POST": (Fault.TRAP_AFTER, "create", "pods", '"SandboxPool"'),
+    RESYNC: (Fault.TRAP, "patch", "pods", f'"{RESYNC_ANNOTATION}":null'),
+}
 
 
 @dataclass(slots=True)
@@ -40,24 +63,26 @@ class Kill:
     all_ran_after: float = 0.0
 
 
+def moments(setting: Setting) -> tuple[str, ...]:
+    """Return the moments of the kills, which repeat."""
+    if not setting.pool:
+        return MOMENTS
+    return (*POOL_MOMENTS, *([RESYNC] if setting.start == "OnClaim" else []), *MOMENTS)
+
+
 def strike(kill: Kill, victim: Replica) -> None:
     """Kill, once, and note when and whom."""
     if kill.victim is not None:
         return
     kill.at, kill.victim, kill.pid = time.monotonic(), victim, victim.pid
     victim.signal(signal.SIGKILL)
+    victim.ready = False  # a second leader may finish the burst before the next probe
 
 
 def trap(kill: Kill, victim: Replica) -> Rule:
     """Return the trap that kills the victim where the kill is due."""
-
-    places = {
-        "before a POST": (Fault.TRAP, "create", "pods"),
-        "between POST and answer": (Fault.TRAP_AFTER, "create", "pods"),
-        "before the status": (Fault.TRAP, "update", "sandboxes/status"),
-    }
-    fault, verb, resource = places[kill.moment]
-    return Rule(fault, [verb], [resource], count=1, action=lambda: strike(kill, victim))
+    fault, verb, resource, text = TRAPS[kill.moment]
+    return Rule(fault, [verb], [resource], containing=text.encode(), count=1, action=lambda: strike(kill, victim))
 
 
 async def kill_once(made: Stage, moment: str, previous: list[str]) -> tuple[Kill, list[str], bool]:
@@ -72,7 +97,10 @@ async def kill_once(made: Stage, moment: str, previous: list[str]) -> tuple[Kill
     else:
         for each in made.replicas:  # whoever leads by then
             each.proxy.rules = [trap(kill, each)]
+        deadline = time.monotonic() + RUN_SECONDS
         while kill.victim is None:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"no request reached the trap {moment!r}; logs: {made.folder}")
             more += await made.load.create()  # the burst may have been served before the trap was set
             await asyncio.sleep(0.2)
         for each in made.replicas:
@@ -108,7 +136,7 @@ async def run(setting: Setting, kills: int) -> int:
         done: list[Kill] = []
         burst = await made.load.create(BURST, PER_SECOND)
         findings = [] if await made.all_ran(RUN_SECONDS) else ["the first burst did not run"]
-        for number, moment in zip(range(kills), cycle(MOMENTS), strict=False):
+        for number, moment in zip(range(kills), cycle(moments(setting)), strict=False):
             kill, burst, ran = await kill_once(made, moment, burst)
             done.append(kill)
             served = f"{kill.served_after:.2f}" if kill.served_after is not None else "?"
@@ -116,6 +144,9 @@ async def run(setting: Setting, kills: int) -> int:
             print(f"all ran after {kill.all_ran_after:.1f} s", flush=True)
             if not ran:
                 findings.append(f"the burst of kill {number + 1} ({moment}) did not run within {RUN_SECONDS:g} s")
+                break  # the next round would delete the Sandboxes that the audit must show
+        if setting.pool and not warm_starts(made):
+            findings.append("no Sandbox started warm")
         rest = await settled(made, REST_SECONDS, most_requests_each=MOST_REQUESTS_EACH)
         times = [kill.served_after for kill in done if kill.served_after is not None]
         requests = made.asked("create", "patch", "update", "delete", "get") / made.load.created
@@ -125,9 +156,12 @@ async def run(setting: Setting, kills: int) -> int:
                     ("replicas", setting.replicas),
                     ("kills", sum(each.kills for each in made.replicas)),
                     ("Sandboxes", made.load.created),
+                    ("started warm", warm_starts(made)),
+                    ("claims lost to another", sum(life.lost_claims for life in made.history.sandboxes.values())),
+                    ("warm Pods used twice", len(made.history.reused)),
                     ("doubled", len(made.history.doubled)),
                     ("lost", sum(each.text.startswith("lost") for each in rest)),
-                    ("leaked", sum(each.text.startswith("ledger") for each in rest)),
+                    ("leaked", sum(each.text.startswith(("ledger", "leaked")) for each in rest)),
                     ("creates sent twice", repeated_attempts(made)),
                     ("served again after", spread(times)),
                     ("whole burst ran after", spread([kill.all_ran_after for kill in done])),
@@ -142,7 +176,7 @@ async def run(setting: Setting, kills: int) -> int:
         if rest:
             print(report(made, rest))
         failed = bool(findings or rest)
-    print(f"killtest: {'FAILED' if failed else 'passed'}, {kills} kills, seed {setting.seed}")
+    print(f"killtest: {'FAILED' if failed else 'passed'}, {len(done)} kills, seed {setting.seed}")
     return 1 if failed else 0
 
 
@@ -151,10 +185,16 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=30)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--replicas", type=int, default=None)
-    parser.add_argument("--lease", type=float, default=5.0, help="lease duration in seconds, with two replicas")
+    parser.add_argument("--lease", type=float, help="lease duration in seconds, with two replicas: 5, with --pool 3")
+    parser.add_argument("--pool", type=int, default=0, help="size of a SandboxPool that most Sandboxes match")
+    parser.add_argument("--start", choices=("AtOnce", "OnClaim"), default="AtOnce", help="of that pool")
+    parser.add_argument("--two-leaders", action="store_true", help="run the replicas without an election")
     given = parser.parse_args()
     extra = {} if given.replicas is None else {"replicas": given.replicas}
-    return asyncio.run(run(Setting(seed=given.seed, lease_seconds=given.lease, **extra), given.kills))
+    lease = given.lease if given.lease is not None else 3.0 if given.pool else 5.0
+    all_lead = given.two_leaders or not lease
+    setting = Setting(given.seed, lease_seconds=lease, pool=given.pool, start=given.start, all_lead=all_lead, **extra)
+    return asyncio.run(run(setting, given.kills))
 
 
 if __name__ == "__main__":

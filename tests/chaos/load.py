@@ -10,11 +10,14 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import sandbox_path
+from sandberth.kube.paths import pool_path, sandbox_path
 from tests.integration.boxes import plays
 
 _SIZES = (("100m", "256Mi"), ("500m", "512Mi"), ("1", "1Gi"), ("2", "2Gi"))
 _AGAIN_SECONDS = 0.3
+_IMAGE = "busybox:1.36"
+_POOLED = {"image": _IMAGE, "command": ["sleep", "1d"], "resources": {"cpu": "250m", "memory": "256Mi"}}
+_POOLED_FRACTION = 0.75
 
 
 class Load:
@@ -31,6 +34,14 @@ class Load:
         self._rng = rng
         self._exiting = exiting  # the share whose program ends by itself
         self._number = 0
+        self._has_pool = False
+
+    async def create_pool(self, ready: int, start: str) -> None:
+        """Create a SandboxPool. Most Sandboxes match it from now on."""
+        body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "metadata": {"name": "pool"}}
+        spec = {"ready": ready, "start": start, "template": {"spec": _POOLED}}
+        await self._client.post(pool_path(self._namespace), {**body, "spec": spec})
+        self._has_pool = True
 
     async def create(self, count: int = 1, per_second: float | None = None) -> list[str]:
         """Create Sandboxes; return their names once all exist."""
@@ -63,7 +74,9 @@ class Load:
         metadata: dict[str, Any] = {}
         if self._rng.random() < self._exiting:
             metadata["annotations"] = plays(exit="0", exit_after=f"{self._rng.randint(1, 20)}s")
-        spec = {"image": "busybox:1.36", "resources": {"cpu": cpu, "memory": memory}}
+        if self._has_pool and self._rng.random() < _POOLED_FRACTION:
+            return {"metadata": metadata, "spec": _POOLED}
+        spec = {"image": _IMAGE, "resources": {"cpu": cpu, "memory": memory}}
         return {"metadata": metadata, "spec": spec}
 
     async def _create(self, name: str, fields: dict[str, Any]) -> str:

@@ -251,7 +251,9 @@ class Mischief:
         self._nodes_away.discard(name)
 
     async def _delete_pod(self) -> None:
-        for name in self._stage.load.some(1):
+        for sandbox in self._stage.load.some(1):
+            life = self._stage.history.sandboxes.get(self._stage.load.present[sandbox])
+            name = life.pod_name if life and life.pod_name else sandbox
             with suppress(ApiError):  # it has no Pod yet
                 pod = await self._stage.client.get(pod_path(NAMESPACE, name))
                 self._stage.removed_pods.add(pod["metadata"]["uid"])

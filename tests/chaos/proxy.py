@@ -142,7 +142,7 @@ class Proxy:
         call = call_of(request.method, request.path, request.query)
         self.asked[call.verb, call.resource] += 1
         content = await request.read()
-        rule = chosen(self.rules, call, self._rng)
+        rule = chosen(self.rules, call, self._rng, content)
         if rule is not None:
             self.struck[str(rule)] += 1
             instead = await self._before(rule, request)

@@ -44,6 +44,7 @@ class Rule:
     resources: Sequence[str] = ()
     spared: Sequence[str] = ()  # resources that are not struck
     namespace: str = ""
+    containing: bytes = b""  # in the request's body
     probability: float = 1.0
     count: int | None = None
     seconds: float = 0.0
@@ -83,14 +84,14 @@ class Rule:
         return f"{self.fault} {self.status}" if self.fault is Fault.STATUS else str(self.fault)
 
 
-def chosen(rules: Sequence[Rule], call: Call, rng: Random) -> Rule | None:
+def chosen(rules: Sequence[Rule], call: Call, rng: Random, content: bytes = b"") -> Rule | None:
     """Return the rule that strikes this request, if any.
 
     One draw for all: rules of 30 %, 10 % and 5 % strike 30, 10 and 5 of 100 requests, not 30, 7 and 3.
     """
     draw = rng.random()
     for rule in rules:
-        if not rule.covers(call):
+        if not rule.covers(call) or rule.containing not in content:
             continue
         if draw < rule.probability:
             rule.fired += 1

@@ -44,13 +44,16 @@ class Setting:
     replicas: int = field(default_factory=lambda: 2 if elects_leaders() else 1)
     lease_seconds: float = 5.0
     exiting: float = 0.0  # the share of the Sandboxes whose program ends by itself
+    pool: int = 0  # the size of a SandboxPool; 0: there is none
+    start: str = "AtOnce"  # of that pool
+    all_lead: bool = False  # no election: the replicas write at the same time
     report_seconds: float = 2.0
     name: str = field(default_factory=lambda: f"chaos-{os.getpid()}")
 
     def operator_options(self) -> tuple[str, ...]:
         if not elects_leaders():
             return ()
-        return ("--lease-duration", f"{self.lease_seconds:g}s" if self.replicas > 1 else "0")
+        return ("--lease-duration", f"{self.lease_seconds:g}s" if self.replicas > 1 and not self.all_lead else "0")
 
 
 @dataclass(slots=True)
@@ -115,7 +118,7 @@ class Stage:
 
     def _all_run(self) -> bool:
         known = self.history.sandboxes
-        return all(uid in known and known[uid].phase in {"Running", "Succeeded"} for uid in self.load.present.values())
+        return all(uid in known and known[uid].has_started for uid in self.load.present.values())
 
     async def until_success(self, request: Any) -> Any:
         """Call `request` until the API server answers it; a definite refusal is raised."""
@@ -184,6 +187,8 @@ async def stage(setting: Setting) -> AsyncIterator[Stage]:
         running += [group.create_task(each.probe(session)) for each in replicas]
         await made.history.begun()
         await made.ready()
+        if setting.pool:
+            await made.load.create_pool(setting.pool, setting.start)
         running.append(group.create_task(made.availability.run()))
         try:
             yield made

@@ -8,13 +8,21 @@ import pytest
 
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.names import ATTEMPT_LABEL, NODE_UID_ANNOTATION
+from sandberth.kube.names import (
+    ATTEMPT_LABEL,
+    CLAIMED_ANNOTATION,
+    NODE_UID_ANNOTATION,
+    POOL_LABEL,
+    RESYNC_ANNOTATION,
+    WARM_LABEL,
+)
 from tests.chaos import audit
 from tests.chaos.audit import Inventory
 from tests.chaos.churn import Sample, growth, judge, slope_per_hour
 from tests.chaos.deletions import Deletion
 from tests.chaos.figures import percentile
 from tests.chaos.history import History
+from tests.integration.boxes import view_differences
 
 Object = dict[str, Any]
 
@@ -174,6 +182,105 @@ def test_an_attempt_that_no_pod_accounts_for_is_found(stage: Any, history: Histo
     history._pod(a_pod("p1", attempt=3), False)
 
     assert "attempts [3] for 1 Pods" in texts(audit._past(stage, {}))
+
+
+def a_warm_pod(uid: str = "w1", **fields: Any) -> Object:
+    pod = a_pod(uid, "pool", **fields)
+    pod["metadata"]["name"] = f"pool-{uid}"
+    pod["metadata"]["ownerReferences"][0]["kind"] = "SandboxPool"
+    pod["metadata"]["labels"] |= {POOL_LABEL: "pool", WARM_LABEL: "digest"}
+    return pod
+
+
+def a_claimed_pod(uid: str = "w1", owner: str = "box", version: int = 3, **fields: Any) -> Object:
+    pod = a_pod(uid, owner, version=version, **fields)
+    pod["metadata"]["name"] = f"pool-{uid}"
+    pod["metadata"]["labels"][POOL_LABEL] = "pool"
+    pod["metadata"]["annotations"][CLAIMED_ANNOTATION] = uid
+    return pod
+
+
+def a_claim(uid: str = "w1", attempt: int = 1) -> Object:
+    sandbox = a_sandbox(version=attempt)
+    sandbox["status"] |= {"podName": f"pool-{uid}", "placement": {"attempt": attempt, "podUID": uid}}
+    return sandbox
+
+
+def with_metadata(body: Object, **metadata: Any) -> Object:
+    return body | {"metadata": body["metadata"] | metadata}
+
+
+def test_a_lost_claim_and_then_a_good_one_are_right(stage: Any, history: History) -> None:
+    history._pod(a_warm_pod("w2"), False)
+    history._sandbox(a_claim("w1"), False)
+    history._sandbox(a_claim("w2", attempt=2), False)
+    history._pod(a_claimed_pod("w2", attempt=2), False)
+
+    assert [*audit._past(stage, {}), *audit._past_claims(history)] == []
+    assert audit.warm_starts(stage) == 1
+
+
+TWO_OWNERS = [{"kind": "Sandbox", "uid": "s-box"}, {"kind": "Sandbox", "uid": "s-other"}]
+
+
+@pytest.mark.parametrize(
+    ("pods", "text"),
+    [
+        ([a_claimed_pod(), a_pod(attempt=2)], "doubled: two live Pods of box"),
+        ([a_claimed_pod(), a_claimed_pod("w2", attempt=2)], "doubled: two live Pods of box"),
+        ([a_claimed_pod(), a_claimed_pod(owner="other", version=4)], "also went to Sandbox s-other"),
+        ([with_metadata(a_claimed_pod(), ownerReferences=TWO_OWNERS)], "also went to Sandbox s-other"),
+        ([a_claimed_pod(), a_warm_pod(version=4)], "offered by its pool after the claim"),
+        ([a_claimed_pod("w2")], "got Pod w2, and its status named w1"),
+        ([a_pod()], "got Pod p1, and its status named w1"),
+        ([a_claimed_pod("w2", attempt=2)], "got Pod w2, and its status named None"),
+        ([a_pod(attempt=3)], "attempts [3] for 1 Pods"),
+    ],
+)
+def test_a_wrong_claim_is_found(stage: Any, history: History, pods: list[Object], text: str) -> None:
+    history._sandbox(a_claim(), False)
+    for pod in pods:
+        history._pod(pod, False)
+
+    assert text in texts([*audit._past(stage, {}), *audit._past_claims(history)])
+
+
+def test_a_claim_has_started_only_after_its_last_write(history: History) -> None:
+    history._sandbox(a_claim(), False)
+    patched = with_metadata(a_claimed_pod(), annotations={RESYNC_ANNOTATION: "due"})
+
+    for pod, started in ((a_warm_pod(), False), (patched, False), (a_claimed_pod(version=4), True)):
+        history._pod(pod, False)
+        assert history.sandboxes["s-box"].has_started is started
+
+
+@pytest.mark.parametrize(
+    ("pods", "ready", "text"),
+    [
+        ([a_warm_pod(), a_claimed_pod("w2"), a_pod()], 1, ""),
+        ([a_claimed_pod()], 1, "pool pool of 1 has the Pods {}"),
+        ([a_warm_pod(), a_warm_pod("w2")], 1, "leaked: pool pool of 1 has the Pods {'Running': 2}"),
+        ([a_warm_pod(phase="Failed")], 1, "pool pool of 1 has the Pods {'Failed': 1}"),
+        ([a_warm_pod()], 0, "pool pool has 1 Pods, and its status says 0"),
+        (
+            [a_warm_pod(), with_metadata(a_pod(), ownerReferences=[])],
+            1,
+            "leaked: Pod box belongs to no Sandbox and no pool",
+        ),
+    ],
+)
+def test_a_pool_must_have_exactly_its_size(pods: list[Object], ready: int, text: str) -> None:
+    pool = {"metadata": {"name": "pool", "uid": "s-pool"}, "spec": {"ready": 1}, "status": {"ready": ready}}
+
+    assert texts(audit._pools_are_full(Inventory([], pods, [], [], [pool]))) == text
+
+
+@pytest.mark.parametrize(("cpu", "found"), [("1", True), ("2", False), ("3", True)])
+def test_the_accounting_must_count_warm_and_claimed_pods_once(cpu: str, found: bool) -> None:
+    view = {"accounted": {"cpu": cpu, "memory": "0"}, "sandboxes": 1, "warm": 1}
+    capacity = {"metadata": {"name": "node-0"}, "status": {"view": view}}
+
+    assert bool(view_differences([a_warm_pod(), a_claimed_pod("w2")], [a_node()], [capacity])) is found
 
 
 def samples(*sizes: int, connections: int = 5) -> list[Sample]:
