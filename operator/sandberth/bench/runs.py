@@ -169,6 +169,8 @@ async def run_load(stage: Stage, target: Target, repeat: int, number: int) -> li
     lifetime = parse_times(asked.lifetime)
     due = due_seconds(asked.count, asked.rate, asked.arrivals, Random(f"{asked.seed}/{repeat}/due"))
     sizes = _sizes(asked, repeat)
+    if asked.pool:  # open the connections first: a TLS handshake costs about as much as a claim
+        await asyncio.gather(*(stage.client.get("/version") for _ in range(min(asked.concurrency, asked.count))))
     async with stage.meters() as meters:
         start = await meters.begin(Counter())
         scene = _Scene(stage, target, stage.watches, asked.namespace, time.monotonic())
