@@ -12,6 +12,8 @@ MINUTES ?= 3
 N ?= 30
 COUNT ?= 1000
 REPEAT ?= 3
+POOL ?=
+OPTIONS ?=
 AT_ONCE ?= 50
 IMAGE ?= sandberth:dev
 FILES_AT_ONCE := -n 3 --dist loadfile --no-loadscope-reorder  # one control plane each; they mostly wait, so two cores suffice
@@ -20,7 +22,7 @@ FILES_AT_ONCE := -n 3 --dist loadfile --no-loadscope-reorder  # one control plan
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus image programs test test-unit test-integration test-newest soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-gate bench-requests bench-decisions scale constraints clean
+.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus image programs test test-unit test-integration test-newest soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-gate bench-requests bench-decisions scale constraints clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -110,11 +112,11 @@ soak-kind: venv docker ## long tests on real kubelets: drains, kills, node outag
 faults: programs ## every kind of broken stream and failed write; a minute in which half of all creates fail
 	SANDBERTH_STORM_SECONDS=60 $(BIN)/pytest -q -s tests/integration/test_fault_*.py
 
-killtest: programs ## SIGKILL of the active operator at N seeded moments of a burst (N=30, SEED=1)
-	$(BIN)/python -m tests.chaos.killtest --kills $(N) --seed $(SEED)
+killtest: programs ## SIGKILL of the active operator at N seeded moments of a burst (N=30, SEED=1, POOL=15, OPTIONS=--two-leaders)
+	$(BIN)/python -m tests.chaos.killtest --kills $(N) --seed $(SEED) --pool $(or $(POOL),0) $(OPTIONS)
 
-chaos: programs ## everything fails at once for minutes, then an audit (SEED=1, MINUTES=3)
-	$(BIN)/python -m tests.chaos.chaos --seed $(SEED) --minutes $(MINUTES)
+chaos: programs ## everything fails at once for minutes, then an audit (SEED=1, MINUTES=3, POOL=15)
+	$(BIN)/python -m tests.chaos.chaos --seed $(SEED) --minutes $(MINUTES) --pool $(or $(POOL),0) $(OPTIONS)
 
 churn: programs ## replace 20 Sandboxes per second and check for leaks (MINUTES=10)
 	$(BIN)/python -m tests.chaos.churn --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),10)
@@ -155,6 +157,13 @@ bench: programs ## compare Sandboxes and plain Pods on 100 simulated nodes: buil
 	$(BIN)/sandberth bench --bed bench --bed-nodes 100 --compare sandbox,pod --count $(COUNT) --cpu 1 --memory 1Gi --burst \
 		--concurrency $(AT_ONCE) $(if $(filter tenant,$(AS)),--as-tenant) --repeat $(REPEAT) --singles 200 \
 		--output-dir build
+
+bench-warm: programs ## compare warm and cold starts on 100 simulated nodes: build/warm/bench.json (POOL=300, REPEAT=3)
+	$(BIN)/sandberth bench --bed warm --bed-nodes 100 --compare warm,sandbox --pool $(or $(POOL),300) --count 100 --burst \
+		--concurrency 100 --repeat $(REPEAT) --singles 200 --output-dir build/warm $(OPTIONS)
+
+bench-warm-kind: venv ## time to a program's first output, warm and cold, on the cluster of make kind (OPTIONS=--help)
+	$(BIN)/python -m tests.bench.warm_starts $(if $(POOL),--pool $(POOL)) $(OPTIONS)
 
 bench-gate: programs ## check for performance regressions relative to plain Pods (2 minutes)
 	$(BIN)/sandberth bench --bed gate --bed-nodes 100 --compare sandbox,pod --count 300 --cpu 1 --memory 1Gi --burst \

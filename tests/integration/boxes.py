@@ -158,7 +158,7 @@ def view_differences(pods: Iterable[Object], nodes: Iterable[Object], capacities
         if name not in known:
             continue  # its Node is gone, and the garbage collector has not come to it yet
         held = by_node.get(name, [])
-        own = [pod for pod in held if pod.attempt_id is not None]
+        own = [pod for pod in held if pod.attempt_id is not None and pod.warm is None]
         sizes = [pod.nominal if pod.attempt_id is not None else pod.requests.size for pod in held]
         expected = (sum(s.cpu_millicores for s in sizes), sum(s.memory_bytes for s in sizes), len(own))
         accounted = view.get("accounted", {"cpu": "-1", "memory": "-1"})
