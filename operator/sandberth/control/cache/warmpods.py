@@ -7,6 +7,7 @@ A Pod that a status has named is never offered again, because somebody may have 
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from sandberth.control.cache.streams import CachedSandbox
@@ -38,6 +39,7 @@ class WarmPods:
         self.by_pool: dict[str, dict[str, PodFacts]] = {}  # pool UID -> Pod UID -> Pod
         self.used: dict[tuple[str, str], dict[str, PodFacts]] = {}  # namespace and name of a pool -> live claimed Pods
         self.discarded: set[str] = set()  # UIDs of Pods that must be deleted
+        self.last_claim_s = -inf  # when a Pod was last handed over
         self.changed: Callable[[str], None] = lambda _: None
         self._ledger = ledger
         self._ready: dict[tuple[str, str, str], dict[str, dict[str, PodFacts]]] = {}  # see `ready`

@@ -32,7 +32,6 @@ class PoolMemory:
     pod_failed_s: float = -inf
     deleted_for_room: int = 0  # outdated Pods, since the last successful create
     root_is_forbidden: bool = False  # by the Pod Security level of the namespace
-    yields_since_s: float | None = None  # since when the refill waits for the work on Sandboxes
     launcher_checked_s: float = -inf
     status_written_s: float = -inf
     errors: int = 0  # failed reconciles in a row

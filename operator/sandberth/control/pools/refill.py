@@ -26,7 +26,8 @@ from sandberth.kube.warmpod import build_warm_pod, slot_name
 
 MAX_STARTING_PER_NODE = 4  # more would slow down the kubelet's work on claims
 _CREATES_AT_ONCE = 8
-_LONGEST_YIELD_SECONDS = 1.0  # a steady stream of Sandboxes must not stop the refill
+_QUIET_SECONDS = 0.1
+_LOW_DIVISOR = 4
 _NO_NODE_RETRY_SECONDS = 1.0
 _LAUNCHER_CHECK_SECONDS = 30.0
 _GIVING_WAY = Problem(PoolReason.GIVING_WAY, "other Pods wait for the capacity or the quota")
@@ -52,7 +53,7 @@ class Refill:
     async def fill(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
         """Create some of the missing Pods, unless the pool must wait."""
         pool = template.pool
-        if memory.creates or self._state.now_s() < memory.retry_at_s or (inventory.missing and self._yields(memory)):
+        if memory.creates or self._state.now_s() < memory.retry_at_s:
             return
         memory.problem = None
         if pool.spec.on_claim and (inventory.missing or inventory.starting):
@@ -88,20 +89,18 @@ class Refill:
             memory.born_s[pod.uid] = self._state.now_s()
         return None
 
-    def _yields(self, memory: PoolMemory) -> bool:
-        """Return whether to wait for the creates and claims of Sandboxes."""
-        now_s = self._state.now_s()
-        if not self._state.api.creates.asked_for:
-            memory.yields_since_s = None
-            return False
-        memory.yields_since_s = memory.yields_since_s or now_s
-        return now_s - memory.yields_since_s < _LONGEST_YIELD_SECONDS
+    def _batch_size(self, memory: PoolMemory, inventory: Inventory) -> int:
+        """Create one Pod at a time after an error, and while Sandboxes are being started, unless the pool runs low."""
+        state = self._state
+        is_busy = state.api.creates.asked_for or state.now_s() - state.warm.last_claim_s < _QUIET_SECONDS
+        is_low = len(inventory.ready) + len(inventory.starting) < inventory.wanted / _LOW_DIVISOR
+        return 1 if memory.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
 
     def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
         state, pool = self._state, template.pool
         starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
         unusable = self._unusable_nodes(pool, memory)
-        for _ in range(1 if memory.rejections else min(inventory.missing, _CREATES_AT_ONCE)):
+        for _ in range(self._batch_size(memory, inventory)):
             slot = memory.last_slot + 1
             while state.streams.pods.by_name(pool.metadata.namespace, slot_name(pool, slot)) is not None:
                 slot += 1

@@ -139,7 +139,7 @@ class Claims:
                 return
             await self._reader.claimed_pod(work)
             raise
-        work.memory.claimed_s = state.now_s()
+        work.memory.claimed_s = state.warm.last_claim_s = state.now_s()
         state.metrics.pools.hits.inc()
         if pod.warm is not None and (cached := state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)):
             cached.hits += 1

@@ -35,7 +35,7 @@ from sandberth.kube.pods import PodFacts
 from sandberth.kube.retries import failure_of, pause_after
 
 LOG = logging.getLogger(__name__)
-_CREATES, _STATUSES, _STARTS, _DELETES = "creates", "statuses", "starts", "deletes"
+_CREATES, _STATUSES, _STARTS, _DELETES, _CLAIMS = "creates", "statuses", "starts", "deletes", "claims"
 
 
 class SandboxController:
@@ -90,6 +90,7 @@ class SandboxController:
             {
                 _CREATES: WorkerPool(api.creates.most, api.creates),
                 _STATUSES: WorkerPool(quarter),
+                _CLAIMS: WorkerPool(few),
                 _STARTS: WorkerPool(few),
                 _DELETES: WorkerPool(api.deletes.most, api.deletes),
             }
@@ -101,7 +102,7 @@ class SandboxController:
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace
         if pod is None:
-            return _STATUSES if seen.claimed_pod else _CREATES, seen.namespace
+            return _CLAIMS if seen.claimed_pod else _CREATES, seen.namespace
         starts = pod.bound and pod.phase == "Pending" and not pod.deleting
         return _STARTS if starts else _STATUSES, seen.namespace
 
