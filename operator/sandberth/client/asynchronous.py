@@ -17,6 +17,7 @@ from sandberth.client.errors import SandboxNotFound
 from sandberth.client.execution import MAX_OUTPUT_BYTES, AsyncProcess, ExecResult, Executor
 from sandberth.client.fields import SandboxFields, a_name, check_wait, sandbox_body
 from sandberth.client.following import Follower, Gone, Mailbox, ReadAgain
+from sandberth.client.locating import Locator
 from sandberth.client.logs import Logs
 from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Milestone, Snapshot
@@ -227,14 +228,15 @@ class AsyncSandbox:
         self._requests = requests
         self._follower = follower
         self._snapshot = snapshot
-        self._executor = Executor(requests, snapshot.namespace, snapshot.name)
+        self._locator = Locator(requests, lambda: self._snapshot)
+        self._executor = Executor(requests, self._locator, snapshot.namespace, snapshot.name)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.namespace}/{self.name} {self.phase}>"
 
     @property
     def name(self) -> str:
-        """The name of the Sandbox and its Pod."""
+        """The name of the Sandbox."""
         return self._snapshot.name
 
     @property
@@ -268,13 +270,18 @@ class AsyncSandbox:
         return self.status.node_name
 
     @property
+    def pod_name(self) -> str | None:
+        """The name of its Pod, None while it has none. After a warm start it differs from `name`."""
+        return self._snapshot.pod_name
+
+    @property
     def pod_ip(self) -> str | None:
         """The address of its Pod, None while it has none."""
         return self.status.pod_ip
 
     async def refresh(self) -> Self:
         """Read the Sandbox again. Raises SandboxNotFound if it was deleted or replaced."""
-        self._snapshot = self._same(await self._requests.get(self.namespace, self.name))
+        self._snapshot = self._snapshot.updated(await self._requests.get(self.namespace, self.name))
         return self
 
     async def wait(
@@ -399,7 +406,7 @@ class AsyncSandbox:
         Without `follow`, `await` the result.
         """
         name = self._snapshot.container if container is None else container
-        logs = Logs(self._requests, self.namespace, self.name, name, tail=tail, timestamps=timestamps)
+        logs = Logs(self._requests, self._locator, self.namespace, self.name, name, tail=tail, timestamps=timestamps)
         return logs.follow() if follow else logs.read()
 
     async def _next_snapshot(self, mailbox: Mailbox) -> Snapshot:
@@ -407,18 +414,12 @@ class AsyncSandbox:
         while True:
             update = await mailbox.next()
             if isinstance(update, ReadAgain):
-                return self._same(await self._requests.get(self.namespace, self.name))
+                return self._snapshot.updated(await self._requests.get(self.namespace, self.name))
             if isinstance(update, Gone):
                 if update.version > self._snapshot.version:
                     raise SandboxNotFound(self.namespace, self.name, "was deleted", reason="NotFound")
             elif Snapshot(update).version > self._snapshot.version:
-                return self._same(update)
-
-    def _same(self, body: dict[str, Any]) -> Snapshot:
-        snapshot = Snapshot(body)
-        if snapshot.uid != self.uid:
-            raise SandboxNotFound(self.namespace, self.name, "was deleted and recreated", reason="NotFound")
-        return snapshot
+                return self._snapshot.updated(update)
 
 
 def _selector(labels: Mapping[str, str] | str | None) -> dict[str, str]:

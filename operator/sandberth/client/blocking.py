@@ -164,7 +164,7 @@ class Sandbox:
 
     @property
     def name(self) -> str:
-        """The name of the Sandbox and its Pod."""
+        """The name of the Sandbox."""
         return self._async.name
 
     @property
@@ -196,6 +196,11 @@ class Sandbox:
     def node(self) -> str | None:
         """The node that it is placed on, None while it has none."""
         return self._async.node
+
+    @property
+    def pod_name(self) -> str | None:
+        """The name of its Pod, None while it has none. After a warm start it differs from `name`."""
+        return self._async.pod_name
 
     @property
     def pod_ip(self) -> str | None:

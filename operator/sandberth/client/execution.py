@@ -21,10 +21,10 @@ from sandberth.client.errors import (
     SandboxNotFound,
     SandboxNotRunning,
 )
+from sandberth.client.locating import Locator, Pod
 from sandberth.client.requests import Requests
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.paths import pod_path
 from sandberth.kube.retries import client_pause
 
 MAX_OUTPUT_BYTES = 64 * 2**20
@@ -32,6 +32,7 @@ _HEARTBEAT_SECONDS = 60.0
 _KILL_SECONDS = 10.0
 _BUSY_CODES = frozenset({429, 503})
 _ENV_SPELLINGS = ('"env"', "`env`", "'env'")  # runc, crun, youki
+_LAUNCHER_WITHOUT_ENV = b'exec: "env": '
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,13 +176,12 @@ class AsyncProcess:
 class Executor:
     """Runs commands in the Pod of one Sandbox."""
 
-    def __init__(
-        self, requests: Requests, namespace: str, name: str, has_env: Mapping[str, bool] | None = None
-    ) -> None:
+    def __init__(self, requests: Requests, locator: Locator, namespace: str, name: str) -> None:
         self._requests = requests
         self._namespace = namespace
         self._name = name
-        self._has_env = dict(has_env or {})  # container -> whether its image has the program `env`, once that is known
+        self._locator = locator
+        self._has_env: dict[str, bool] = {}  # container -> whether its image has the program `env`, once that is known
 
     async def run(
         self,
@@ -196,13 +196,19 @@ class Executor:
         """Run a command and return its exit code and output."""
         content = stdin.encode() if isinstance(stdin, str) else stdin
         for _ in range(2):
+            uses_env = self._uses_env(_words(command), container)
             process = self._process(
                 command, container, env=env, seconds=seconds, stdin=stdin is not None, heartbeat=_HEARTBEAT_SECONDS
             )
             try:
-                return await _collected(process, content, max_output_bytes)
+                result = await _collected(process, content, max_output_bytes)
             except _NoEnvProgram:
                 self._has_env[container] = False
+                continue
+            # The command itself could print the launcher's message, and must not run twice.
+            may_lack_env = uses_env and result.exit_code != 0 and result.stderr_bytes.startswith(_LAUNCHER_WITHOUT_ENV)
+            if not may_lack_env or await self._probe_env(container):
+                return result
         raise ExecError(f"{command[0]} could not be started")
 
     @asynccontextmanager
@@ -210,14 +216,21 @@ class Executor:
         self, command: Sequence[str], container: str, *, stdin: bool, env: Mapping[str, str], seconds: float | None
     ) -> AsyncIterator[AsyncProcess]:
         """Yield a running command. Leaving the block kills it if it still runs."""
+        await self._probe_env(container)
+        async with self._process(command, container, env=env, seconds=seconds, stdin=stdin) as process:
+            yield process
+
+    async def _probe_env(self, container: str) -> bool:
         if container not in self._has_env:
             async with self._process(["env"], container, env={}, seconds=_KILL_SECONDS, stdin=False) as probe:
                 try:
                     self._has_env[container] = await probe.wait() == 0
                 except _NoEnvProgram:
                     self._has_env[container] = False
-        async with self._process(command, container, env=env, seconds=seconds, stdin=stdin) as process:
-            yield process
+        return self._has_env[container]
+
+    def _uses_env(self, words: Sequence[str], container: str) -> bool:
+        return self._has_env.get(container, True) and marking.can_be_marked(words)
 
     @asynccontextmanager
     async def _process(
@@ -231,21 +244,29 @@ class Executor:
         heartbeat: float | None = None,
     ) -> AsyncIterator[AsyncProcess]:
         words = _words(command)
-        has_env = self._has_env.get(container, True) and marking.can_be_marked(words)
+        has_env = self._uses_env(words, container)
         if env and not has_env:
             raise ExecError("env= needs the program `env` in the image, and a command name without `=`")
         mark = secrets.token_hex(16) if has_env else None
         argv = words if mark is None else marking.marked(words, mark, env)
+        target: Pod | None = None
+
+        async def connect(pod: Pod) -> aiohttp.ClientWebSocketResponse:
+            nonlocal target
+            target = pod
+            launched = pod.command(argv, container)
+            return await self._socket(stack, pod, launched, container, stdin=stdin, heartbeat=heartbeat)
+
         async with AsyncExitStack() as stack:
             process: AsyncProcess | None = None
             try:
-                socket = await self._socket(stack, argv, container, stdin=stdin, heartbeat=heartbeat)
+                socket = await self._locator.with_pod(connect)
                 process = AsyncProcess(socket, words, seconds=seconds, is_marked=mark is not None)
                 yield process
             except _NoEnvProgram:
                 raise
             except ExecTimeout as error:
-                killed = mark is not None and await self._kill(mark, container)
+                killed = mark is not None and await self._kill(target, mark, container)
                 if error.command is not words:  # the timeout of another command inside the block
                     raise
                 timeout = ExecTimeout(words, error.seconds, killed=killed)
@@ -254,20 +275,27 @@ class Executor:
                 # This includes cancellation during the handshake, when the command may already run.
                 may_run = not process.is_over if process is not None else not isinstance(error, Exception)
                 if mark is not None and may_run:
-                    await asyncio.shield(self._kill(mark, container))
+                    await asyncio.shield(self._kill(target, mark, container))
                 if isinstance(error, ExecError) and "container not found" in str(error):
                     text = f"has no running container: {error}"
                     raise SandboxNotRunning(self._namespace, self._name, text, message=str(error)) from error
                 raise
             else:
                 if mark is not None and not process.is_over:
-                    await self._kill(mark, container)
+                    await self._kill(target, mark, container)
 
     async def _socket(
-        self, stack: AsyncExitStack, argv: Sequence[str], container: str, *, stdin: bool, heartbeat: float | None
+        self,
+        stack: AsyncExitStack,
+        pod: Pod,
+        argv: Sequence[str],
+        container: str,
+        *,
+        stdin: bool,
+        heartbeat: float | None,
     ) -> aiohttp.ClientWebSocketResponse:
         """Open the websocket. Retry if the server is busy, but not after a lost response."""
-        path = f"{pod_path(self._namespace, self._name)}/exec"
+        path = f"{pod.path}/exec"
         query = channels.query_of(argv, container, stdin=stdin)
         connection = await self._requests.connection()
         failures = 0
@@ -293,21 +321,17 @@ class Executor:
         translated = self._requests.translated(error, "create and get", "pods/exec", self._namespace, self._name)
         raise about_the_pod(translated, self._namespace, self._name) from error
 
-    async def _kill(self, mark: str, container: str) -> bool:
+    async def _kill(self, pod: Pod | None, mark: str, container: str) -> bool:
         """Kill the marked processes and return whether that is confirmed."""
-        unmarked = Executor(self._requests, self._namespace, self._name, {container: False})
+        if pod is None:
+            return True  # nothing was started
+        argv = tuple(marking.killing(mark))
         try:
-            done = await unmarked.run(
-                marking.killing(mark),
-                container,
-                stdin=None,
-                env={},
-                seconds=_KILL_SECONDS,
-                max_output_bytes=MAX_OUTPUT_BYTES,
-            )
+            async with AsyncExitStack() as stack:
+                socket = await self._socket(stack, pod, argv, container, stdin=False, heartbeat=None)
+                return await AsyncProcess(socket, argv, seconds=_KILL_SECONDS, is_marked=False).wait() == 0
         except SandberthError:
             return False
-        return done.exit_code == 0
 
 
 def about_the_pod(error: SandberthError, namespace: str, name: str) -> SandberthError:

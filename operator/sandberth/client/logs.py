@@ -4,10 +4,10 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from sandberth.client.execution import about_the_pod
+from sandberth.client.locating import Locator, Pod
 from sandberth.client.requests import Requests
 from sandberth.kube.client import Client as Connection
 from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import pod_path
 
 _TEXT = "text/plain, */*"
 
@@ -16,12 +16,20 @@ class Logs:
     """The log of one container of a Sandbox's Pod. `tail` None means from the beginning."""
 
     def __init__(
-        self, requests: Requests, namespace: str, name: str, container: str, *, tail: int | None, timestamps: bool
+        self,
+        requests: Requests,
+        locator: Locator,
+        namespace: str,
+        name: str,
+        container: str,
+        *,
+        tail: int | None,
+        timestamps: bool,
     ) -> None:
         self._requests = requests
         self._namespace = namespace
         self._name = name
-        self._path = f"{pod_path(namespace, name)}/log"
+        self._locator = locator
         self._params: dict[str, str | int] = {"container": container} if container else {}
         if tail is not None:
             self._params["tailLines"] = tail
@@ -30,9 +38,11 @@ class Logs:
 
     async def read(self) -> str:
         """Return the log so far as UTF-8 text."""
+        return await self._locator.with_pod(self._read)
 
+    async def _read(self, pod: Pod) -> str:
         async def send(connection: Connection) -> bytes:
-            return await connection.list(self._path, self._params, timeout_seconds=None, accept=_TEXT)
+            return await connection.list(f"{pod.path}/log", self._params, timeout_seconds=None, accept=_TEXT)
 
         try:
             content = await self._requests.send(
@@ -47,9 +57,22 @@ class Logs:
 
     async def follow(self) -> AsyncGenerator[str, None]:
         """Yield the lines without their ends, until the container ends. Raises Unreachable if the stream breaks."""
+        first, lines = await self._locator.with_pod(self._open)
+        async with aclosing(lines):
+            if first is not None:
+                yield first
+            async for line in lines:
+                yield line
+
+    async def _open(self, pod: Pod) -> tuple[str | None, AsyncGenerator[str, None]]:
+        """Return the first line and the others. Only reading shows whether the Pod exists."""
+        lines = self._lines(pod)
+        return await anext(lines, None), lines
+
+    async def _lines(self, pod: Pod) -> AsyncGenerator[str, None]:
         connection = await self._requests.connection()
         begun = b""
-        chunks = connection.stream(self._path, {**self._params, "follow": "true"}, accept=_TEXT)
+        chunks = connection.stream(f"{pod.path}/log", {**self._params, "follow": "true"}, accept=_TEXT)
         try:
             async with aclosing(chunks):
                 async for chunk in chunks:

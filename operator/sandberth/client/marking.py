@@ -7,16 +7,20 @@ inherit it, and `sh` searches /proc for it. In images without these programs, co
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from sandberth.kube.launcher import EXECUTABLE
+
 VARIABLE: Final = "SANDBERTH_EXEC"
 
 # Uses only shell builtins, because the image may have nothing else. Repeats to catch newly forked processes.
+# A launcher that still waits for the variables has the mark only in its arguments.
 _SCRIPT: Final = """
 marked() { while IFS= read -r line || [ -n "$line" ]; do case "$line" in *"$1"*) return 0;; esac; done; return 1; }
 pass=0
 while [ $pass -lt 20 ]; do
   found=
   for folder in /proc/[0-9]*; do
-    { marked "$1" < $folder/environ; } 2>/dev/null && { found=1; kill -9 ${folder#/proc/} 2>/dev/null; }
+    [ $folder/exe -ef "$1" ] && part=cmdline || part=environ
+    { marked "$2" < $folder/$part; } 2>/dev/null && { found=1; kill -9 ${folder#/proc/} 2>/dev/null; }
   done
   [ -z "$found" ] && exit 0
   pass=$((pass + 1))
@@ -37,4 +41,4 @@ def can_be_marked(command: Sequence[str]) -> bool:
 
 def killing(mark: str) -> list[str]:
     """Return a command that kills everything with this mark, and ends with 0 once there is none."""
-    return ["sh", "-c", _SCRIPT, "sh", f"{VARIABLE}={mark}"]
+    return ["sh", "-c", _SCRIPT, "sh", EXECUTABLE, f"{VARIABLE}={mark}"]

@@ -9,6 +9,7 @@ from pydantic import ValidationError
 from sandberth.client.errors import (
     InvalidSandbox,
     SandboxFailed,
+    SandboxNotFound,
     SandboxNotPlaced,
     SandboxNotReady,
     SandboxTimeout,
@@ -61,6 +62,17 @@ class Snapshot:
             ) from error
 
     @property
+    def pod_name(self) -> str | None:
+        """Return status.podName."""
+        return self.status.pod_name
+
+    @property
+    def is_warm(self) -> bool:
+        """Return whether the status names a Pod from a pool."""
+        pool = self.status.placement.pool if self.status.placement else None
+        return self.pod_name is not None and (pool is not None or self.pod_name != self.name)
+
+    @property
     def container(self) -> str:
         """Return the container that kubectl would choose: the one that the annotation names, else the first."""
         template = (self.manifest.get("spec") or {}).get("podTemplate")
@@ -73,6 +85,13 @@ class Snapshot:
         containers = [*template["spec"]["containers"], *(template["spec"].get("initContainers") or ())]
         known = [str(container.get("name", "")) for container in containers]
         return next((name for name in known if name == annotations.get(_DEFAULT_CONTAINER)), known[0])
+
+    def updated(self, manifest: dict[str, Any]) -> "Snapshot":
+        """Return another state of this Sandbox. Raises SandboxNotFound if only the name is the same."""
+        snapshot = Snapshot(manifest)
+        if snapshot.uid != self.uid:
+            raise SandboxNotFound(self.namespace, self.name, "was deleted and recreated", reason="NotFound")
+        return snapshot
 
     def has_come_to(self, milestone: Milestone) -> bool:
         """Return whether the Sandbox has reached a milestone. An ended Sandbox is never running or ready.

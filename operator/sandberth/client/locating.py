@@ -1,0 +1,100 @@
+"""Finds the Pod of a Sandbox for commands and logs.
+
+After a warm start the status names a Pod before the Sandbox owns it, and another Sandbox may still get that Pod. So the
+owner is checked before each use. After a cold start the Pod has the Sandbox's name and is not read.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from sandberth.client.errors import SandboxNotFound, SandboxNotRunning
+from sandberth.client.requests import Requests
+from sandberth.client.snapshot import Snapshot
+from sandberth.kube import launcher
+from sandberth.kube.client import Client as Connection
+from sandberth.kube.client import whole_object
+from sandberth.kube.errors import ApiError
+from sandberth.kube.names import Phase
+from sandberth.kube.paths import pod_path
+
+T = TypeVar("T")
+
+_UNPLACED = (None, Phase.PENDING)
+_NOT_STARTED = (*_UNPLACED, Phase.STARTING)
+_FIRST_PAUSE_SECONDS = 0.01
+_LONGEST_PAUSE_SECONDS = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class Pod:
+    """The API path of a Pod, and the container that the launcher started, if any."""
+
+    path: str
+    launched: str | None = None
+
+    def command(self, words: Sequence[str], container: str) -> Sequence[str]:
+        """Return a command that runs this one with the variables of the Sandbox."""
+        if self.launched is not None and container in {self.launched, ""}:
+            return [launcher.EXECUTABLE, "exec", launcher.PROGRAM_FILE, *words]
+        return words
+
+
+class Locator:
+    """Finds the Pod of one Sandbox. `last_read` returns the state that the user has, which may be old."""
+
+    def __init__(self, requests: Requests, last_read: Callable[[], Snapshot]) -> None:
+        self._requests = requests
+        self._last_read = last_read
+
+    async def with_pod(self, request: Callable[[Pod], Awaitable[T]]) -> T:
+        """Send a request to the Pod. If it raises SandboxNotFound and the Sandbox has another Pod now, use that."""
+        snapshot = self._last_read()
+        pod = await self._find(await self._read() if snapshot.status.phase in _UNPLACED else snapshot)
+        try:
+            return await request(pod)
+        except SandboxNotFound:
+            current = await self._find(await self._read())
+            if current == pod:
+                raise
+        return await request(current)
+
+    async def _find(self, snapshot: Snapshot) -> Pod:
+        """Wait until a claim is complete, or the attempt after a lost claim has started."""
+        namespace, name, was_warm = snapshot.namespace, snapshot.name, snapshot.is_warm
+        loop_time, seconds = asyncio.get_running_loop().time, self._requests.timeout_seconds
+        deadline, pause = loop_time() + seconds, _FIRST_PAUSE_SECONDS
+        while snapshot.is_warm or (was_warm and snapshot.status.phase in _NOT_STARTED):
+            if snapshot.is_warm and (pod := await self._owned_pod(snapshot)):
+                return pod
+            if snapshot.status.phase not in {*_NOT_STARTED, Phase.RUNNING}:
+                raise SandboxNotFound(namespace, name, "has ended and has no Pod", reason="NotFound")
+            if loop_time() >= deadline:
+                raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+            snapshot = await self._read()
+        return Pod(pod_path(namespace, name))
+
+    async def _read(self) -> Snapshot:
+        last = self._last_read()
+        return last.updated(await self._requests.get(last.namespace, last.name))
+
+    async def _owned_pod(self, snapshot: Snapshot) -> Pod | None:
+        path = pod_path(snapshot.namespace, snapshot.pod_name or snapshot.name)
+
+        async def send(connection: Connection) -> dict[str, Any]:
+            return whole_object(await connection.get(path), "GET", path)
+
+        try:
+            body = await self._requests.send("get", "pods", snapshot.namespace, send)
+        except ApiError as error:
+            if error.not_found:
+                return None
+            raise
+        if all(owner["uid"] != snapshot.uid for owner in body["metadata"].get("ownerReferences") or ()):
+            return None
+        containers = body["spec"]["containers"]  # a webhook may have put another one first
+        launched = (each["name"] for each in containers if launcher.EXECUTABLE in each.get("command", ()))
+        return Pod(path, next(launched, None))
