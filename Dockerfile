@@ -3,7 +3,7 @@
 #   docker build --tag sandberth:dev .
 #
 # `sandberth cluster image` builds the same where a build cannot reach a package index or an image registry: it hands in
-# the dependencies as build/image-site, and another BASE with Python 3.11 and CA certificates.
+# the dependencies as build/image-site, the compiled launcher, and another BASE with Python 3.11 and CA certificates.
 ARG BASE=python:3.11-slim
 
 FROM ${BASE} AS dependencies
@@ -16,8 +16,15 @@ RUN rm -rf /site/bin /site/constraints-image.txt /site/kubernetes/aio \
  && find /site -type f \( -name '*.c' -o -name '*.h' -o -name '*.pyx' -o -name '*.pxd' -o -name '*.pyi' \) -delete \
  && python3 -m compileall -q --invalidation-mode unchecked-hash -x '/kubernetes/client/(api|models)/[^_]' /site
 
+FROM ${BASE} AS launcher
+COPY constraints.txt operator/sandberth/launcher /launcher/
+RUN test -f /launcher/arm64 || { sed -n '/^ziglang==/,/# via/p' /launcher/constraints.txt > /zig.txt \
+ && python3 -m pip install --no-cache-dir --no-compile --only-binary=:all: --require-hashes --target=/zig --requirement=/zig.txt \
+ && PYTHONPATH=/zig python3 /launcher/build.py && rm -rf /zig; }
+
 FROM ${BASE} AS sandberth
 COPY operator/sandberth /app/sandberth
+COPY --from=launcher /launcher/amd64 /launcher/arm64 /app/sandberth/launcher/
 COPY crds /app/sandberth/assets/crds
 COPY manifests /app/sandberth/assets/manifests
 RUN python3 -m compileall -q --invalidation-mode unchecked-hash /app/sandberth \

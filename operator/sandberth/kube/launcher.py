@@ -1,13 +1,13 @@
 """The operator's side of the launcher, the static program that waits in a warm Pod with `start: OnClaim`.
 
-The launcher polls a downward API file until it holds a program, and then replaces itself with that program. The file
+The launcher waits until a downward API file holds a program, and then replaces itself with that program. The file
 is a sequence of `E<bytes>:NAME=value` and `A<bytes>:argument`, ended by a full stop. In values and arguments `$$` is a
 dollar sign, and `$(NAME)` is a variable that the container was started with, or stays as it is if there is none.
 """
 
 import base64
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,8 +20,16 @@ EXECUTABLE: Final = "/.sandberth/bin/launcher"
 PROGRAM_FILE: Final = "/.sandberth/claim/program"
 MAX_PROGRAM_BYTES: Final = 200 * 1024  # all annotations of a Pod may have 256 KiB
 _BINARIES = Path(__file__).parents[1] / "launcher"
-_DOLLAR = re.compile(r"\$(?:\$|\(([^)]*)\))?")
-_SERVICE_VARIABLE = re.compile(r"[A-Z0-9_]+_(?:SERVICE_HOST|SERVICE_PORT|PORT)(?:_[A-Z0-9_]+)?")
+_DOLLAR = re.compile(r"\$(?:\$|\((?P<name>[^)]*)\)|(?P<wide>[^\x00-\x7f]))?")
+_DOLLAR_WITHOUT_NAME = re.compile(r"\$(?:\$|(?P<wide>[^\x00-\x7f]))?")
+_NAME = re.compile(r"(?!\.$|\.\.)[-._a-zA-Z][-._a-zA-Z0-9]*")  # valid in every version of Kubernetes
+_KEY = re.compile(r"[-._a-zA-Z0-9]+")  # of a ConfigMap or Secret
+_NOT_TEXT = re.compile(r"[\x00\ud800-\udfff]")
+_ONLY_REFERENCES = re.compile(r"(?:\$\([^)]*\))*")
+_ALWAYS_SET = frozenset({"KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", "KUBERNETES_PORT"})
+_RUNTIME_PREFIXES = ("NVIDIA_", "AMD_VISIBLE_DEVICES")
+_SERVICE_VARIABLE = re.compile(r"(?=[A-Z0-9_]+\Z).+_(?:SERVICE_HOST|PORT(?:_.+)?)")
+_NAME_RULE = "must consist of letters, digits, '_', '-' and '.', and not begin with a digit or '..'"
 _TOO_LARGE = "command, args and env have more than 200 KiB"
 
 
@@ -74,34 +82,119 @@ def encode_program(container: Mapping[str, Any]) -> str:
     References are resolved here as far as possible. A kubelet does not expand variables of the image, and the launcher
     cannot tell them from the others.
     """
-    if not container.get("command"):
+    command, args, env = (_list(container, field) for field in ("command", "args", "env"))
+    if not command:
         raise ProgramError("command is not set, and only the container runtime knows the image's entry point")
-    known: dict[str, str] = {}
-    plain: dict[str, str] = {}
-    for entry in container.get("env") or ():
-        name = entry["name"]
-        if _is_plain(entry):
-            plain[name] = known[name] = _expanded(entry.get("value") or "", known)
-        else:
-            known[name] = f"$({name})"
-            plain.pop(name, None)
-    words = [_expanded(word, known) for word in (*container["command"], *(container.get("args") or ()))]
-    records = [*(("E", f"{name}={value}") for name, value in plain.items()), *(("A", word) for word in words)]
+    scope = _Scope(_sourced_names(env), _list(container, "envFrom"))
+    for index, entry in enumerate(env):
+        scope.define(entry, f"env[{index}]")
+    records = [("E", f"{name}={value}") for name, value in scope.plain.items()]
+    for field, words in (("command", command), ("args", args)):
+        records += [("A", scope.expanded(word, f"{field}[{index}]")) for index, word in enumerate(words)]
     program = "".join(f"{kind}{len(text.encode())}:{text}" for kind, text in records) + "."
     if len(program.encode()) > MAX_PROGRAM_BYTES:
         raise ProgramError(_TOO_LARGE)
     return program
 
 
-def _expanded(text: str, known: Mapping[str, str]) -> str:
-    def replacement(match: re.Match[str]) -> str:
-        if match[1] is None:
-            return "$$"
-        if match[1] in known:
-            return known[match[1]]
-        return match[0] if _SERVICE_VARIABLE.fullmatch(match[1]) else match[0].replace("$", "$$")
+class _Scope:
+    """The variables that a kubelet knows at one point of `env`. Values are in the notation of the file."""
 
-    return _DOLLAR.sub(replacement, text)
+    def __init__(self, sourced: set[str], env_from: Sequence[Any]) -> None:
+        self.plain: dict[str, str] = {}
+        self._inherited = set(_ALWAYS_SET - sourced)  # the launcher has the value that a kubelet would insert
+        self._optional: set[str] = set()
+        self._characters_left = MAX_PROGRAM_BYTES  # each variable can double the one before it
+        if not all(isinstance(source, Mapping) for source in env_from):
+            raise ProgramError("envFrom must be a list of objects")
+        prefixes = [_text(source.get("prefix") or "", "envFrom[].prefix") for source in env_from]
+        if not all(_NAME.fullmatch(prefix) for prefix in prefixes if prefix):
+            raise ProgramError(f"envFrom[].prefix {_NAME_RULE}")
+        self._prefixes = tuple(prefixes) if len(prefixes) <= 100 else ("",)  # each reference is compared with all
+
+    def define(self, entry: Mapping[str, Any], field: str) -> None:
+        name, value = entry["name"], entry.get("value")
+        if not _is_plain(entry):
+            sources = entry["valueFrom"].values()
+            is_optional = any(isinstance(source, Mapping) and source.get("optional") for source in sources)
+            (self._optional if is_optional else self._inherited).add(name)
+            return
+        self.plain[name] = self.expanded("" if value is None else value, f"{field}.value")
+        if name.startswith(_RUNTIME_PREFIXES):
+            raise ProgramError(f"{field} is read by the container runtime before the claim; use start: AtOnce")
+        if name == "HOME" and _ONLY_REFERENCES.fullmatch(self.plain[name]):
+            raise ProgramError(f"{field}.value may be empty, and the container runtime replaces an empty HOME")
+
+    def expanded(self, given: object, field: str) -> str:
+        def replacement(match: re.Match[str]) -> str:
+            if match.lastgroup == "wide":  # kubelets split the character into bytes
+                raise ProgramError(f"{field} has $ before a character that is not ASCII; write $$")
+            value = self._reference(match["name"], field) if match.lastgroup else "$$"
+            self._spend(max(0, len(value) - len(match[0])))
+            return value
+
+        text = _text(given, field)
+        self._spend(len(text) + 1)
+        end = text.rfind(")") + 1  # after it, the search for the end of each "$(" would take quadratic time
+        return _DOLLAR.sub(replacement, text[:end]) + _DOLLAR_WITHOUT_NAME.sub(replacement, text[end:])
+
+    def _reference(self, name: str, field: str) -> str:
+        if name in self.plain:
+            return self.plain[name]
+        if name in self._inherited:
+            return f"$({name})"
+        if name in self._optional:
+            doubt = "is optional"
+        elif name.startswith(self._prefixes) and _KEY.fullmatch(name):
+            doubt = "may come from envFrom"
+        elif _SERVICE_VARIABLE.fullmatch(name):
+            doubt = "may come from a Service"
+        else:
+            return f"$({name})".replace("$", "$$")
+        raise ProgramError(
+            f"{field} refers to $({name[:63]}), which {doubt}; "
+            "make it a required variable earlier in env, or write $$ to keep the text"
+        )
+
+    def _spend(self, characters: int) -> None:
+        self._characters_left -= characters
+        if self._characters_left < 0:
+            raise ProgramError(_TOO_LARGE)
+
+
+def _sourced_names(env: Sequence[Any]) -> set[str]:
+    """Check the entries, which no API server sees in a warm start, and return the names of those with valueFrom."""
+    seen: set[str] = set()
+    sourced: set[str] = set()
+    for index, entry in enumerate(env):
+        if not isinstance(entry, Mapping) or entry.keys() - {"name", "value", "valueFrom"}:
+            raise ProgramError(f"env[{index}] must be an object with name, and value or valueFrom")
+        name = _text(entry.get("name"), f"env[{index}].name")
+        if not _NAME.fullmatch(name):
+            raise ProgramError(f"env[{index}].name {_NAME_RULE}")
+        if not _is_plain(entry):
+            if entry.get("value") not in (None, ""):
+                raise ProgramError(f"env[{index}] has both value and valueFrom; remove one")
+            if not isinstance(entry["valueFrom"], Mapping):
+                raise ProgramError(f"env[{index}].valueFrom must be an object")
+            sourced.add(name)
+        if name in seen and name in sourced:
+            raise ProgramError(f"env[{index}].name is used twice, at least once with valueFrom; remove one entry")
+        seen.add(name)
+    return sourced
+
+
+def _list(container: Mapping[str, Any], field: str) -> Sequence[Any]:
+    value = container.get(field)
+    if not isinstance(value, list | tuple | None):
+        raise ProgramError(f"{field} must be a list")
+    return value or ()
+
+
+def _text(value: object, field: str) -> str:
+    if not isinstance(value, str) or _NOT_TEXT.search(value):
+        raise ProgramError(f"{field} must be a UTF-8 string without NUL")
+    return value
 
 
 def _is_plain(entry: object) -> bool:

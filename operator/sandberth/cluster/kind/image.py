@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from importlib.util import find_spec
 from pathlib import Path
 
 from sandberth import __version__
@@ -18,6 +19,7 @@ from sandberth.cluster.kind.debian import ensure_debian
 from sandberth.cluster.kind.docker import Docker
 from sandberth.cluster.places import cache_directory, locked
 from sandberth.cluster.progress import Progress
+from sandberth.launcher.build import build as build_launcher
 
 DEFAULT_TAG = "sandberth:dev"
 OFFICIAL_BASE = "python:3.11-slim"
@@ -100,9 +102,14 @@ def _fill(context: Path, site: Path) -> None:
     ignored = shutil.ignore_patterns("__pycache__")
     for folder in ("operator/sandberth", "crds", "manifests"):
         shutil.copytree(_CHECKOUT / folder, context / folder, ignore=ignored)
-    for file in ("Dockerfile", "constraints-image.txt"):
+    for file in ("Dockerfile", "constraints.txt", "constraints-image.txt"):
         shutil.copy(_CHECKOUT / file, context / file)
     shutil.copytree(site, context / "build/image-site")
+    if find_spec("ziglang"):  # otherwise the image gets the launcher that was compiled when the checkout was installed
+        try:
+            build_launcher(context / "operator/sandberth/launcher")
+        except subprocess.CalledProcessError as error:
+            raise ClusterError("compiling the launcher failed; `make venv` installs the right ziglang") from error
 
 
 def _revision() -> str:

@@ -1,0 +1,26 @@
+"""Compiles the launcher with `ziglang`, when the package or the image is built. It also runs as a script."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+_FOLDER = Path(__file__).resolve().parent
+_TARGETS = {"amd64": "x86_64-linux-none", "arm64": "aarch64-linux-none"}
+_C_FLAGS = ("-ffreestanding", "-fno-stack-protector", "-Wall", "-Wextra", "-Werror")
+
+
+def build(destination: Path = _FOLDER) -> None:
+    """Write one executable for each architecture into a folder. Raises CalledProcessError."""
+    with tempfile.TemporaryDirectory() as cache:
+        environment = os.environ | {"ZIG_GLOBAL_CACHE_DIR": cache, "ZIG_LOCAL_CACHE_DIR": cache}
+        for architecture, target in _TARGETS.items():
+            argv = [sys.executable, "-m", "ziglang", "build-exe", "-target", target, "-mcpu=baseline", "-OReleaseSmall"]
+            argv += ["-fstrip", "-fno-compiler-rt", f"-femit-bin={destination / architecture}"]
+            argv += ["-cflags", *_C_FLAGS, "--", str(_FOLDER / "launcher.c")]
+            subprocess.run(argv, env=environment, check=True)
+
+
+if __name__ == "__main__":
+    build()
