@@ -1,0 +1,115 @@
+"""Warm starts on real kubelets, compared with cold starts of the same Sandbox."""
+
+import time
+
+import pytest
+
+from sandberth import Client, ExecTimeout
+from sandberth.kube import names
+from tests.kind.bed import GREETING, IMAGE
+from tests.kind.rooms import condition_of
+
+SIZE = {"cpu": "100m", "memory": "48Mi"}
+TOKEN = {"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "token", "key": "value"}}}
+COLD = {"other": "label"}
+
+
+@pytest.fixture
+def client(bed, namespace):
+    with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as client:
+        yield client
+
+
+def ready_pod(bed, namespace, start, **template):
+    """Create a pool of one, and return its Pod once it can be claimed."""
+    spec = {"ready": 1, "start": start, "freeKeys": ["job"], "template": {"spec": {"resources": SIZE, **template}}}
+    pool = {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "metadata": {"name": "pool"}, "spec": spec}
+    bed.apply(pool, namespace)
+    path = f"/apis/{names.API_VERSION}/namespaces/{namespace}/{names.SANDBOXPOOLS}/pool"
+    bed.wait(lambda: bed.read(path).get("status", {}).get("ready"), "the pool has a ready Pod", namespace=namespace)
+    return bed.list("Pod", namespace)[0]
+
+
+def warm_and_cold(client, until="running", **fields):
+    warm, cold = (client.create(labels=labels, **SIZE, **fields) for labels in ({"job": "7"}, COLD))
+    assert [box.wait(until, timeout=90).status.placement.pool for box in (warm, cold)] == ["pool", None]
+    return warm, cold
+
+
+def without_host_name(text):
+    return sorted(line for line in text.splitlines() if not line.startswith(("HOSTNAME=", "SANDBERTH_EXEC=")))
+
+
+def test_a_program_and_exec_see_the_same_warm_and_cold(bed, namespace, client):
+    bed.kubectl("create", "secret", "generic", "token", "--from-literal=value=a$$b", "--namespace", namespace)
+    pod = ready_pod(bed, namespace, "OnClaim", image=IMAGE, env=[TOKEN])
+    env = [TOKEN, {"name": "URL", "value": "é:$(TOKEN)"}, {"name": "PYTHONPATH", "value": "$(PYTHONPATH):/more"}]
+    script = "trap 'exit 7' TERM; printf '%s\\n' $$$$ \"$@\"; env; grep SigBlk /proc/self/status; sleep 600 & wait"
+    args = ["sh", "$(URL)", "$$(URL) $$$(TOKEN) $(a$$b) $($$ $", "$(HOME) $(KUBERNETES_SERVICE_HOST)"]
+
+    warm, cold = warm_and_cold(client, image=IMAGE, command=["sh", "-c", script], args=args, env=env)
+
+    assert without_host_name(warm.exec(["env"], check=True).stdout) == without_host_name(cold.exec(["env"]).stdout)
+    assert warm.exec(["printenv", "URL"], env={"URL": "$(TOKEN)"}).stdout == "$(TOKEN)\n"
+    assert warm.exec(["nonesuch"]) == cold.exec(["nonesuch"])
+    with pytest.raises(ExecTimeout, match="was killed"):
+        warm.exec(["sleep", "600"], timeout=0.5)
+    assert warm.pod_name == pod["metadata"]["name"]
+    assert bed.get("Pod", warm.pod_name, namespace)["metadata"]["labels"]["job"] == "7"
+    warm.exec(["sh", "-c", "kill 1"])
+    assert "exit code 7" in condition_of(warm.wait("finished", timeout=60).manifest, "Finished")["message"]
+    assert list(warm.logs(follow=True))[:2] == ["1", "é:a$$b"]
+    assert without_host_name(warm.logs()) == without_host_name(cold.logs())
+
+
+def test_a_missing_command_ends_like_in_a_cold_start(bed, namespace, client):
+    ready_pod(bed, namespace, "OnClaim", image=IMAGE, runAs="NonRoot")
+
+    for box in warm_and_cold(client, "finished", image=IMAGE, command=["nonesuch"], run_as="NonRoot"):
+        ended = bed.get("Pod", box.pod_name, namespace)["status"]["containerStatuses"][0]["state"]["terminated"]
+        assert (box.phase, ended["exitCode"], box.logs()) == ("Failed", 128, "")
+        assert 'exec: "nonesuch": executable file not found in $PATH' in ended["message"]
+
+
+def test_waiting_is_cheap_without_a_shell_in_a_restricted_namespace(bed, namespace, client):
+    bed.kubectl("label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
+    images = bed.get("Node", bed.workers[0])["status"]["images"]
+    pause = next(name for image in images for name in image["names"] if "/pause:" in name)
+    context = {"runAsNonRoot": True, "runAsUser": 12345, "readOnlyRootFilesystem": True}
+    container = {"name": "main", "image": pause, "securityContext": context}
+    pod = ready_pod(bed, namespace, "OnClaim", podTemplate={"spec": {"containers": [container]}})
+    identity = pod["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
+
+    def read(file):
+        script = f"cat $(dirname $(grep -l {identity} /proc/[0-9]*/cgroup))/{file}"
+        return bed.on_node(pod["spec"]["nodeName"], "sh", "-c", script).stdout.split()
+
+    began, before_ns = time.monotonic(), int(read("schedstat")[0])
+    time.sleep(4)
+    cores = (int(read("schedstat")[0]) - before_ns) / 1e9 / (time.monotonic() - began)
+    status = read("status")
+    assert 0 < cores < 0.001
+    assert int(status[status.index("VmHWM:") + 1]) < 2048
+
+    # The node image that Sandberth builds has the program in PATH, and the official one in the root.
+    program = {"command": ["pause"], "env": [{"name": "PATH", "value": "/usr/local/bin:/"}]}
+    warm, cold = warm_and_cold(client, template={"containers": [container | program]})
+    for box in (warm, cold):
+        result = box.exec(["sh"])
+        assert result.exit_code == 127
+        assert 'exec: "sh": executable file not found in $PATH' in result.stderr
+    assert read("comm") == ["pause"]
+
+
+def test_a_waiting_pod_ends_before_its_grace_period(bed, namespace):
+    name = ready_pod(bed, namespace, "OnClaim", image=IMAGE)["metadata"]["name"]
+
+    bed.kubectl("delete", "pod", name, "--namespace", namespace, "--grace-period=600", "--timeout=60s")
+
+
+def test_at_once_hands_over_the_running_program(bed, namespace, client):
+    name = ready_pod(bed, namespace, "AtOnce", image=IMAGE, command=list(GREETING))["metadata"]["name"]
+
+    with client.sandbox(image=IMAGE, command=GREETING, **SIZE) as sandbox:
+        assert sandbox.exec(["printenv", "HOSTNAME"]).stdout == f"{name}\n"
+        assert sandbox.logs() == "hello\n"
