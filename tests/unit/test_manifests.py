@@ -220,7 +220,9 @@ def test_every_host_feature_has_a_rule_that_reads_the_setting() -> None:
 def test_the_policy_on_sandboxes_is_not_evaluated_at_status_writes() -> None:
     policy = base_objects("ValidatingAdmissionPolicy")["sandboxes.sandberth.dev"]["spec"]
 
-    assert [rule["resources"] for rule in policy["matchConstraints"]["resourceRules"]] == [[names.SANDBOXES]]
+    assert [rule["resources"] for rule in policy["matchConstraints"]["resourceRules"]] == [
+        [names.SANDBOXES, names.SANDBOXPOOLS]
+    ]
 
 
 def test_every_policy_is_bound_and_denies() -> None:
