@@ -21,6 +21,42 @@ class LogFormat(StrEnum):
     JSON = "json"
 
 
+KubeconfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        envvar="SANDBERTH_KUBECONFIG",
+        help="Kubeconfig; default: $KUBECONFIG, else ~/.kube/config, else in-cluster.",
+    ),
+]
+NamespaceOption = Annotated[
+    str, typer.Option(envvar="SANDBERTH_NAMESPACE", help="Namespace of the operator and its ConfigMaps.")
+]
+MetricsPort = Annotated[
+    int,
+    typer.Option(envvar="SANDBERTH_METRICS_PORT", min=0, max=65535, help="Port of probes and metrics; 0: any."),
+]
+MetricsHost = Annotated[
+    str,
+    typer.Option(
+        envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; :: means all IPv6 and IPv4 addresses."
+    ),
+]
+DashboardPort = Annotated[
+    int,
+    typer.Option(
+        envvar="SANDBERTH_DASHBOARD_PORT", min=0, max=65535, help="Port of the read-only dashboard; 0: disabled."
+    ),
+]
+DashboardHost = Annotated[
+    str,
+    typer.Option(
+        envvar="SANDBERTH_DASHBOARD_HOST",
+        help="Address of the dashboard. It has no login and shows the names of Sandboxes and nodes.",
+    ),
+]
+LogFormatOption = Annotated[LogFormat, typer.Option(envvar="SANDBERTH_LOG_FORMAT", help="text or json.")]
+
+
 def lease_seconds(text: str) -> float:
     """Return the duration of a Lease, 0 for no election.
 
@@ -36,16 +72,8 @@ def lease_seconds(text: str) -> float:
 
 def run_operator(
     *,
-    kubeconfig: Annotated[
-        Path | None,
-        typer.Option(
-            envvar="SANDBERTH_KUBECONFIG",
-            help="Kubeconfig; default: $KUBECONFIG, else ~/.kube/config, else in-cluster.",
-        ),
-    ] = None,
-    namespace: Annotated[
-        str, typer.Option(envvar="SANDBERTH_NAMESPACE", help="Namespace of the operator and its ConfigMaps.")
-    ] = names.NAMESPACE,
+    kubeconfig: KubeconfigOption = None,
+    namespace: NamespaceOption = names.NAMESPACE,
     lease_duration: Annotated[
         str,
         typer.Option(
@@ -63,32 +91,11 @@ def run_operator(
             help="Concurrency limit: half for creates, a quarter each for status writes and deletes.",
         ),
     ] = 96,
-    metrics_port: Annotated[
-        int,
-        typer.Option(envvar="SANDBERTH_METRICS_PORT", min=0, max=65535, help="Port of probes and metrics; 0: any."),
-    ] = 8080,
-    metrics_host: Annotated[
-        str,
-        typer.Option(
-            envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; :: means all IPv6 and IPv4 addresses."
-        ),
-    ] = "::",
-    dashboard_port: Annotated[
-        int,
-        typer.Option(
-            envvar="SANDBERTH_DASHBOARD_PORT", min=0, max=65535, help="Port of the read-only dashboard; 0: disabled."
-        ),
-    ] = 0,
-    dashboard_host: Annotated[
-        str,
-        typer.Option(
-            envvar="SANDBERTH_DASHBOARD_HOST",
-            help="Address of the dashboard. It has no login and shows the names of Sandboxes and nodes.",
-        ),
-    ] = "127.0.0.1",
-    log_format: Annotated[
-        LogFormat, typer.Option(envvar="SANDBERTH_LOG_FORMAT", help="text or json.")
-    ] = LogFormat.TEXT,
+    metrics_port: MetricsPort = 8080,
+    metrics_host: MetricsHost = "::",
+    dashboard_port: DashboardPort = 0,
+    dashboard_host: DashboardHost = "127.0.0.1",
+    log_format: LogFormatOption = LogFormat.TEXT,
     scheduler_after: Annotated[
         float | None,
         typer.Option(
@@ -115,6 +122,14 @@ def run_operator(
             help="User of Sandboxes with image and without runAs: Root, NonRoot or RootWithoutCapabilities.",
         ),
     ] = names.RunAs.ROOT,
+    scheduler_name: Annotated[
+        str,
+        typer.Option(
+            envvar="SANDBERTH_SCHEDULER_NAME",
+            help="Scheduler that asks `sandberth scores`, for Sandboxes with volumes, Pod affinity or topology spread; "
+            "default: the operator chooses their node.",
+        ),
+    ] = "",
     seed: Annotated[
         int | None, typer.Option(envvar="SANDBERTH_SEED", help="Seed of the random choices, for experiments.")
     ] = None,
@@ -139,6 +154,7 @@ def run_operator(
             unschedulable_after_seconds=unschedulable_after,
             scheduler_after_seconds=scheduler_after,
             run_as=run_as,
+            scheduler_name=scheduler_name.strip(),
             seed=seed,
         ),
         json_logs=log_format is LogFormat.JSON,

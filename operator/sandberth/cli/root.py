@@ -20,6 +20,7 @@ from sandberth.cli import (
     operator,
     reporter,
     sandboxes,
+    scores,
     simulate,
     top,
     version,
@@ -42,6 +43,7 @@ app = typer.Typer(
 )
 app.command("operator")(operator.run_operator)
 app.command("reporter")(reporter.run_reporter)
+app.command("scores")(scores.serve_scores)
 app.command("top")(top.show_top)
 app.command("explain")(explain.show_explanation)
 app.command("what-if")(what_if.show_forecast)

@@ -94,9 +94,9 @@ async def _run(settings: Settings) -> int:
             leadership=leadership,
             lease_client=lease_client,
             metrics=metrics,
-            on_kopf_started=lambda: _stop_on_signals(stopped),
+            on_kopf_started=lambda: stop_on_signals(stopped),
         )
-        _stop_on_signals(stopped)
+        stop_on_signals(stopped)
         running = asyncio.create_task(operator.run(), name="operator")
         stopping = asyncio.create_task(stopped.wait(), name="signal")
         tidying = asyncio.create_task(give_back(), name="memory")
@@ -127,7 +127,7 @@ def _failure(running: asyncio.Task[None]) -> int:
     return 1
 
 
-def _stop_on_signals(stopped: asyncio.Event) -> None:
+def stop_on_signals(stopped: asyncio.Event) -> None:
     """Install our signal handlers. kopf replaces them at its start, so call this again afterwards."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

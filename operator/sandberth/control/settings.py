@@ -1,4 +1,4 @@
-"""The start options of an operator process."""
+"""The start options of the operator and the scheduler extender."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,4 +22,15 @@ class Settings:
     resync_interval_seconds: float = 60.0
     lease_duration_seconds: float = 15.0  # 0: no election, this process leads
     run_as: names.RunAs = names.RunAs.ROOT
+    scheduler_name: str = ""  # a scheduler that places by load, for Sandboxes that need kube-scheduler
     seed: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ScoreSettings:
+    """The options that only `sandberth scores` has."""
+
+    host: str = "127.0.0.1"
+    port: int = 8888
+    scheduler_names: frozenset[str] = frozenset({names.SCHEDULER_NAME})
+    usage_weight_percent: int = 100

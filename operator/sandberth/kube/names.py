@@ -24,6 +24,8 @@ OPERATOR_SERVICE_ACCOUNT: Final = "sandberth-operator"
 OPERATOR_LEASE: Final = "sandberth-operator"
 REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter"
 API_REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter-api"
+SCHEDULER_NAME: Final = "sandberth"  # the profile of kube-scheduler that asks `sandberth scores`
+SCHEDULER_SERVICE_ACCOUNT: Final = "sandberth-scheduler"  # also the name of its Deployment and its Lease
 
 PREFIX: Final = "sandberth.dev/"
 ATTEMPT_LABEL: Final = f"{PREFIX}attempt"

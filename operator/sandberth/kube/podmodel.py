@@ -67,6 +67,7 @@ class PodSpec(_Slim):
     resources: ResourceRequirements | None = None
     overhead: Quantities | None = None
     host_network: bool | None = None
+    scheduler_name: str | None = None
 
 
 class Waiting(_Slim):

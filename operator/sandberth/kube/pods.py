@@ -170,7 +170,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         owner_uid=None if warm else controller_uid,
         warm=warm,
         claimed=claimed,
-        nominal=requests.size if controller_uid is None else _nominal(annotations, requests.size),
+        nominal=requests.size if controller_uid is None else nominal_of(annotations, requests.size),
         generation=_whole_number(annotations.get(names.GENERATION_ANNOTATION)),
         requests=requests,
         phase=sys.intern(status.phase),
@@ -238,7 +238,8 @@ def _attempt_id(owner_uid: str | None, labels: Mapping[str, str]) -> str | None:
     return attempt_id if owner_uid and attempt_id and attempt_id.startswith(f"{owner_uid}.") else None
 
 
-def _nominal(annotations: Mapping[str, str], requested: Resources) -> Resources:
+def nominal_of(annotations: Mapping[str, str], requested: Resources) -> Resources:
+    """Return the size in a pod's annotations. `requested` stands for absent or invalid ones."""
     return Resources(
         _amount(cpu_millicores, annotations.get(names.NOMINAL_CPU_ANNOTATION), _MOST_CPU, requested.cpu_millicores),
         _amount(whole_bytes, annotations.get(names.NOMINAL_MEMORY_ANNOTATION), _MOST_MEMORY, requested.memory_bytes),

@@ -60,6 +60,7 @@ class ProbeServer:
 
     def __init__(self, *, alive: Check, ready: Check, exposition: Callable[[], bytes]) -> None:
         self._checks = {"/livez": alive, "/readyz": ready}
+        self.documents: Callable[[str], bytes | None] = lambda _: None  # returns the JSON for any other path
         self._metrics = _Renderer(exposition)
         self._listener: asyncio.Server | None = None
         self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}  # oldest first
@@ -119,6 +120,8 @@ class ProbeServer:
             if path in self._checks:
                 problem = self._checks[path]()
                 return (200, _TEXT, b"ok\n") if problem is None else (503, _TEXT, f"{problem}\n".encode())
+            if (document := self.documents(path)) is not None:
+                return 200, "application/json", document
         except Exception:
             LOG.exception("Cannot serve %s.", path)
             return 500, _TEXT, b"internal error\n"

@@ -93,9 +93,11 @@ def volume_claims(pod: Mapping[str, Any]) -> list[str]:
 
 def ignored_preferences(spec: SandboxSpec) -> list[str]:
     """Return the template's preferences that the score ignores, for the message of the Placed condition."""
-    if spec.pod_template is None:
-        return []
-    pod = spec.pod_template.spec
+    return [] if spec.pod_template is None else preferences(spec.pod_template.spec)
+
+
+def preferences(pod: Mapping[str, Any]) -> list[str]:
+    """Return the fields of a pod spec that prefer some nodes without requiring them."""
     affinity = _mapping(pod.get("affinity"))
     found = [
         f"preferred {kind}"

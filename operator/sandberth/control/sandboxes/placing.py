@@ -108,6 +108,9 @@ class Placer:
 
     async def _start_cold(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> PodFacts | None:
         memory = work.memory
+        if not excluded and self._suits_our_scheduler(work, requirements) and self._open_unplaced(work, requirements):
+            self.waiting.remove(work.uid)
+            return await self.send(work)
         decision = self._start(work, requirements, excluded)
         if decision.chosen is not None:
             memory.retry_at_s = 0.0
@@ -288,6 +291,27 @@ class Placer:
         if left > 0:
             self._queue.add_after(work.uid, left)
             return False
+        return self._open_unplaced(work, requirements)
+
+    def _suits_our_scheduler(self, work: Work, requirements: Requirements) -> bool:
+        """Return whether a Sandbox needs kube-scheduler, and no rule applies that only the operator enforces."""
+        if not self._state.settings.scheduler_name or not scheduler_features(work.sandbox.spec):
+            return False
+        parameters = self._state.flags.parameters
+        return (
+            requirements.preferred_node is None
+            and requirements.nominal == requirements.requests.size
+            and parameters.starting_cap is None
+            and not any(
+                node.settings.unschedulable
+                or node.settings.max_sandboxes is not None
+                or node.overcommit_percent(parameters.overcommit_percent) < 100
+                for node in self._state.fleet.nodes.values()
+            )
+        )
+
+    def _open_unplaced(self, work: Work, requirements: Requirements) -> bool:
+        """Open an attempt whose node a scheduler chooses; return False if no Pod can be built."""
         try:
             percent = self._state.flags.parameters.overcommit_percent
             body = build_unplaced_pod(
@@ -295,6 +319,8 @@ class Placer:
             )
         except PodSpecError:
             return False  # no node can ever match
+        if self._state.settings.scheduler_name:
+            body["spec"]["schedulerName"] = self._state.settings.scheduler_name
         self._open_attempt(work, "", body, None)
         return True
 

@@ -42,13 +42,7 @@ class Unbound:
         if pod.deleting:
             return False
         if not pod.node_name:
-            work.memory.pod_made = (pod.uid, work.now_s)  # the start deadline counts from the binding
-            said = f": {pod.unschedulable}" if pod.unschedulable else ""
-            message = f"the Pod waits for kube-scheduler to bind it to any node{said}"
-            if unlisted := self._state.fleet.unlisted(pod.requests):
-                message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
-            size = Requirements(pod.nominal, pod.requests)
-            await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
+            await self._report_waiting(work, pod)
             return True
         why = await self._reason_to_give_up(work, pod)
         if why is None:
@@ -57,6 +51,22 @@ class Unbound:
         message = work.memory.last_node_rejection = f"not bound to {pod.node_name}: {why}"
         await self._writer.write_attempt_ended(work, number, PlacedReason.UNSCHEDULABLE, message)
         return True
+
+    async def _report_waiting(self, work: Work, pod: PodFacts) -> None:
+        """Say why a Pod without a chosen node waits. A quick binding costs no write."""
+        work.memory.pod_made = None  # the start deadline counts from the binding
+        scheduler = self._state.settings.scheduler_name
+        left = work.memory.first_seen_s + _REPORT_AFTER_SECONDS - work.now_s
+        if scheduler and left > 0:
+            self._queue.add_after(work.uid, left)
+            return
+        said = f": {pod.unschedulable}" if pod.unschedulable else ""
+        message = f"the Pod waits for {f'the scheduler {scheduler}' if scheduler else 'kube-scheduler'} to bind it"
+        message += f" to any node{said}"
+        if unlisted := self._state.fleet.unlisted(pod.requests):
+            message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
+        size = Requirements(pod.nominal, pod.requests)
+        await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
 
     async def _reason_to_give_up(self, work: Work, pod: PodFacts) -> str | None:
         """Return why an unbound Pod is given up, None while it is too early for that."""

@@ -1,4 +1,4 @@
-"""The operator's settings for the probe and metrics server."""
+"""The settings for the probe and metrics server."""
 
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 

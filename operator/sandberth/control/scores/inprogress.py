@@ -1,0 +1,57 @@
+"""Counts a Pod on the node that was recommended for it, until the watch shows what became of it."""
+
+from sandberth.control.cache.cluster import State
+from sandberth.kube.pods import PodFacts
+
+_MOST_PODS = 10_000  # only requests for Pods that do not exist can pile up
+
+
+class InProgress:
+    """Reservations by Pod UID. Nothing expires by time."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._versions: dict[str, int] = {}  # Pod UID -> the version that kube-scheduler asked about
+        state.streams.pods.subscribe(self._pod_changed)
+
+    def __len__(self) -> int:
+        return len(self._versions)
+
+    def add(self, pod: PodFacts, node_uid: str) -> None:
+        """Count a Pod, unless the watch already shows its outcome: a request can arrive after its timeout."""
+        self.remove(pod.uid)
+        if self._is_decided(pod.uid, pod.resource_version):
+            return
+        if len(self._versions) >= _MOST_PODS:
+            self.remove(next(iter(self._versions)))
+        self._versions[pod.uid] = pod.resource_version
+        self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests)
+
+    def remove(self, uid: str) -> None:
+        """Stop counting a Pod."""
+        if self._versions.pop(uid, None) is not None:
+            self._state.ledger.release(_attempt_id(uid))
+
+    def sweep(self) -> None:
+        """Remove Pods that came and went while the watch was broken. They cause no event."""
+        for uid in [uid for uid, version in self._versions.items() if self._is_decided(uid, version)]:
+            self.remove(uid)
+
+    def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+        pod = new or old
+        version = None if pod is None else self._versions.get(pod.uid)
+        if pod is not None and version is not None and (new is None or self._is_decided(pod.uid, version)):
+            self.remove(pod.uid)
+
+    def _is_decided(self, uid: str, version: int) -> bool:
+        """Return whether a Pod is gone, counts on a node, or has failed to bind since this version."""
+        pods = self._state.streams.pods
+        pod = pods.get(uid)
+        if pod is None:
+            return 0 < version <= pods.resource_version
+        has_failed = pod.unschedulable is not None and pod.resource_version > version
+        return bool(pod.node_name) or pod.deleting or pod.terminal or has_failed
+
+
+def _attempt_id(uid: str) -> str:
+    return f"pod/{uid}"

@@ -1,0 +1,122 @@
+"""Runs `sandberth scores`: four watches, the extender's endpoint, probes and metrics, and the dashboard."""
+
+import asyncio
+import gc
+import logging
+from contextlib import AsyncExitStack
+from typing import Any
+
+import uvloop
+from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
+
+from sandberth.control.cache.access import BLIND_SECONDS
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.dashboard.snapshot import Queues
+from sandberth.control.dashboard.view import Page
+from sandberth.control.nodes.metrics import exposition
+from sandberth.control.process import set_up_logging, stop_on_signals
+from sandberth.control.scores.scorer import Scorer
+from sandberth.control.scores.server import ExtenderServer
+from sandberth.control.settings import ScoreSettings, Settings
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.control.telemetry.requests import Api
+from sandberth.control.telemetry.server import Server
+from sandberth.core.errors import SandberthError
+from sandberth.kube import names
+from sandberth.kube.client import Client, decoded
+from sandberth.kube.informer import Informer
+from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.nodecapacity import readable
+from sandberth.kube.nodes import decode_node
+from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path
+from sandberth.kube.store import Store, mapping_key
+
+LOG = logging.getLogger(__name__)
+_SWEEP_SECONDS = 1.0
+_SILENCE_LIMIT_SECONDS = 300.0
+
+
+class Extender:
+    """Everything that runs in one process. It reconciles nothing, so plain informers replace kopf."""
+
+    def __init__(self, settings: Settings, scoring: ScoreSettings, client: Client) -> None:
+        metrics = Metrics()
+        state = self._state = State(settings, Api(client, metrics), metrics)
+        EventHandlers(state).connect()
+        self._scoring = scoring
+        self._scorer = Scorer(state, scoring)
+        flags, configmaps = FlagSource(state, lambda: None), Store[dict[str, Any]](mapping_key)
+        configmaps.subscribe(lambda _, new: flags.observe(new))
+        by_name = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
+        self._informers: list[Informer[Any]] = [
+            Informer(client, pod_path(), state.streams.pods, self._scorer.decode_pod),
+            Informer(client, node_path(), state.streams.nodes, decode_node),
+            Informer(client, capacity_path(), state.streams.capacities, lambda raw: readable(decoded(raw))[0]),
+            Informer(client, configmap_path(settings.namespace), configmaps, decoded, params=by_name),
+        ]
+        registry = self._registry = CollectorRegistry()
+        ProcessCollector(registry=registry)
+        registry.register(metrics.placement_seconds)
+        requests = Counter("sandberth_scores_requests", "Requests of kube-scheduler.", ["outcome"], registry=registry)
+        waiting = Gauge("sandberth_scores_in_progress", "Scored Pods that are not bound yet.", registry=registry)
+        waiting.set_function(lambda: len(self._scorer.in_progress))
+        self._server = ExtenderServer(self._scorer, lambda: all(each.is_synced for each in self._informers), requests)
+
+    async def run(self, stopped: asyncio.Event) -> None:
+        """Serve until `stopped` is set. Raises SandberthError if a port is in use or a watch cannot go on."""
+        settings, work = self._state.settings, [self._sweep, *(informer.run for informer in self._informers)]
+        probes = Server(alive=self._liveness_problem, ready=self._readiness_problem, exposition=self._exposition)
+        probes.documents = lambda path: self._scorer.decisions.get(path.partition("/decisions/")[2])
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._server.stop)
+            stack.push_async_callback(probes.stop)
+            LOG.info("Scores on port %d.", await self._server.start(self._scoring.host, self._scoring.port))
+            if settings.dashboard_port:
+                page = Page(self._state, role=lambda: "scoring", leader=lambda: "", queues=lambda: Queues(0, 0))
+                stack.push_async_callback(page.server.stop)
+                await page.server.start(settings.dashboard_host, settings.dashboard_port)
+                work.append(page.remember)
+            await probes.start(settings.metrics_host, settings.metrics_port)
+            LOG.info("Probes and metrics on port %d.", probes.port)
+            try:
+                async with asyncio.TaskGroup() as group:
+                    tasks = [group.create_task(each()) for each in work]
+                    await stopped.wait()
+                    for task in tasks:
+                        task.cancel()
+            except* SandberthError as errors:
+                raise errors.exceptions[0] from None
+
+    async def _sweep(self) -> None:
+        while True:
+            await asyncio.sleep(_SWEEP_SECONDS)
+            self._scorer.in_progress.sweep()
+
+    def _readiness_problem(self) -> str | None:
+        blind = (each for each in self._informers if not each.is_synced or each.seconds_blind() > BLIND_SECONDS)
+        return next((each.obstacle or f"the first list of {each.path} is not complete" for each in blind), None)
+
+    def _liveness_problem(self) -> str | None:
+        pods = self._informers[0]
+        is_silent = pods.is_synced and pods.seconds_since_activity() > _SILENCE_LIMIT_SECONDS
+        return f"the stream of {pods.path} is silent" if is_silent else None
+
+    def _exposition(self) -> bytes:
+        nodes = exposition(self._state.fleet, self._state.now_s(), self._scorer.parameters)
+        return generate_latest(self._registry) + nodes.encode()
+
+
+def run_scores(settings: Settings, scoring: ScoreSettings, *, json_logs: bool = False) -> None:
+    """Run the extender until SIGTERM or SIGINT."""
+
+    async def run() -> None:
+        stopped = asyncio.Event()
+        stop_on_signals(stopped)
+        async with Client(cluster_access(settings.kubeconfig)) as client:
+            await Extender(settings, scoring, client).run(stopped)
+
+    set_up_logging(json_logs=json_logs)
+    gc.freeze()  # a full collection would delay a response
+    uvloop.run(run())

@@ -1,0 +1,58 @@
+"""kube-scheduler's extender protocol for the verb `prioritize`, with `nodeCacheCapable: true`."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+import msgspec
+
+from sandberth.core.errors import SandberthError
+from sandberth.kube.podmodel import Pod
+
+MAX_REQUEST_BYTES = 4 * 2**20  # a stored Pod has at most 1.5 MiB
+MAX_NODES = 20_000
+MAX_SCORE = 10
+_LONGEST_NAME = 253
+
+
+class InvalidRequestError(SandberthError):
+    """A request that kube-scheduler would not send."""
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A Pod, and the nodes that it fits on. `spec` is the whole pod spec."""
+
+    pod: Pod
+    spec: dict[str, Any]
+    node_names: list[str]
+
+
+class _Arguments(msgspec.Struct, rename="pascal"):
+    pod: msgspec.Raw
+    node_names: Annotated[list[str], msgspec.Meta(max_length=MAX_NODES)] | None = None
+
+
+class _WithSpec(msgspec.Struct):
+    spec: dict[str, Any]
+
+
+def decode_request(content: bytes) -> Request:
+    """Parse the body of a request. Raises InvalidRequestError, which names the field."""
+    try:
+        arguments = msgspec.json.decode(content, type=_Arguments)
+        pod = msgspec.json.decode(arguments.pod, type=Pod)
+        spec = msgspec.json.decode(arguments.pod, type=_WithSpec).spec
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise InvalidRequestError(f"the body must be JSON with Pod and NodeNames: {error}") from error
+    if arguments.node_names is None:
+        raise InvalidRequestError("NodeNames is missing: set nodeCacheCapable: true for this extender")
+    metadata = pod.metadata
+    if not metadata.uid or max(map(len, (metadata.uid, metadata.name, metadata.namespace))) > _LONGEST_NAME:
+        raise InvalidRequestError(f"Pod.metadata needs a uid, and names of at most {_LONGEST_NAME} characters")
+    return Request(pod, spec, list(dict.fromkeys(arguments.node_names)))
+
+
+def encode_scores(node_names: Iterable[str], chosen: str | None = None, score: int = MAX_SCORE) -> bytes:
+    """Return the response: `score` for the chosen node and 0 for the others."""
+    return msgspec.json.encode([{"Host": name, "Score": score if name == chosen else 0} for name in node_names])

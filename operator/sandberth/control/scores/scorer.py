@@ -1,0 +1,111 @@
+"""Recommends one of the nodes that kube-scheduler offers for a Pod, with Best-of-K."""
+
+from collections import OrderedDict
+from dataclasses import replace
+
+import msgspec
+import orjson
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.scheduling.explanation import decision_record, placed_message
+from sandberth.control.scores.inprogress import InProgress
+from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
+from sandberth.control.settings import ScoreSettings
+from sandberth.core.errors import SandberthError
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import Decision, Parameters, choose_among
+from sandberth.core.resources import Resources
+from sandberth.core.sampling import Sampler
+from sandberth.core.views import View
+from sandberth.kube.constraints import constraints_of
+from sandberth.kube.objects import utc
+from sandberth.kube.podmodel import Pod
+from sandberth.kube.pods import PodFacts, nominal_of, pod_facts
+from sandberth.kube.template import DEFAULT_SCHEDULER, preferences
+
+SMALLEST = Resources(100, 200 * 2**20)  # what kube-scheduler's own scores assume without requests
+_TIE_BREAK_SCORE = 1  # the full score could outweigh a soft topology spread or a light preference
+_DECISIONS_KEPT = 10_000
+_decode_pod = msgspec.json.Decoder(Pod).decode
+
+
+class Scorer:
+    """Answers requests. `decisions` holds the latest ones as JSON, by Pod UID."""
+
+    def __init__(self, state: State, settings: ScoreSettings) -> None:
+        self._state = state
+        self._settings = settings
+        self.in_progress = InProgress(state)
+        self.decisions: OrderedDict[str, bytes] = OrderedDict()
+
+    @property
+    def parameters(self) -> Parameters:
+        """K and R come from the flags. Pods are counted by UID, because reports know only their requests."""
+        return replace(
+            self._state.flags.parameters,
+            view=View.RECONCILED,
+            alpha_percent=self._settings.usage_weight_percent,
+            projected_usage=False,  # it would count a new Pod's size twice against the measured load
+            sampler=Sampler.UNIFORM,
+        )
+
+    def decode_pod(self, content: bytes) -> PodFacts:
+        """Decode a Pod of the watch, with the size that its placement counted."""
+        pod = _decode_pod(content)
+        return _sized(pod) if self._is_ours(pod) else pod_facts(pod)
+
+    def answer(self, request: Request) -> tuple[str, bytes]:
+        """Return the outcome for the metrics, and the response. Raises InvalidRequestError."""
+        if not self._is_ours(request.pod):
+            return "other-scheduler", encode_scores(request.node_names)
+        try:
+            pod = _sized(request.pod)
+            constraints = constraints_of({"tolerations": request.spec.get("tolerations")})
+        except (SandberthError, ValueError) as error:
+            raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
+        state, parameters = self._state, self.parameters
+        requirements = Requirements(pod.nominal, pod.requests, constraints=constraints)
+        self.in_progress.remove(pod.uid)
+        with state.metrics.placement_seconds.time():
+            decision = self._choose(request.node_names, requirements, parameters)
+        if decision.chosen is None:
+            return "unknown-nodes", encode_scores(request.node_names)
+        node = decision.chosen.node.facts
+        self.in_progress.add(pod, node.uid)
+        self._record(pod, decision, placed_message(decision, parameters, requirements, ()), parameters)
+        score = _TIE_BREAK_SCORE if preferences(request.spec) else MAX_SCORE
+        return "scored", encode_scores(request.node_names, node.name, score)
+
+    def _choose(self, names: list[str], requirements: Requirements, parameters: Parameters) -> Decision:
+        """Try nodes with a PreferNoSchedule taint last: they stay empty, and kube-scheduler would overrule them."""
+        state, avoided = self._state, requirements.constraints.avoided_taints
+        for usable in (lambda node: not avoided(node.facts), lambda _: True):
+            decision = choose_among(
+                state.fleet,
+                names,
+                requirements,
+                usable=usable,
+                parameters=parameters,
+                rng=state.rng,
+                now_s=state.now_s(),
+            )
+            if decision.chosen is not None:
+                break
+        return decision
+
+    def _record(self, pod: PodFacts, decision: Decision, message: str, parameters: Parameters) -> None:
+        record = decision_record(decision, 1, parameters, utc(self._state.wall_s()))
+        self._state.decisions.add(pod.namespace, pod.name, record, message)
+        self.decisions[pod.uid] = orjson.dumps({"decision": record.to_api(), "message": message})
+        if len(self.decisions) > _DECISIONS_KEPT:
+            self.decisions.popitem(last=False)
+
+    def _is_ours(self, pod: Pod) -> bool:
+        return (pod.spec.scheduler_name or DEFAULT_SCHEDULER) in self._settings.scheduler_names
+
+
+def _sized(pod: Pod) -> PodFacts:
+    facts = pod_facts(pod)
+    size = facts.requests.size
+    size = Resources(max(size.cpu_millicores, SMALLEST.cpu_millicores), max(size.memory_bytes, SMALLEST.memory_bytes))
+    return msgspec.structs.replace(facts, nominal=nominal_of(pod.metadata.annotations or {}, size))

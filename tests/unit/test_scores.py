@@ -1,0 +1,146 @@
+"""The scheduler extender without a cluster: its choice, its accounting, and invalid requests."""
+
+import json
+from collections import Counter
+from contextlib import suppress
+from random import Random
+
+import aiohttp
+import pytest
+from prometheus_client import Counter as Metric
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.scores.protocol import MAX_NODES, MAX_REQUEST_BYTES, InvalidRequestError, decode_request
+from sandberth.control.scores.scorer import Scorer
+from sandberth.control.scores.server import ExtenderServer
+from sandberth.control.settings import ScoreSettings, Settings
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.core.node import Taint
+from sandberth.kube import names
+from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size
+
+
+def a_pod(uid="pod", version=10, annotations=None, status=None, **spec):
+    metadata = {
+        "uid": uid,
+        "name": uid,
+        "namespace": "team",
+        "resourceVersion": str(version),
+        "annotations": annotations,
+    }
+    spec = {"schedulerName": "sandberth", "containers": [{"name": "main"}], **spec}
+    return {"metadata": metadata, "spec": spec, "status": status or {}}
+
+
+def body(pod, nodes="ab"):
+    return json.dumps({"Pod": pod, "Nodes": None, "NodeNames": list(nodes)}).encode()
+
+
+class Cluster:
+    def __init__(self):
+        fleet = a_fleet(a_node("a"), a_node("b"), a_node("t", taints=(Taint("soft", "", "PreferNoSchedule"),)))
+        self.state = State(Settings(), None, Metrics(), fleet=fleet, now_s=lambda: NOW_S, rng=Random(1))
+        EventHandlers(self.state).connect()
+        self.scorer = Scorer(self.state, ScoreSettings())
+
+    def ask(self, pod, nodes="ab"):
+        scores = json.loads(self.scorer.answer(decode_request(body(pod, nodes)))[1])
+        assert [each["Host"] for each in scores] == list(nodes)
+        return {each["Host"]: each["Score"] for each in scores if each["Score"]}
+
+    def show(self, pod, **how):
+        self.state.streams.pods.observe(self.scorer.decode_pod(json.dumps(pod).encode()), **how)
+
+    def counted(self):
+        self.state.ledger.verify()
+        return {each.node_name: each.held_cpu for each in self.state.ledger.accounts() if each.held_cpu}
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def test_a_burst_without_requests_evens_out_the_real_load(cluster):
+    cluster.state.fleet.accept_report(a_report("uid-of-a", 2, used=a_size(2_000)), NOW_S)
+
+    chosen = Counter(node for number in range(40) for node in cluster.ask(a_pod(f"pod-{number}"), "abt"))
+
+    assert chosen == {"a": 10, "b": 30}
+
+
+def test_a_pod_counts_once_from_the_request_to_its_end(cluster):
+    size = {names.NOMINAL_CPU_ANNOTATION: "2"}
+    cluster.ask(a_pod(annotations=size), "a")
+    cluster.show(a_pod(annotations=size))
+    assert cluster.counted() == {"a": 2_000}
+    cluster.ask(a_pod(annotations=size), "t")
+    assert cluster.counted() == {"t": 2_000}
+
+    cluster.show(a_pod(version=11, annotations=size, nodeName="b"))
+    cluster.ask(a_pod(annotations=size), "a")  # arrives after its timeout
+    assert cluster.counted() == {"b": 2_000}
+    cluster.show(a_pod(version=12, nodeName="b"), deleted=True)
+    cluster.ask(a_pod(), "a")
+    assert cluster.counted() == {}
+
+
+def test_a_failed_binding_and_a_pod_that_the_watch_never_showed_stop_counting(cluster):
+    cluster.ask(a_pod("failed"), "a")
+    cluster.ask(a_pod("unseen", 20), "b")
+
+    cluster.show(a_pod("failed", 11, status={"conditions": [{"type": "PodScheduled", "status": "False"}]}))
+    cluster.scorer.in_progress.sweep()
+    assert cluster.counted() == {"b": 100}
+    cluster.state.streams.pods.replace([], 30)
+    cluster.scorer.in_progress.sweep()
+    assert cluster.counted() == {}
+
+
+def test_other_profiles_and_unknown_nodes_get_equal_scores_and_preferences_come_first(cluster):
+    assert (
+        cluster.ask(a_pod(schedulerName="default-scheduler")) == cluster.ask(a_pod(), "xy") == cluster.counted() == {}
+    )
+    assert cluster.ask(a_pod(), "ax") == {"a": 10}
+    assert cluster.ask(a_pod(topologySpreadConstraints=[{"whenUnsatisfiable": "ScheduleAnyway"}]), "ax") == {"a": 1}
+
+
+def test_a_damaged_request_is_answered_or_rejected(cluster):
+    container = {"name": "main", "resources": {"requests": {"cpu": "1e3", "memory": "1Gi"}}}
+    valid, rng = body(a_pod(containers=[container], tolerations=[{"key": "soft"}])), Random(1)
+    pieces = [b"", b"-", b"9" * 400, b"null", b"[]", b"{}", b'"', b"\xff", b"\\ud800", b"e999"]
+
+    for _ in range(5_000):
+        at = rng.randrange(len(valid))
+        with suppress(InvalidRequestError):
+            cluster.scorer.answer(decode_request(valid[:at] + rng.choice(pieces) + valid[at + rng.randrange(4) :]))
+
+    assert all(amount > 0 for amount in cluster.counted().values())
+
+
+@pytest.mark.parametrize(
+    ("content", "status", "words"),
+    [
+        (body(a_pod()), 200, '"Score":10'),
+        (b"{", 400, "must be JSON"),
+        (b'{"Pod":' + b"[" * 100_000, 400, "must be JSON"),
+        (json.dumps({"Pod": a_pod(), "Nodes": {}}).encode(), 400, "nodeCacheCapable"),
+        (body(a_pod("")), 400, "needs a uid"),
+        (body(a_pod(), "a" * (MAX_NODES + 1)), 400, "NodeNames"),
+        (None, 413, "4 MiB"),
+    ],
+    ids=["valid", "cut", "deep", "whole-nodes", "no-uid", "many-nodes", "huge"],
+)
+async def test_the_endpoint_names_what_is_wrong(cluster, content, status, words):
+    async def huge():
+        yield b" " * (MAX_REQUEST_BYTES + 1)
+
+    server = ExtenderServer(cluster.scorer, lambda: True, Metric("requests", "", ["outcome"], registry=None))
+    url = f"http://127.0.0.1:{await server.start('127.0.0.1', 0)}/prioritize"
+    try:
+        async with aiohttp.ClientSession() as session, session.post(url, data=content or huge()) as response:
+            assert response.status == status
+            assert words in await response.text()
+    finally:
+        await server.stop()
