@@ -86,7 +86,9 @@ def up(
     nodes: Annotated[
         int | None, typer.Option(min=0, help="Number of nodes; for kind, of workers.", show_default="3; kind: 2")
     ] = None,
-    scheduler: Annotated[bool, typer.Option(help="Also start kube-scheduler (local).")] = False,
+    scheduler: Annotated[
+        bool, typer.Option(help="Also start kube-scheduler, and a second one for `schedulerName: sandberth` (local).")
+    ] = False,
     node_cpu: Annotated[str, typer.Option(help="CPUs of each node (local).", callback=_cpu)] = "192",
     node_memory: Annotated[str, typer.Option(help="Memory of each node (local).", callback=_memory)] = "512Gi",
     node_pods: Annotated[int, typer.Option(min=1, help="Maximum Pods per node (local).")] = 500,
@@ -151,7 +153,9 @@ def up(
         cluster = LocalCluster.up(name, **asdict(asked), progress=progress)
         if operator:
             try:
-                services.start_all(cluster, interval=interval, usage=usage.value, progress=progress)
+                services.start_all(
+                    cluster, interval=interval, usage=usage.value, scheduler=asked.scheduler, progress=progress
+                )
             except BaseException:
                 if not was_there:
                     with undisturbed():

@@ -7,6 +7,7 @@ from sandberth.cluster.errors import ClusterError
 _PACKAGE = Path(__file__).parents[1]
 _PLACES = (_PACKAGE / "assets", _PACKAGE.parents[1])
 LOCAL_OVERLAY = "manifests/overlays/local"
+SCHEDULER_COMPONENT = "manifests/components/scheduler"
 
 
 def assets_directory(places: tuple[Path, ...] = _PLACES) -> Path:

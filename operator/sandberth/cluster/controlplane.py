@@ -13,6 +13,8 @@ from sandberth.cluster.ports import LOOPBACK
 HERE = Path(__file__).parent
 PORT_NAMES = ("etcd", "etcd-peer", "kube-apiserver")
 START_ORDER = ("etcd", "kube-apiserver", "kube-controller-manager", "kwok", "kube-scheduler")
+# The default limit of 50 requests per second would be the bottleneck in a burst.
+SCHEDULER_RATE = {"qps": 5000, "burst": 10_000}
 _SERVICE_RANGE = "10.96.0.0/16"
 _SERVICE_ADDRESS = "10.96.0.1"  # the API server's own Service
 _POD_RANGE = "10.128.0.0/9"
@@ -100,8 +102,7 @@ def write_client_configs(folder: ClusterFolder, server: str) -> None:
             user=client,
             credentials=client_credentials(folder.pki, client),
         )
-    # The default limit of 50 requests per second would be the bottleneck in a burst.
-    connection = {"kubeconfig": str(folder.client_kubeconfig("kube-scheduler")), "qps": 5000, "burst": 10_000}
+    connection = {"kubeconfig": str(folder.client_kubeconfig("kube-scheduler")), **SCHEDULER_RATE}
     _scheduler_config(folder).write_text(
         json.dumps(
             {

@@ -311,8 +311,10 @@ class LocalCluster:
 
 
 def _page(state: ClusterState) -> str | None:
-    ports = (service.page_port for service in state.services.values() if processes.is_running(service.process))
-    return next((f"http://{LOOPBACK}:{port}/" for port in ports if port), None)
+    operator = state.services.get("operator")
+    if operator is None or not operator.page_port or not processes.is_running(operator.process):
+        return None
+    return f"http://{LOOPBACK}:{operator.page_port}/"
 
 
 def _services_run(state: ClusterState) -> bool:

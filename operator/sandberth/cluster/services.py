@@ -1,22 +1,23 @@
-"""Installs Sandberth in a local cluster and runs the operator and the reporter as local processes.
+"""Installs Sandberth in a local cluster and runs the operator, the reporter and the scheduler as local processes.
 
-Both use their own service accounts with the shipped roles. They outlive the command and stop with the cluster. If one
+They use their own service accounts with the shipped roles. They outlive the command and stop with the cluster. If one
 dies, `status` shows "stopped" until the next `up`. Their tokens and the cluster's certificates expire after a year. The
 API server then returns 401, and the cluster must be recreated.
 """
 
 import json
 import os
+import re
 import signal
 import sys
 import time
 from collections.abc import Callable, Mapping
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from random import Random
 
 from sandberth.cluster import processes
-from sandberth.cluster.assets import LOCAL_OVERLAY, assets_directory
+from sandberth.cluster.assets import LOCAL_OVERLAY, SCHEDULER_COMPONENT, assets_directory
 from sandberth.cluster.controlplane import ClusterFolder
 from sandberth.cluster.errors import ClusterApiError, ClusterError, ProgramFailedError
 from sandberth.cluster.kubectl import run_kubectl
@@ -26,14 +27,25 @@ from sandberth.cluster.ports import LOOPBACK, HeldPorts
 from sandberth.cluster.progress import Progress, QuietProgress
 from sandberth.cluster.reported import unreported_nodes
 from sandberth.cluster.running import ports_of_all_clusters
+from sandberth.cluster.scheduler import scheduler_command
 from sandberth.cluster.state import ClusterState, Service
 from sandberth.kube import names
+from sandberth.kube.tls import client_context
 
 OPERATOR = "operator"
 REPORTER = "reporter"
+SCORES = "scores"
+SCHEDULER = "scheduler"  # the kube-scheduler that asks SCORES
 TOKEN_SECONDS = 365 * 86_400
 _PAGE = "page"
-_ACCOUNTS = {OPERATOR: names.OPERATOR_SERVICE_ACCOUNT, REPORTER: names.API_REPORTER_SERVICE_ACCOUNT}
+_EXTENDER = "extender"
+_LEADS = re.compile(r"^leader_election_master_status\S* 1$", re.MULTILINE)
+_ACCOUNTS = {
+    OPERATOR: names.OPERATOR_SERVICE_ACCOUNT,
+    REPORTER: names.API_REPORTER_SERVICE_ACCOUNT,
+    SCORES: names.SCHEDULER_SERVICE_ACCOUNT,
+    SCHEDULER: names.SCHEDULER_SERVICE_ACCOUNT,
+}
 _READY_SECONDS = 60.0
 _POLL_SECONDS = 0.1
 _ANSWER_SECONDS = 5.0
@@ -41,7 +53,9 @@ _PORT_ATTEMPTS = 3
 _ADDRESS_IN_USE = "address already in use"
 
 
-def start_all(cluster: LocalCluster, *, interval: str, usage: str, progress: Progress | None = None) -> None:
+def start_all(
+    cluster: LocalCluster, *, interval: str, usage: str, scheduler: bool = False, progress: Progress | None = None
+) -> None:
     """Install Sandberth and start its stopped services; return when every node has been reported.
 
     On any failure, Ctrl-C included, what was started here is stopped again. Raises ClusterError.
@@ -52,11 +66,14 @@ def start_all(cluster: LocalCluster, *, interval: str, usage: str, progress: Pro
         with progress.step("installing Sandberth"):
             install(cluster)
         with progress.step("starting the operator and the reporter"):
-            start_operator(cluster)
+            start_operator(cluster, *(("--scheduler-name", names.SCHEDULER_NAME) if scheduler else ()))
             start_reporter(cluster, interval=interval, usage=usage, progress=progress)
             wait_until_reported(cluster)
+        if scheduler:
+            with progress.step(f"starting the scheduler {names.SCHEDULER_NAME}"):
+                start_scheduler(cluster)
     except BaseException:
-        for name in (REPORTER, OPERATOR):
+        for name in (SCHEDULER, SCORES, REPORTER, OPERATOR):
             if name not in before:
                 stop(cluster, name)
         raise
@@ -90,6 +107,24 @@ def start_reporter(
     return _wait_until_ready(cluster, REPORTER)
 
 
+def start_scheduler(cluster: LocalCluster) -> None:
+    """Start `sandberth scores` and its kube-scheduler unless they run; return once they are ready and it leads.
+
+    Sandberth must be installed. Raises ClusterError.
+    """
+    run_kubectl(cluster, "apply", "-f", str(assets_directory() / SCHEDULER_COMPONENT / "rbac.yaml"))
+    for name in (SCORES, SCHEDULER):  # in this order, so that pending Pods get scores
+        _start(cluster, name, [])
+        _wait_until_ready(cluster, name)
+    if not _comes_true(lambda: _LEADS.search(metrics(cluster, SCHEDULER)) is not None):
+        raise ProgramFailedError(SCHEDULER, f"has no Lease after {_READY_SECONDS:.0f} s", _log(cluster, SCHEDULER))
+
+
+def pid(cluster: LocalCluster, name: str) -> int:
+    """Return the PID of a service. Raises ClusterError if it is not running."""
+    return _running_service(cluster, name).process.pid
+
+
 def running(cluster: LocalCluster) -> set[str]:
     """Return the names of the services that run."""
     services = _state(cluster).services.items()
@@ -103,11 +138,9 @@ def stop(cluster: LocalCluster, name: str) -> None:
         processes.stop(service.process)
 
 
-def page_url(cluster: LocalCluster) -> str:
+def page_url(cluster: LocalCluster, name: str = OPERATOR) -> str:
     """Return the URL of the dashboard. Raises ClusterError if it is not served."""
-    service = _service(cluster, OPERATOR)
-    if not processes.is_running(service.process):
-        raise ProgramFailedError(OPERATOR, "is not running", _log(cluster, OPERATOR))
+    service = _running_service(cluster, name)
     if not service.page_port:
         raise ClusterError(
             f"the operator of cluster {cluster.name} was started by an older version; take the cluster down and up"
@@ -117,18 +150,20 @@ def page_url(cluster: LocalCluster) -> str:
 
 def report_now(cluster: LocalCluster) -> None:
     """Trigger a report of all nodes without waiting for it. Raises ClusterError if the reporter is not running."""
-    process = _service(cluster, REPORTER).process
-    if not processes.is_running(process):
-        raise ProgramFailedError(REPORTER, "is not running", _log(cluster, REPORTER))
-    os.kill(process.pid, signal.SIGUSR1)
+    os.kill(pid(cluster, REPORTER), signal.SIGUSR1)
 
 
 def metrics(cluster: LocalCluster, name: str = OPERATOR) -> str:
     """Return a service's metrics. Raises ProgramFailedError if it does not respond."""
-    answer = _ask(_service(cluster, name), "/metrics")
+    return get(cluster, name, "/metrics")[1]
+
+
+def get(cluster: LocalCluster, name: str, path: str) -> tuple[int, str]:
+    """Return the status and text of a GET on a service's metrics port. Raises ClusterError without a response."""
+    answer = _ask(cluster, name, path)
     if answer is None:
         raise ProgramFailedError(name, "does not respond", _log(cluster, name))
-    return answer[1]
+    return answer
 
 
 def set_flags(cluster: LocalCluster, flags: Mapping[str, str]) -> None:
@@ -172,19 +207,29 @@ def _start(cluster: LocalCluster, name: str, arguments: list[str]) -> Service:
                 raise ClusterError(f"Sandberth is not installed in cluster {cluster.name}: {error}") from error
             raise
         for _ in range(_PORT_ATTEMPTS):
-            service = _spawn(cluster, name, access, arguments)
+            service = _spawn(cluster, name, access, arguments, known)
             if _answers(cluster, name, service):
                 break
         return service
 
 
-def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str]) -> Service:
+def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str], former: Service | None) -> Service:
     folder, state = ClusterFolder(cluster.directory), _state(cluster)
-    held = HeldPorts([name, _PAGE] if name == OPERATOR else [name], ports_of_all_clusters(), Random())
+    more = {OPERATOR: [_PAGE], SCORES: [_PAGE, _EXTENDER]}.get(name, [])
+    held = HeldPorts([name, *more], ports_of_all_clusters(), Random())
     port, page_port = held.numbers[name], held.numbers.get(_PAGE, 0)
-    # -P keeps files in the working directory from shadowing modules.
-    argv = [sys.executable, "-P", "-m", "sandberth", name, "--kubeconfig", str(access)]
-    argv += ["--metrics-host", LOOPBACK, "--metrics-port", str(port), *arguments]
+    if name == SCORES:
+        if former is None:
+            state.ports[_EXTENDER] = held.numbers[_EXTENDER]
+        else:  # a running kube-scheduler cannot learn a new address
+            port, page_port = former.port, former.page_port
+        arguments = ["--port", str(state.ports[_EXTENDER]), *arguments]
+    if name == SCHEDULER:
+        argv = scheduler_command(folder, access, port, state.ports[_EXTENDER])
+    else:
+        # -P keeps files in the working directory from shadowing modules.
+        argv = [sys.executable, "-P", "-m", "sandberth", name, "--kubeconfig", str(access)]
+        argv += ["--metrics-host", LOOPBACK, "--metrics-port", str(port), *arguments]
     if page_port:
         argv += ["--dashboard-port", str(page_port)]
     environment = {"HOME": str(folder.directory), "PATH": "/usr/bin:/bin", "PYTHONUNBUFFERED": "1"}
@@ -202,7 +247,7 @@ def _answers(cluster: LocalCluster, name: str, service: Service) -> bool:
     log = _log(cluster, name)
 
     def ended_or_answers() -> bool:
-        return not processes.is_running(service.process) or _ask(service, "/livez") is not None
+        return not processes.is_running(service.process) or _ask(cluster, name, "/livez") is not None
 
     came_true = _comes_true(ended_or_answers)
     if not processes.is_running(service.process):
@@ -220,7 +265,7 @@ def _wait_until_ready(cluster: LocalCluster, name: str) -> int:
     def check() -> bool:
         if not processes.is_running(service.process):
             raise ProgramFailedError(name, "ended while starting", log)
-        answer = _ask(service, "/readyz")
+        answer = _ask(cluster, name, "/readyz")
         return answer is not None and answer[0] == 200
 
     if not _comes_true(check):
@@ -228,9 +273,14 @@ def _wait_until_ready(cluster: LocalCluster, name: str) -> int:
     return service.port
 
 
-def _ask(service: Service, path: str) -> tuple[int, str] | None:
+def _ask(cluster: LocalCluster, name: str, path: str) -> tuple[int, str] | None:
     """Return the response's status and text, or None without a response. Uses no proxy."""
-    connection = HTTPConnection(LOOPBACK, service.port, timeout=_ANSWER_SECONDS)
+    port = _service(cluster, name).port
+    connection = (
+        HTTPSConnection(LOOPBACK, port, timeout=_ANSWER_SECONDS, context=client_context(cluster.ca_file))
+        if name == SCHEDULER
+        else HTTPConnection(LOOPBACK, port, timeout=_ANSWER_SECONDS)
+    )
     try:
         connection.request("GET", path)
         answer = connection.getresponse()
@@ -262,9 +312,15 @@ def _state(cluster: LocalCluster) -> ClusterState:
 def _service(cluster: LocalCluster, name: str) -> Service:
     service = _state(cluster).services.get(name)
     if service is None:
-        raise ClusterError(
-            f"cluster {cluster.name} has no {name}; start it with: sandberth cluster up --name {cluster.name}"
-        )
+        option = " --scheduler" if name in {SCORES, SCHEDULER} else ""
+        raise ClusterError(f"cluster {cluster.name} has no {name}; start it with: {cluster.start_command}{option}")
+    return service
+
+
+def _running_service(cluster: LocalCluster, name: str) -> Service:
+    service = _service(cluster, name)
+    if not processes.is_running(service.process):
+        raise ProgramFailedError(name, "is not running", _log(cluster, name))
     return service
 
 

@@ -1,0 +1,35 @@
+"""How the kube-scheduler of manifests/components/scheduler is called in a local cluster."""
+
+from pathlib import Path
+
+import yaml
+
+from sandberth.cluster.assets import SCHEDULER_COMPONENT, assets_directory
+from sandberth.cluster.controlplane import SCHEDULER_RATE, ClusterFolder
+from sandberth.cluster.ports import LOOPBACK
+from sandberth.cluster.programs import ensure_programs
+from sandberth.cluster.progress import QuietProgress
+
+_PROGRAM = "kube-scheduler"
+
+
+def scheduler_command(folder: ClusterFolder, kubeconfig: Path, port: int, extender_port: int) -> list[str]:
+    """Write the shipped configuration with this cluster's addresses, and return the command that uses it."""
+    configmap = yaml.safe_load((assets_directory() / SCHEDULER_COMPONENT / "configuration.yaml").read_text())
+    configuration = yaml.safe_load(configmap["data"]["config.yaml"])
+    configuration["clientConnection"] = {"kubeconfig": str(kubeconfig), **SCHEDULER_RATE}
+    configuration["extenders"][0]["urlPrefix"] = f"http://{LOOPBACK}:{extender_port}"
+    path = folder.directory / "scheduler.yaml"
+    path.write_text(yaml.safe_dump(configuration))
+    program = folder.programs / _PROGRAM
+    if not program.exists():  # the cluster has no scheduler of its own
+        program = ensure_programs((_PROGRAM,), QuietProgress())[_PROGRAM]
+    return [
+        str(program),
+        f"--config={path}",
+        f"--bind-address={LOOPBACK}",
+        f"--secure-port={port}",
+        f"--tls-cert-file={folder.pki / 'kube-apiserver.crt'}",  # it is valid for the loopback address
+        f"--tls-private-key-file={folder.pki / 'kube-apiserver.key'}",
+        "--authorization-always-allow-paths=/livez,/readyz,/metrics",
+    ]
