@@ -130,6 +130,51 @@ reporter:
     # Extra labels of its Pod.
     podLabels: {}
 
+scheduler:
+  # Whether to run a second kube-scheduler that places Pods with `schedulerName: sandberth` by load.
+  enabled: false
+  # One leads, the others stand by.
+  replicas: 2
+  # Port of its dashboard, reachable only with `sandberth dashboard --scheduler`; null: off.
+  dashboardPort: null
+  # Extra options of `sandberth scores`, each in one word, such as --usage-weight=200.
+  extraArgs: []
+  # Extra environment variables of `sandberth scores`.
+  extraEnv: []
+  # Requests and limits of `sandberth scores`.
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 512Mi}
+  kubeScheduler:
+    # Image of kube-scheduler.
+    repository: registry.k8s.io/kube-scheduler
+    # Its tag, never newer than the API server; empty: the API server's version (helm template: --kube-version).
+    tag: ""
+    # Its user; null on OpenShift, which assigns one.
+    runAsUser: 65532
+    # Its requests and limits.
+    resources:
+      requests: {cpu: 100m, memory: 128Mi}
+  # Labels that its nodes must have.
+  nodeSelector: {}
+  # Taints that it tolerates.
+  tolerations: []
+  # By default two replicas share no node if they can; null: no rule.
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm:
+          topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: sandberth-scheduler}
+  # Its PriorityClass; empty: that of the namespace.
+  priorityClassName: system-cluster-critical
+  # Extra annotations of its Pods.
+  podAnnotations: {}
+  # Extra labels of its Pods.
+  podLabels: {}
+
 # Feature flags that this release sets, such as best-of-k-sample-size: 5. You can set others live in the ConfigMap
 # sandberth-flags, and upgrades keep them.
 flags: {}

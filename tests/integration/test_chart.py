@@ -14,6 +14,7 @@ import yaml
 from sandberth import __version__
 from sandberth.cli.root import app
 from sandberth.cluster.kind.image import DEFAULT_TAG
+from sandberth.doctor.objects import OLDEST_MINOR
 from sandberth.flags import KEYS, Flags, read
 from sandberth.kube import names
 from tests.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels
@@ -25,6 +26,7 @@ SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 CERTIFICATE = {"reporter": {"kubelet": {"tls": "certificate"}}}
 MONITORING = {each: {"enabled": True} for each in ("serviceMonitor", "prometheusRule", "grafanaDashboard")}
 API = {"reporter": {"source": "api"}}
+SCHEDULER = {"scheduler": {"enabled": True}}
 OPERATOR = "Deployment/sandberth-operator"
 
 
@@ -316,6 +318,59 @@ def test_the_kinds_stay_at_an_uninstall_unless_they_are_to_go(helm: Helm) -> Non
     assert kept({"crds": {"keep": False}}) == []
 
 
+# --- the scheduler ---
+
+
+def scheduler_containers(objects: list[Object]) -> list[Object]:
+    return list(by_name(objects)["Deployment/sandberth-scheduler"]["spec"]["template"]["spec"]["containers"])
+
+
+def test_on_the_oldest_kubernetes_the_scheduler_is_that_of_kustomize(
+    helm: Helm, kustomized: Callable[..., list[Object]]
+) -> None:
+    expected = kustomized("base", "scheduler")
+
+    rendered = helm.render(SCHEDULER, f"--kube-version=1.{OLDEST_MINOR}.0")
+
+    assert by_name(rendered) == by_name(expected)
+    variable = {"name": "SANDBERTH_SCHEDULER_NAME", "value": names.SCHEDULER_NAME}
+    assert container(rendered, "sandberth-operator")["env"] == [variable]
+
+
+def test_the_scheduler_is_off_by_default_and_adds_no_permission_or_port_to_other_programs(helm: Helm) -> None:
+    off, on = by_name(helm.render({})), by_name(helm.render(SCHEDULER))
+
+    added = [on.pop(name) for name in on.keys() - off.keys()]
+    del on[OPERATOR]["spec"]["template"]["spec"]["containers"][0]["env"]
+
+    assert on == off
+    assert {subject["name"] for each in added for subject in each.get("subjects", ())} == {"sandberth-scheduler"}
+    assert [word for word in ("sandberth-scheduler", "pods/binding", "pods/proxy") if word in json.dumps(off)] == []
+    pods = [each["spec"]["template"]["spec"] for each in off.values() if "template" in each.get("spec", {})]
+    assert {port["name"] for pod in pods for each in pod["containers"] for port in each["ports"]} == {"metrics"}
+
+
+def test_kube_scheduler_has_the_version_of_the_api_server_without_its_suffix(helm: Helm) -> None:
+    _, kube_scheduler = scheduler_containers(helm.render(SCHEDULER, "--kube-version=v1.35.2-eks-4f2d1c"))
+
+    assert kube_scheduler["image"].endswith("/kube-scheduler:v1.35.2")
+
+
+def test_the_scheduler_follows_its_values_and_the_namespace(helm: Helm) -> None:
+    own = {"repository": "mirror/scheduler", "tag": "v1.34.1", "runAsUser": None}
+    values = {"scheduler": {"enabled": True, "dashboardPort": 8090, "kubeScheduler": own}}
+
+    objects = helm.render(values, "--namespace=elsewhere")
+
+    scores, kube_scheduler = scheduler_containers(objects)
+    assert "sandberth-system" not in json.dumps(objects)
+    assert parsed(scores["args"]).items() >= {"namespace": "elsewhere", "dashboard_port": 8090}.items()
+    configuration = by_name(objects)["ConfigMap/sandberth-scheduler"]["data"]["config.yaml"]
+    assert "urlPrefix: http://{host}:{port}\n".format(**parsed(scores["args"])) in configuration
+    assert kube_scheduler["image"] == "mirror/scheduler:v1.34.1"
+    assert "runAsUser" not in kube_scheduler["securityContext"]
+
+
 # --- flags ---
 
 
@@ -376,6 +431,7 @@ def test_the_schema_knows_every_flag_and_its_bounds(helm: Helm) -> None:
         ({"flags": {"best-of-k-sample-size": 0}}, "at '/flags/best-of-k-sample-size'"),
         ({"operator": {"leaseDuration": "0"}}, "operator.leaseDuration: without an election"),
         ({"operator": {"dashboardPort": 8080}}, "operator.dashboardPort: 8080 is the port"),
+        ({"scheduler": {"enabled": True, "dashboardPort": 8888}}, "scheduler.dashboardPort: the Pod already uses"),
         ({"operator": {"leaseDuration": 0}}, "operator.leaseDuration: without an election"),
     ],
 )

@@ -2,7 +2,7 @@
 {{- range $path := list "files/monitoring/service.yaml" "files/monitoring/servicemonitor.yaml" }}
 {{- range include "sandberth.objects" (list $ $path) | fromYamlArray }}
 {{- if eq .kind "ServiceMonitor" }}
-{{- $_ := set (first .spec.endpoints) "interval" $.Values.serviceMonitor.interval }}
+{{- range .spec.endpoints }}{{- $_ := set . "interval" $.Values.serviceMonitor.interval }}{{- end }}
 {{- $_ := set .metadata "labels" (merge .metadata.labels $.Values.serviceMonitor.labels) }}
 {{- end }}
 ---

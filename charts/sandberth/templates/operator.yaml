@@ -19,6 +19,9 @@
 {{- if eq .kind "Deployment" }}
 {{- $_ := set .spec "replicas" (int $values.replicas) }}
 {{- if $isAlone }}{{- $_ := set .spec "strategy" (dict "type" "Recreate") }}{{- end }}
+{{- if ($.Values.scheduler).enabled }}
+{{- $_ := set (first .spec.template.spec.containers) "env" (list (dict "name" "SANDBERTH_SCHEDULER_NAME" "value" "sandberth")) }}
+{{- end }}
 {{- include "sandberth.program" (list $ . $values $options) }}
 {{- end }}
 {{- if eq .kind "PodDisruptionBudget" }}{{- $_ := set .spec "maxUnavailable" $values.podDisruptionBudget.maxUnavailable }}{{- end }}

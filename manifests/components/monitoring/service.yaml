@@ -4,7 +4,7 @@ kind: Service
 metadata:
   name: sandberth-operator-metrics
   namespace: sandberth-system
-  labels: {app.kubernetes.io/name: sandberth-operator}
+  labels: {app.kubernetes.io/name: sandberth-operator, app.kubernetes.io/component: sandberth-metrics}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true  # metrics matter most when a replica is not ready

@@ -9,7 +9,7 @@ spec:
     matchExpressions:
     - key: app.kubernetes.io/name
       operator: In
-      values: [sandberth-operator, sandberth-reporter, sandberth-reporter-api]
+      values: [sandberth-operator, sandberth-reporter, sandberth-reporter-api, sandberth-scheduler]
   policyTypes: [Ingress]
   ingress:
   - ports:
