@@ -138,3 +138,19 @@ def test_a_cluster_without_an_operator_is_told_with_the_namespace(cluster: Clust
 
 def test_a_cluster_that_is_not_there_comes_with_how_to_start_it(cluster: Cluster) -> None:
     assert "sandberth cluster up --name nowhere" in fails(cluster.start("--name", "nowhere"))
+
+
+def test_the_page_of_the_scheduler_is_that_of_scores_in_the_pod_with_its_lease(cluster: Cluster) -> None:
+    kubectl = cluster.bin / "kubectl"
+    script = kubectl.read_text().replace('" lease "', '" lease sandberth-scheduler "')
+    kubectl.write_text(script.replace('" pods "', '"name=sandberth-scheduler "'))
+    pods = [an_operator_pod(name, args=["scores", "--dashboard-port=8091"]) for name in ("b", "a")]
+    (cluster.folder / "pods.json").write_text(json.dumps({"items": pods}))
+
+    process = cluster.start("--scheduler")
+    assert process.stdout is not None
+    process.stdout.readline()
+    process.terminate()
+    process.communicate(timeout=120)
+
+    assert [forward.split()[-2:] for forward in cluster.forwards] == [["pod/a", ":8091"]]

@@ -1,4 +1,4 @@
-"""`sandberth dashboard`: the operator's dashboard in your browser, through kubectl's port-forward."""
+"""`sandberth dashboard`: the dashboard of the operator or the scheduler in your browser, through kubectl's port-forward."""
 
 import json
 import os
@@ -103,6 +103,9 @@ def open_dashboard(
     browser: Annotated[
         bool, typer.Option("--open/--no-open", help="Open a browser, or only print the address.")
     ] = True,
+    scheduler: Annotated[
+        bool, typer.Option("--scheduler", help="Show the decisions for Pods with `schedulerName: sandberth`.")
+    ] = False,
     namespace: InstalledNamespace = names.NAMESPACE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
@@ -115,19 +118,19 @@ def open_dashboard(
 
     Example: sandberth dashboard --name default --no-open
     """
-    cluster, kubeconfig = _cluster_of(name, kubeconfig)
+    cluster, kubeconfig = cluster_of(name, kubeconfig)
     if cluster is not None:
         from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
-        from sandberth.cluster.services import page_url  # noqa: PLC0415
+        from sandberth.cluster.services import OPERATOR, SCORES, page_url  # noqa: PLC0415
 
-        _show(page_url(LocalCluster(cluster)), browser=browser)
+        _show(page_url(LocalCluster(cluster), SCORES if scheduler else OPERATOR), browser=browser)
         return
     kubectl = Kubectl(kubeconfig, context, namespace)
     with interruptible(), suppress(KeyboardInterrupt):
-        _follow(kubectl, namespace, port, browser=browser)
+        _follow(kubectl, "scheduler" if scheduler else "operator", namespace, port, browser=browser)
 
 
-def _cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, Path | None]:
+def cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, Path | None]:
     """Return the local cluster selected by name or by the current kubeconfig, and the kubeconfig to use.
 
     A kind cluster is treated like any other cluster: only its kubeconfig is returned.
@@ -144,28 +147,28 @@ def _cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, 
     return (folder.name if is_cluster and LocalCluster(folder.name).exists() else None), kubeconfig
 
 
-def _follow(kubectl: Kubectl, namespace: str, port: int, *, browser: bool) -> None:
-    leader, remote = _leader(kubectl, namespace)
+def _follow(kubectl: Kubectl, program: str, namespace: str, port: int, *, browser: bool) -> None:
+    leader, remote = _leader(kubectl, program, namespace)
     forward = kubectl.forward(leader, port, remote)
     port = forward.port
     try:
         _show(f"http://127.0.0.1:{port}/", browser=browser)
         typer.echo(f"Forwarding to Pod {leader}; press Ctrl-C to stop.")
         while True:
-            if not forward.ends_within(_POLL_SECONDS) and _still_leads(kubectl, namespace, leader):
+            if not forward.ends_within(_POLL_SECONDS) and _still_leads(kubectl, program, namespace, leader):
                 continue
             forward.stop()
-            leader, forward = _again(kubectl, namespace, port)
+            leader, forward = _again(kubectl, program, namespace, port)
             typer.echo(f"Now forwarding to Pod {leader}.")
     finally:
         forward.stop()
 
 
-def _again(kubectl: Kubectl, namespace: str, port: int) -> tuple[str, Forward]:
+def _again(kubectl: Kubectl, program: str, namespace: str, port: int) -> tuple[str, Forward]:
     """Wait for a leader and forward the same port to it. Raises ForwardError after a minute."""
     for attempt in range(1, _ATTEMPTS + 1):
         try:
-            leader, remote = _leader(kubectl, namespace)
+            leader, remote = _leader(kubectl, program, namespace)
             return leader, kubectl.forward(leader, port, remote)
         except SandberthError:
             if attempt == _ATTEMPTS:
@@ -174,40 +177,41 @@ def _again(kubectl: Kubectl, namespace: str, port: int) -> tuple[str, Forward]:
     raise AssertionError
 
 
-def _leader(kubectl: Kubectl, namespace: str) -> tuple[str, int]:
+def _leader(kubectl: Kubectl, program: str, namespace: str) -> tuple[str, int]:
     """Return the leader's Pod name and dashboard port. Raises SandberthError with a suggested fix."""
     from sandberth.kube.operatorpod import (  # noqa: PLC0415
+        OBJECT_NAMES,
         PAGE_OPTION,
         PAGE_VARIABLE,
-        SELECTOR,
         NoOperatorPod,
         leading_pod,
         page_port,
+        selector_of,
     )
 
-    lease = kubectl.get("lease", names.OPERATOR_LEASE)
-    pods = kubectl.get("pods", "--selector", SELECTOR) or {"items": []}
+    lease = kubectl.get("lease", OBJECT_NAMES[program])
+    pods = kubectl.get("pods", "--selector", selector_of(program)) or {"items": []}
     try:
-        pod = leading_pod(pods["items"], lease)
+        pod = leading_pod(pods["items"], lease, program)
     except NoOperatorPod as error:
         raise ForwardError(
-            f"no operator found in namespace {namespace}: {error}; use --namespace for another namespace, or --name "
+            f"no {program} found in namespace {namespace}: {error}; use --namespace for another namespace, or --name "
             "for a local cluster"
         ) from error
     remote = page_port(pod)
     if not remote:
-        deployment = f"deployment/{names.OPERATOR_SERVICE_ACCOUNT}"
+        deployment = f"deployment/{OBJECT_NAMES[program]}"
         raise ForwardError(
-            f"the dashboard is switched off: the operator has no {PAGE_OPTION}; switch it on with: kubectl "
+            f"the dashboard is switched off: the {program} has no {PAGE_OPTION}; switch it on with: kubectl "
             f"--namespace {namespace} set env {deployment} {PAGE_VARIABLE}=8090"
         )
     return pod["metadata"]["name"], remote
 
 
-def _still_leads(kubectl: Kubectl, namespace: str, leader: str) -> bool:
+def _still_leads(kubectl: Kubectl, program: str, namespace: str, leader: str) -> bool:
     """Return whether the Pod is still the leader; True if that cannot be checked now."""
     try:
-        return _leader(kubectl, namespace)[0] == leader
+        return _leader(kubectl, program, namespace)[0] == leader
     except SandberthError:
         return True
 

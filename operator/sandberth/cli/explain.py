@@ -1,12 +1,13 @@
-"""`sandberth explain`: a Sandbox's recorded placement decision, and the decision as of now."""
+"""`sandberth explain`: the recorded placement decision of a Sandbox or a Pod, and a Sandbox's decision as of now."""
 
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from sandberth.cli.dashboard import cluster_of
 from sandberth.cli.output import Column, Output, OutputOption, print_answer, print_table, printable
-from sandberth.cli.question import Context, Kubeconfig, Namespace, OperatorNamespace
+from sandberth.cli.question import Context, Kubeconfig, Namespace, OperatorNamespace, ask
 from sandberth.cli.sandboxes import QUALIFIED, name_of
 from sandberth.cli.snapshot import query_snapshot
 from sandberth.cli.what_if import example, obstacle_entry, print_starts, starts_entry
@@ -15,7 +16,9 @@ from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.inspection.explanation import Explanation, Now
+    from sandberth.inspection.podexplanation import PodExplanation
     from sandberth.inspection.snapshot import ClusterSnapshot
+    from sandberth.kube.client import Client
     from sandberth.kube.sandbox import Decision
 
 _CANDIDATES = (
@@ -32,7 +35,7 @@ _SHOWN = 5
 
 def show_explanation(
     *,
-    what: Annotated[list[str], typer.Argument(metavar="SANDBOX", help="NAME, sandbox/NAME, or sandbox NAME.")],
+    what: Annotated[list[str], typer.Argument(metavar="SANDBOX", help="NAME, sandbox/NAME, sandbox NAME, or pod/NAME.")],
     output: OutputOption = Output.TABLE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
@@ -43,10 +46,24 @@ def show_explanation(
 
     For a pending Sandbox it shows what must change. The nodes closest to fitting come first.
 
+    For a Pod with `schedulerName: sandberth` it shows the compared nodes, and whether kube-scheduler chose another.
+
     Example: sandberth explain sandbox/box-7 -n team-a
 
     Example: sandberth explain box-7 --output json
+
+    Example: sandberth explain pod/job-x7k2p
     """
+    if (pod := _pod_name(what)) is not None:
+        from sandberth.inspection.podexplanation import explain_pod  # noqa: PLC0415 - keeps --help quick
+
+        local, _ = cluster_of(None, kubeconfig)
+
+        async def about_pod(client: "Client") -> "PodExplanation":
+            return await explain_pod(client, namespace or client.access.namespace, pod, operator_namespace, local)
+
+        _print_pod(ask(kubeconfig, context, about_pod), output)
+        return
     name = name_of(what)
 
     async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Explanation]":
@@ -59,6 +76,39 @@ def show_explanation(
         _print(snapshot, answer, wide=output is Output.WIDE)
     else:
         print_answer(output, (), (), _document(answer), (f"{QUALIFIED}{name}",))
+
+
+def _pod_name(words: list[str]) -> str | None:
+    """Return the name in `pod/NAME` or `pod NAME`, or None for another kind. `pod` alone names a Sandbox."""
+    kind, *rest = words[0].split("/") if len(words) == 1 else words
+    if not rest or kind.lower() not in {"pod", "pods", "po"}:
+        return None
+    if len(rest) > 1 or not rest[0] or "/" in rest[0]:
+        raise typer.BadParameter(f"{' '.join(words)!r} is not pod/NAME or pod NAME")
+    return rest[0]
+
+
+def _print_pod(answer: "PodExplanation", output: Output) -> None:
+    namespace, name = answer.pod["metadata"]["namespace"], answer.pod["metadata"]["name"]
+    phase, node = answer.pod["status"].get("phase"), answer.pod["spec"].get("nodeName")
+    if output in {Output.TABLE, Output.WIDE}:
+        typer.echo(printable(f"Pod {namespace}/{name}: {phase}{f' on {node}' if node else ''}"))
+        typer.echo(printable(f"  {answer.message}."))
+        if answer.record is not None:
+            typer.echo("")
+            _print_record(answer.record.decision, waits=False, has_attempts=False)
+        return
+    document = {
+        "namespace": namespace,
+        "name": name,
+        "phase": phase,
+        "node": node,
+        "schedulerName": answer.pod["spec"]["schedulerName"],
+        "reason": answer.reason,
+        "message": answer.message,
+        "recorded": None if answer.record is None else answer.record.decision.to_api(),
+    }
+    print_answer(output, (), (), document, (f"pod/{name}",))
 
 
 def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) -> None:
@@ -92,7 +142,7 @@ def _print_conditions(answer: "Explanation") -> None:
             typer.echo(printable(f"    {condition.message}"))
 
 
-def _print_record(record: "Decision | None", *, waits: bool) -> None:
+def _print_record(record: "Decision | None", *, waits: bool, has_attempts: bool = True) -> None:
     if record is None or record.decided_at is None:
         typer.echo("No decision is recorded" + (f"; its Pod was found on {record.node}" if record else "") + ".")
         return
@@ -102,7 +152,7 @@ def _print_record(record: "Decision | None", *, waits: bool) -> None:
         knobs = f", K={flags.k} ({flags.sampler}), R={flags.overcommit_percent}%, alpha={flags.alpha}%"
     chosen = f"{record.node} with score {record.score:.4f}" if record.node and record.score is not None else "no node"
     when = record.decided_at.isoformat().replace("+00:00", "Z")
-    attempt = f", attempt {record.attempt}" if record.node else ""
+    attempt = f", attempt {record.attempt}" if record.node and has_attempts else ""
     typer.echo(printable(f"Decided at {when}{attempt}: {chosen} ({record.view} mode{knobs})"))
     if record.candidates:
         typer.echo(f"  compared {record.sampled}:")

@@ -8,6 +8,7 @@ from sandberth.doctor.installation import Installation
 from sandberth.doctor.objects import check_definitions, check_policies, check_rights, check_server
 from sandberth.doctor.pools import check_pools
 from sandberth.doctor.programs import check_operator, check_reporters
+from sandberth.doctor.scheduler import check_scheduler
 from sandberth.doctor.settings import check_flags, check_host_features, check_node_settings
 from sandberth.doctor.shipped import Shipped
 from sandberth.doctor.waiting import check_waiting
@@ -22,6 +23,7 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_rights(installation),
         *check_operator(installation, now),
         *check_reporters(installation),
+        *check_scheduler(installation, now),
         *check_flags(installation),
         *check_node_settings(installation),
         *check_host_features(installation),

@@ -17,6 +17,9 @@ class Unread:
     is_forbidden: bool = False
 
 
+_ABSENT = Unread("not found", is_absent=True)
+
+
 @dataclass(frozen=True, slots=True)
 class Right:
     """A permission that an account needs; namespace "" means cluster-wide."""
@@ -59,6 +62,9 @@ class Installation:
     stray_flags: Sequence[str] = ()  # other namespaces that have a ConfigMap of flags
     namespaces: Sequence[Object] = ()
     pools: Sequence[Object] | Unread = ()  # none if their CRD is missing
+    scheduler: Object | Unread = _ABSENT
+    scheduler_lease: Object | Unread = _ABSENT
+    unscheduled_pods: Sequence[Object] | Unread = ()  # with our schedulerName and without a node
 
 
 def image_of(workload: Object) -> str:

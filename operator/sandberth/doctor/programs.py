@@ -30,15 +30,16 @@ def check_operator(installation: Installation, now: datetime) -> Iterator[Findin
             )
             return
     else:
-        yield _replicas(check, operator, f"kubectl -n {where} get pods; {logs}")
+        yield check_replicas(check, operator, f"kubectl -n {where} get pods; {logs}")
         yield from _version(check, operator)
         if _is_without_election(operator):
             yield from _sole_leader(operator)
             return
-    yield from _check_lease(installation, now, f"{logs}; its /readyz says why")
+    yield check_lease("leader", installation.lease, "operator", now, f"{logs}; its /readyz says why")
 
 
-def _replicas(check: str, workload: Object, fix: str) -> Finding:
+def check_replicas(check: str, workload: Object, fix: str) -> Finding:
+    """Check how many replicas of a Deployment are ready."""
     wanted = int(workload["spec"].get("replicas") or 0)
     ready = int((workload.get("status") or {}).get("readyReplicas") or 0)
     image = image_of(workload)
@@ -75,21 +76,18 @@ def _sole_leader(operator: Object) -> Iterator[Finding]:
         yield ok("leader", "the one replica leads, there is no election (--lease-duration 0)")
 
 
-def _check_lease(installation: Installation, now: datetime, fix: str) -> Iterator[Finding]:
-    check, lease = "leader", installation.lease
+def check_lease(check: str, lease: Object | Unread, program: str, now: datetime, fix: str) -> Finding:
+    """Check that a replica of the program holds and renews the Lease."""
     if isinstance(lease, Unread):
-        yield error(check, "there is no Lease: no operator leads", fix) if lease.is_absent else skipped(check, lease)
-        return
+        return error(check, f"there is no Lease: no {program} leads", fix) if lease.is_absent else skipped(check, lease)
     spec = lease.get("spec") or {}
     holder, renewed = spec.get("holderIdentity"), instant(spec.get("renewTime"))
     if not holder or renewed is None:
-        yield error(check, "nobody holds the Lease: no operator leads", fix)
-        return
+        return error(check, f"nobody holds the Lease: no {program} leads", fix)
     age = (now - renewed).total_seconds()
     if age > _STALE_LEASES * float(spec.get("leaseDurationSeconds") or 15):
-        yield error(check, f"{holder} has not renewed its Lease for {age:.0f} s, by the clock of this machine", fix)
-    else:
-        yield ok(check, f"{holder} leads, its Lease was renewed {max(0.0, age):.0f} s ago")
+        return error(check, f"{holder} has not renewed its Lease for {age:.0f} s, by the clock of this machine", fix)
+    return ok(check, f"{holder} leads, its Lease was renewed {max(0.0, age):.0f} s ago")
 
 
 def check_reporters(installation: Installation) -> Iterator[Finding]:
@@ -115,5 +113,5 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
         yield from _version("reporter", daemons)
     if not isinstance(api, Unread):
         fix = f"kubectl -n {where} logs deployment/{names.API_REPORTER_SERVICE_ACCOUNT}; docs/reporter.md"
-        yield _replicas("api reporter", api, fix)
+        yield check_replicas("api reporter", api, fix)
         yield from _version("api reporter", api)

@@ -17,6 +17,7 @@ from sandberth.kube.paths import (
     namespace_path,
     node_path,
     path_of,
+    pod_path,
     pool_path,
     sandbox_path,
 )
@@ -24,6 +25,7 @@ from sandberth.kube.paths import (
 T = TypeVar("T")
 
 _ADMISSION = "admissionregistration.k8s.io"
+_UNSCHEDULED = {"fieldSelector": f"spec.schedulerName={names.SCHEDULER_NAME},spec.nodeName="}
 _REVIEWS = path_of("authorization.k8s.io", "v1", "subjectaccessreviews")
 
 
@@ -42,6 +44,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         (definitions, policies, bindings),
         (lease, flags),
         (nodes, capacities, sandboxes),
+        (scheduler, scheduler_lease, unscheduled_pods),
     ) = await asyncio.gather(
         read_programs(client, namespace),
         asyncio.gather(
@@ -57,6 +60,11 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
             _or_unread(list_objects(client, node_path())),
             _or_unread(list_objects(client, capacity_path())),
             _or_unread(list_objects(client, sandbox_path())),
+        ),
+        asyncio.gather(
+            _or_unread(client.get(_workload("deployments", namespace, names.SCHEDULER_SERVICE_ACCOUNT))),
+            _or_unread(client.get(lease_path(namespace, names.SCHEDULER_SERVICE_ACCOUNT))),
+            _or_unread(list_objects(client, pod_path(), _UNSCHEDULED)),
         ),
     )
     accounts = [names.OPERATOR_SERVICE_ACCOUNT]
@@ -81,6 +89,9 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         stray_flags=await read_stray_flags(client, namespace),
         namespaces=await _namespaces(client, namespace),
         pools=await _pools(client, definitions[POOL_CRD]),
+        scheduler=scheduler,
+        scheduler_lease=scheduler_lease,
+        unscheduled_pods=unscheduled_pods,
     )
 
 

@@ -1,4 +1,4 @@
-"""Finds the operator's leader Pod and its dashboard port for CLI commands."""
+"""Finds the leader Pod of the operator or the scheduler, and its settings, for CLI commands."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -8,7 +8,8 @@ from sandberth.kube import names
 
 Object = Mapping[str, Any]
 
-SELECTOR = f"app.kubernetes.io/name={names.OPERATOR_SERVICE_ACCOUNT}"
+# program -> the name of its Deployment and its Lease
+OBJECT_NAMES = {"operator": names.OPERATOR_LEASE, "scheduler": names.SCHEDULER_SERVICE_ACCOUNT}
 PAGE_OPTION = "--dashboard-port"
 PAGE_VARIABLE = "SANDBERTH_DASHBOARD_PORT"
 _HOST_NAME_LIMIT = 63  # a kernel's host name is cut to this, the name of a Pod is not
@@ -18,7 +19,17 @@ class NoOperatorPod(SandberthError):  # noqa: N818 - a result, not a fault
     """No operator Pod is available."""
 
 
-def leading_pod(pods: Iterable[Object], lease: Object | None) -> Object:
+def selector_of(program: str) -> str:
+    """Return the label selector for the Pods of "operator" or "scheduler"."""
+    return f"app.kubernetes.io/name={OBJECT_NAMES[program]}"
+
+
+def scheduler_inspector_hint(namespace: str) -> str:
+    """Return how to get permission to read the scheduler's Lease and decisions."""
+    return f"have an administrator bind the Role sandberth-scheduler-inspector in {namespace} to you"
+
+
+def leading_pod(pods: Iterable[Object], lease: Object | None, program: str = "operator") -> Object:
     """Return the Pod that holds the Lease; without a Lease any that is ready, since then each of them leads.
 
     Raises NoOperatorPod.
@@ -33,25 +44,25 @@ def leading_pod(pods: Iterable[Object], lease: Object | None) -> Object:
     if found is not None:
         return found
     if not live:
-        raise NoOperatorPod(f"no Pod with the label {SELECTOR}")
+        raise NoOperatorPod(f"no Pod with the label {selector_of(program)}")
     if host:
         raise NoOperatorPod(
-            f"the Lease {names.OPERATOR_LEASE} is held by {host}, which is not one of the operator's Pods"
+            f"the Lease {OBJECT_NAMES[program]} is held by {host}, which is not one of the {program}'s Pods"
         )
-    raise NoOperatorPod("none of the operator's Pods is ready")
+    raise NoOperatorPod(f"none of the {program}'s Pods is ready")
 
 
 def page_port(pod: Object) -> int:
-    """Return the dashboard port of an operator Pod, or 0 if the dashboard is disabled."""
+    """Return the dashboard port of a Pod, or 0 if the dashboard is disabled."""
     text = setting_of(pod["spec"], PAGE_OPTION, PAGE_VARIABLE)
     return int(text) if text.isdecimal() else 0
 
 
 def setting_of(pod_spec: Object, option: str, variable: str) -> str:
-    """Return an option's value from an operator Pod's arguments or environment, or "" if unset."""
+    """Return an option's value from the arguments or environment of the operator or scores, or "" if unset."""
     for container in pod_spec["containers"]:
         words = [*(container.get("command") or ()), *(container.get("args") or ())]
-        if "operator" in words:
+        if "operator" in words or "scores" in words:
             variables = {each["name"]: each.get("value", "") for each in container.get("env") or ()}
             return _given(words, option) or str(variables.get(variable, ""))
     return ""

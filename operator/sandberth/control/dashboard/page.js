@@ -9,6 +9,8 @@ const cores = m => tenths.format(m / 1000), percent = x => (x < .0995 ? tenths :
 const clock = date => date.toLocaleTimeString("en-GB");
 const STATES = Object.assign(Object.create(null), {Schedulable: ["open", ""], NoReport: ["no report", "warn"], Stale: ["stale report", "warn"], NodeNotReady: ["not ready", "bad"], Cordoned: ["cordoned", "warn"], Tainted: ["tainted", "warn"], Full: ["full", "warn"], Disabled: ["disabled", "warn"]});
 const OPEN = new Set(["Schedulable", "NoReport", "Stale"]);
+let scoring = false;  // the page of `sandberth scores` counts Pods
+const program = () => scoring ? "The scheduler extender" : "The operator", verb = () => scoring ? "bound" : "created";
 
 function put(element, text) { if (element.textContent !== text) element.textContent = text; }
 function make(tag, className, text) { const e = document.createElement(tag); if (className) e.className = className; if (text !== undefined) e.textContent = text; return e; }
@@ -45,7 +47,7 @@ function addRow(name) {
   const load = make("td", "load"), bar = make("div", "bar"); bar.setAttribute("role", "img");
   const parts = ["confirmed", "unconfirmed", "progress", "used", "reported"].map(part => bar.appendChild(make("i", part)));
   load.append(bar);
-  const cells = ["CPU", "Used", "Memory", "Sandboxes", "Report"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
+  const cells = ["CPU", "Used", "Memory", scoring ? "Pods" : "Sandboxes", "Report"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
   const state = make("td", "state"), tag = state.appendChild(make("span", "tag"));
   tr.append(th, load, ...cells, state);
   for (const td of tr.querySelectorAll("td")) td.setAttribute("role", "cell");
@@ -63,11 +65,11 @@ function fill(row, n, end) {
   [n.confirmed, n.unconfirmed, n.in_progress].forEach((m, i) => { row.parts[i].style.left = at(left); row.parts[i].style.width = at(m); left += m; });
   row.parts[3].style.width = at(n.used || 0);
   row.parts[4].style.left = `calc(${at(n.reported || 0)} - ${n.reported ? 2 : 0}px)`; row.parts[4].hidden = n.reported === null;
-  row.bar.setAttribute("aria-label", `${percent(n.share)} of ${cores(n.limit)} CPU: ${cores(n.confirmed)} confirmed, ${cores(n.unconfirmed)} created since, ${cores(n.in_progress)} being created; ` + (n.reported === null ? "no report" : `the report says ${cores(n.reported)}`));
+  row.bar.setAttribute("aria-label", `${percent(n.share)} of ${cores(n.limit)} CPU: ${cores(n.confirmed)} confirmed, ${cores(n.unconfirmed)} created since, ${cores(n.in_progress)} being ${verb()}; ` + (n.reported === null ? "no report" : `the report says ${cores(n.reported)}`));
   put(row.cells[0], `${cores(n.held)} / ${cores(n.limit)}`);
   put(row.cells[1], n.used === null ? "–" : cores(n.used));
   put(row.cells[2], n.memory ? percent(n.memory_held / n.memory) : "–");
-  put(row.cells[3], whole.format(n.sandboxes) + (n.warm ? ` + ${whole.format(n.warm)} warm` : ""));
+  put(row.cells[3], scoring ? whole.format(n.pods) : whole.format(n.sandboxes) + (n.warm ? ` + ${whole.format(n.warm)} warm` : ""));
   put(row.tag, n.state); row.tag.dataset.tone = n.tone; row.tr.classList.toggle("shut", !n.open);
 }
 function drawNodes() {
@@ -145,12 +147,12 @@ function entry(p) {
   const what = make("span", "what"); what.append(make("span", "", `${p.namespace}/`), make("b", "", p.name));
   summary.append(what, make("span", "quiet", p.decidedAt ? clock(new Date(p.decidedAt)) : ""));
   const passed = Object.entries(p.rejected);
-  summary.append(make("span", "more", p.node === null ? `no node: ${passed.map(([why, n]) => `${n} ${why}`).join(", ") || "there is none"}` : `${p.pool ? "warm, " : ""}to ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`));
+  summary.append(make("span", "more", p.node === null ? `no node: ${passed.map(([why, n]) => `${n} ${why}`).join(", ") || "there is none"}` : `${p.pool ? "warm, " : ""}${scoring ? "recommended" : "to"} ${p.node}, score ${p.score.toFixed(4)}, best of ${p.sampled}`));
   const body = make("div");
   body.append(make("p", "", p.message));
   if (p.candidates.length) {
     const table = make("table"), head = table.createTHead().insertRow(), rest = table.createTBody();
-    ["Candidate", "Score", "Accounted CPU", "Being created", "Report"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
+    ["Candidate", "Score", "Accounted CPU", `Being ${verb()}`, "Report"].forEach((text, i) => { const th = make("th", i ? "number" : "", text); th.scope = "col"; head.append(th); });
     for (const [node, score, accounted, progress, age] of p.candidates) {
       const tr = rest.insertRow(); if (node === p.node) tr.className = "chosen";
       [node, score.toFixed(4), accounted, whole.format(progress), age === null ? "none" : duration(age)].forEach((text, i) => tr.append(make("td", i ? "number" : "name", text)));
@@ -158,7 +160,7 @@ function entry(p) {
     body.append(table);
   }
   if (passed.length && p.node !== null) body.append(make("p", "quiet", `Passed over: ${passed.map(([why, n]) => `${n} ${why}`).join(", ")}`));
-  body.append(make("p", "quiet", `Attempt ${p.attempt}, ${p.view} mode`));
+  if (!scoring) body.append(make("p", "quiet", `Attempt ${p.attempt}, ${p.view} mode`));
   details.append(summary, body); li.append(details); li.dataset.number = p.number;
   return li;
 }
@@ -192,13 +194,23 @@ function drawFlags(flags, view) {
   }));
 }
 function figure(id, number, small) { const e = $(id), text = number + small; if (e.textContent === text) return; e.replaceChildren(number, make("small", "", small)); }
-function draw(s) {
-  if (s.process.started !== life) { life = s.process.started; $("entries").replaceChildren(); }
-  nodes = read(s.nodes).sort((a, b) => byName(a.name, b.name)); latest = s.placements;
-  const t = s.totals, open = nodes.filter(n => n.open).length, shut = Object.entries(s.schedulable).filter(([why]) => !OPEN.has(why));
+function drawPodFigures(pods) {
+  for (const e of document.querySelectorAll("[data-scoring]")) put(e.lastChild, e.dataset.scoring);
+  for (const n of nodes) n.pods = pods.byNode[n.name];
+  put($("sandboxes"), whole.format(nodes.reduce((sum, n) => sum + n.pods, 0))); put($("starting"), `${whole.format(pods.inProgress)} being bound`);
+  put($("waiting"), whole.format(latest[0]?.number ?? 0)); put($("queued"), "since this process started");
+}
+function drawSandboxFigures(t) {
   put($("sandboxes"), whole.format(t.sandboxes));
   put($("starting"), `${whole.format(t.starting)} starting` + (t.zombies ? `, ${plural(t.zombies, "zombie")}` : ""));
   put($("waiting"), whole.format(t.waiting)); put($("queued"), t.queued ? `${whole.format(t.queued)} in the queue` : "the queue is empty");
+}
+function draw(s) {
+  scoring = s.process.role === "scoring";
+  if (s.process.started !== life) { life = s.process.started; $("entries").replaceChildren(); }
+  nodes = read(s.nodes).sort((a, b) => byName(a.name, b.name)); latest = s.placements;
+  const t = s.totals, open = nodes.filter(n => n.open).length, shut = Object.entries(s.schedulable).filter(([why]) => !OPEN.has(why));
+  if (scoring) drawPodFigures(s.pods); else drawSandboxFigures(t);
   figure("open", whole.format(open), ` of ${whole.format(t.nodes)}`);
   put($("shut"), shut.map(([why, n]) => `${n} ${(STATES[why] || [why])[0]}`).join(", ") || "none is unschedulable");
   figure("reports", whole.format(t.nodes - s.stale.count), ` of ${whole.format(t.nodes)}`);
@@ -208,9 +220,9 @@ function draw(s) {
   put($("cv"), s.spread.cv === null ? "–" : s.spread.cv.toFixed(3)); put($("peak"), s.spread.maxOverMean === null ? "nothing is placed" : `fullest: ${s.spread.maxOverMean.toFixed(2)} × mean`);
   $("accounting").hidden = false; put($("accounting"), `${s.view} mode`);
   const role = s.process.role;
-  $("role").hidden = false; $("role").dataset.tone = role === "leading" ? "good" : "warn";
-  put($("role"), role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);
-  put($("no-entries"), role === "standby" ? "This process stands by: the leader decides." : "None yet. Apply a Sandbox, and it shows here.");
+  $("role").hidden = false; $("role").dataset.tone = scoring || role === "leading" ? "good" : "warn";
+  put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);
+  put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This process stands by: the leader decides." : "None yet. Apply a Sandbox, and it shows here.");
   put($("about"), `Read-only. Sandberth ${s.process.version}, up for ${duration(s.process.upSeconds)}.`);
   drawNodes(); drawPools(s.pools); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.view);
 }
@@ -226,7 +238,7 @@ function connect() {
     const snapshot = JSON.parse(event.data), wasAway = awaySince, restarted = life && snapshot.process.started !== life;
     heard = performance.now(); tries = 0; awaySince = null;
     $("main").classList.remove("away"); link("good", "Live"); document.title = "Sandberth";
-    if (wasAway) { notice("warn", `The operator was unreachable from ${clock(wasAway)} to ${clock(new Date())}${restarted ? " and has restarted" : ""}.`); noticeEnds = heard + NOTICE_MS; }
+    if (wasAway) { notice("warn", `${program()} was unreachable from ${clock(wasAway)} to ${clock(new Date())}${restarted ? " and has restarted" : ""}.`); noticeEnds = heard + NOTICE_MS; }
     else if (noticeEnds && heard > noticeEnds) { noticeEnds = 0; notice("", ""); }
     draw(snapshot);
   };
@@ -237,7 +249,7 @@ function lost() {
   if (document.hidden) return;
   if (life && !awaySince) {
     awaySince = new Date(); $("main").classList.add("away"); document.title = "Sandberth (away)"; noticeEnds = 0;
-    notice("bad", `The operator does not answer since ${clock(awaySince)}. Its last data is shown below.`);
+    notice("bad", `${program()} does not answer since ${clock(awaySince)}. Its last data is shown below.`);
   }
   if (!life) notice("bad", "The operator does not answer, or sixteen dashboards are already open.");
   link("bad", life ? "Disconnected, trying again" : "No answer, trying again");

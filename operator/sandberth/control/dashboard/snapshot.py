@@ -13,10 +13,13 @@ from sandberth.control.dashboard.history import Spread
 from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.dashboard.rows import FIELDS, Row
 from sandberth.control.telemetry.decisions import Entry
+from sandberth.core.fleet import Fleet
+from sandberth.core.views import View
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
 
 _NODES_NAMED = 20
+_SCORING_FLAGS = ("best-of-k-sample-size", "best-of-k-max-overcommit")
 _DEFAULTS = Flags().by_key()
 _MEANINGS = {field.alias or name: field.description or "" for name, field in Flags.model_fields.items()}
 
@@ -25,7 +28,8 @@ _MEANINGS = {field.alias or name: field.description or "" for name, field in Fla
 class Process:
     """The serving process. `started` is unique to one run, so the dashboard can detect a restart.
 
-    `role` is leading, standby or starting. On standby, `leader` names the leader if it is known.
+    `role` is leading, standby or starting, or scoring for `sandberth scores`. On standby, `leader` names the leader if
+    it is known.
     """
 
     version: str
@@ -86,6 +90,19 @@ def snapshot(
         "nodes": {"fields": FIELDS, "rows": [tuple(row) for row in rows]},
         "pools": [pool._asdict() for pool in pools],
         "placements": [_placement(entry) for entry in entries],
+    }
+
+
+def scoring_fields(fleet: Fleet, flags: Flags) -> dict[str, Any]:
+    """Return what differs in a snapshot of `sandberth scores`: it counts all Pods, and uses only two flags."""
+    accounts = [node.account for node in fleet.nodes.values()]
+    return {
+        "view": View.RECONCILED.value,
+        "flags": _flags({key: value for key, value in flags.by_key().items() if key in _SCORING_FLAGS}),
+        "pods": {
+            "byNode": {account.node_name: len(account.allocations) for account in accounts},
+            "inProgress": sum(account.in_progress for account in accounts),
+        },
     }
 
 

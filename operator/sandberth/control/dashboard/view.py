@@ -12,11 +12,11 @@ from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, share
 from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
-from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
+from sandberth.control.dashboard.snapshot import Process, Queues, scoring_fields, snapshot
 
 
 class Page:
-    """The dashboard of one operator process."""
+    """The dashboard of one process of the operator or of `sandberth scores`."""
 
     def __init__(
         self, state: State, *, role: Callable[[], str], leader: Callable[[], str], queues: Callable[[], Queues]
@@ -59,4 +59,5 @@ class Page:
                 entries=state.decisions.newest_first(),
                 history_interval_seconds=INTERVAL_SECONDS,
             )
+            | (scoring_fields(state.fleet, state.flags) if process.role == "scoring" else {})
         )

@@ -1,0 +1,69 @@
+"""Checks the optional scheduler, and finds Pods that wait for it in vain."""
+
+import re
+from collections.abc import Iterator
+from datetime import datetime
+
+from sandberth.doctor.finding import Finding, Severity, counted, error, ok, some, warning
+from sandberth.doctor.installation import Installation, Object, Unread, image_version, instant
+from sandberth.doctor.objects import skipped
+from sandberth.doctor.programs import check_lease, check_replicas
+from sandberth.doctor.waiting import LONG_SECONDS
+from sandberth.kube import names
+from sandberth.kube.operatorpod import scheduler_inspector_hint
+
+_CHECK = "scheduler"
+_VERSION = re.compile(r"v?1\.(\d+)\.\d+")
+
+
+def check_scheduler(installation: Installation, now: datetime) -> Iterator[Finding]:
+    """Check its replicas, Lease and image. Without a scheduler and Pods that need it, there is no finding."""
+    deployment, lease, where = installation.scheduler, installation.scheduler_lease, installation.namespace
+    fix = f"kubectl -n {where} logs deployment/{names.SCHEDULER_SERVICE_ACCOUNT} --all-containers"
+    leader = check_lease(_CHECK, lease, "scheduler", now, fix)
+    if isinstance(deployment, Unread):
+        fix = "install manifests/components/scheduler (Helm: scheduler.enabled=true; local: cluster up --scheduler)"
+        if not deployment.is_absent:
+            yield skipped(_CHECK, deployment)
+        elif leader.severity is Severity.OK:  # a local process; an expired Lease may remain after an uninstall
+            yield leader
+    else:
+        yield check_replicas(_CHECK, deployment, fix)
+        if isinstance(lease, Unread) and lease.is_forbidden:
+            leader = Finding(Severity.SKIPPED, _CHECK, leader.message, scheduler_inspector_hint(where))
+        yield leader
+        if not isinstance(installation.server, Unread):
+            yield from _check_image(deployment, installation.server)
+    pods = installation.unscheduled_pods
+    if isinstance(pods, Unread):
+        yield skipped(_CHECK, pods)
+    elif ignored := [pod["metadata"] for pod in pods if _is_ignored(pod, now)]:
+        which = some([f"{each['namespace']}/{each['name']}" for each in ignored])
+        what = f"{counted(len(ignored), 'Pod')} with schedulerName: {names.SCHEDULER_NAME}"
+        yield error(_CHECK, f"no scheduler has tried to place {what} for over a minute: {which}", fix)
+
+
+def _check_image(deployment: Object, server: Object) -> Iterator[Finding]:
+    """Kubernetes supports a kube-scheduler of the API server's minor version, or of the one before."""
+    containers = deployment["spec"]["template"]["spec"]["containers"]
+    image = next((each["image"] for each in containers if each["name"] == "kube-scheduler"), "")
+    own, wanted = _VERSION.match(image_version(image)), _VERSION.match(server.get("gitVersion", ""))
+    if own is None or wanted is None:
+        yield Finding(Severity.SKIPPED, _CHECK, f"cannot compare the image {image!r} with the API server's version")
+        return
+    behind = int(wanted[1]) - int(own[1])
+    fix = f"set the image tag to {wanted[0]}: `images` in your overlay, or helm upgrade (scheduler.kubeScheduler.tag)"
+    if behind < 0:
+        yield error(_CHECK, f"kube-scheduler {own[0]} is newer than the API server", fix)
+    elif behind > 1:
+        yield warning(_CHECK, f"kube-scheduler {own[0]} is {behind} minor versions older than the API server", fix)
+    else:
+        yield ok(_CHECK, f"kube-scheduler {own[0]} suits the API server")
+
+
+def _is_ignored(pod: Object, now: datetime) -> bool:
+    metadata, conditions = pod["metadata"], (pod.get("status") or {}).get("conditions") or ()
+    # The API server sets the reason SchedulingGated, and it stays after the last gate is removed.
+    was_tried = any(each["type"] == "PodScheduled" and each.get("reason") != "SchedulingGated" for each in conditions)
+    age = (now - (instant(metadata.get("creationTimestamp")) or now)).total_seconds()
+    return age > LONG_SECONDS and not (was_tried or pod["spec"].get("schedulingGates") or "deletionTimestamp" in metadata)

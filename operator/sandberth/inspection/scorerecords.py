@@ -1,0 +1,84 @@
+"""Asks the processes of `sandberth scores` for their record of a Pod. They keep it in memory only."""
+
+import asyncio
+import re
+from dataclasses import dataclass
+from datetime import datetime
+from http import HTTPStatus
+from typing import Any
+
+from pydantic import BaseModel, ValidationError
+
+from sandberth.cluster import services
+from sandberth.cluster.errors import ClusterError
+from sandberth.cluster.local import LocalCluster
+from sandberth.kube.client import Client
+from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.listing import list_objects
+from sandberth.kube.objects import moment, utc
+from sandberth.kube.operatorpod import selector_of, setting_of
+from sandberth.kube.paths import pod_path
+from sandberth.kube.sandbox import Decision
+
+_TIMEOUT_SECONDS = 5.0
+_STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
+
+
+class Record(BaseModel):
+    """The response to GET /decisions/POD_UID."""
+
+    decision: Decision
+    message: str
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """One replica's record, or the problem that prevented a response. With neither, it has no record."""
+
+    record: Record | None = None
+    problem: str = ""
+    started_at: datetime | None = None
+
+
+async def ask_replicas(client: Client, namespace: str, uid: str) -> list[Reply]:
+    """Ask all replicas through the Pod proxy, because the leader may have changed. Raises ApiError if forbidden."""
+    pods = await list_objects(client, pod_path(namespace), {"labelSelector": selector_of("scheduler")})
+    live = (pod for pod in pods if pod["status"].get("phase") not in {"Succeeded", "Failed"})
+    return await asyncio.gather(*(_ask(client, namespace, pod, uid) for pod in live))
+
+
+def ask_local_process(cluster: LocalCluster, uid: str) -> Reply:
+    """Ask the process of a local cluster."""
+    try:
+        status, text = services.get(cluster, services.SCORES, f"/decisions/{uid}")
+        if status != HTTPStatus.NOT_FOUND:
+            return _parsed(services.SCORES, text)
+        started = _STARTED.search(services.metrics(cluster, services.SCORES))
+    except ClusterError as error:
+        return Reply(problem=str(error))
+    return Reply(started_at=utc(float(started[1])) if started else None)
+
+
+async def _ask(client: Client, namespace: str, pod: dict[str, Any], uid: str) -> Reply:
+    name = pod["metadata"]["name"]
+    states = {each["name"]: each.get("state", {}) for each in pod["status"].get("containerStatuses") or ()}
+    running = states.get("scores", {}).get("running")
+    if running is None:
+        return Reply(problem=f"{name}: its container scores is not running")
+    port = setting_of(pod["spec"], "--metrics-port", "SANDBERTH_METRICS_PORT") or "8080"
+    path = f"{pod_path(namespace, f'{name}:{port}')}/proxy/decisions/{uid}"
+    try:
+        return _parsed(name, await client.send("GET", path, timeout_seconds=_TIMEOUT_SECONDS))
+    except (ApiError, Unreachable) as error:
+        if isinstance(error, ApiError) and error.status == HTTPStatus.FORBIDDEN:
+            raise
+        if isinstance(error, ApiError) and error.not_found:
+            return Reply(started_at=moment(running.get("startedAt")))
+        return Reply(problem=f"{name}: {error}; check its log, and that the API server can reach its port {port}")
+
+
+def _parsed(name: str, content: str | bytes) -> Reply:
+    try:
+        return Reply(Record.model_validate_json(content))
+    except ValidationError:
+        return Reply(problem=f"{name}: the response is not a decision; use the command of the installed version")

@@ -1,0 +1,120 @@
+"""`cluster up --scheduler`, and what explain, the dashboard, the metrics and the doctor show of it."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from playwright.sync_api import expect
+
+from sandberth.cluster import services
+from sandberth.cluster.kubectl import run_kubectl
+from sandberth.cluster.local import LocalCluster
+from tests.exposition import labels_by_metric
+from tests.integration.bed import wait_for
+from tests.integration.browser import chromium, visit
+
+pytestmark = pytest.mark.integration
+
+COMPONENTS = Path(__file__).parents[2] / "manifests/components"
+PODS = "/api/v1/namespaces/default/pods"
+
+
+def sandberth(cluster: LocalCluster, *arguments: str) -> str:
+    environment = {**os.environ, "KUBECONFIG": str(cluster.kubeconfig)}
+    argv = [sys.executable, "-m", "sandberth", *arguments]
+    done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def schedule(cluster: LocalCluster, name: str, **spec: Any) -> str:
+    spec |= {"schedulerName": "sandberth", "containers": [{"name": "main", "image": "pause"}]}
+    with cluster.api() as api:
+        api.post(PODS, {"metadata": {"name": name}, "spec": spec})
+        return str(wait_for(lambda: api.get(f"{PODS}/{name}")["spec"].get("nodeName")))
+
+
+def reason(cluster: LocalCluster, *what: str) -> str:
+    return str(json.loads(sandberth(cluster, "explain", *what, "-o", "json"))["reason"])
+
+
+@pytest.fixture(scope="module")
+def own() -> Iterator[LocalCluster]:
+    cluster = LocalCluster(f"test-{os.getpid()}-visible")
+    try:
+        sandberth(cluster, "cluster", "up", "--name", cluster.name, "--scheduler")
+        yield cluster
+        pids = [services.pid(cluster, name) for name in services.running(cluster)]
+    finally:
+        cluster.down()
+    assert [pid for pid in pids if Path(f"/proc/{pid}/exe").exists()] == []
+
+
+def test_the_operator_and_the_doctor_know_the_scheduler(own: LocalCluster) -> None:
+    arguments = Path(f"/proc/{services.pid(own, services.OPERATOR)}/cmdline").read_text()
+
+    assert "--scheduler-name\0sandberth" in arguments
+    assert re.search(r"scheduler .* leads", sandberth(own, "doctor"))
+
+
+def test_explain_shows_the_compared_nodes_or_why_there_are_none(own: LocalCluster) -> None:
+    node = schedule(own, "free")
+    schedule(own, "selecting", nodeSelector={"kubernetes.io/hostname": "node-1"})
+    schedule(own, "named", nodeName="node-1")
+
+    text = sandberth(own, "explain", "pod/free")
+
+    assert f"followed the recommendation: {node} " in text
+    assert len(re.findall(r"^  node-\d ", text, re.MULTILINE)) == 3
+    assert (reason(own, "po/selecting"), reason(own, "pod", "named")) == ("NotScored", "NodeNameSet")
+
+
+def test_the_page_counts_pods_and_not_sandboxes(own: LocalCluster) -> None:
+    node = schedule(own, "shown")
+    url = sandberth(own, "dashboard", "--scheduler", "--no-open").split()[-1]
+
+    with chromium() as browser, visit(browser, url) as visitor, own.api() as api:
+        visitor.is_live()
+
+        expect(visitor.page.locator("#entries li").first).to_contain_text(f"recommended {node}")
+        expect(visitor.page.locator("#sandboxes")).to_have_text(str(len(api.get(PODS)["items"])))
+        assert "sandbox" not in visitor.page.locator("body").inner_text().lower()
+
+
+def test_the_monitor_finds_scores_and_renames_what_the_operator_also_exports(own: LocalCluster) -> None:
+    monitor = yaml.safe_load((COMPONENTS / "monitoring/servicemonitor.yaml").read_text())["spec"]
+    *_, service = yaml.safe_load_all((COMPONENTS / "scheduler/deployment.yaml").read_text())
+    (endpoint,) = [each for each in monitor["endpoints"] if each["port"] == service["spec"]["ports"][0]["name"]]
+
+    scores, operator = (labels_by_metric(services.metrics(own, name)) for name in (services.SCORES, services.OPERATOR))
+
+    assert monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
+    renamed = {name for name in scores if re.fullmatch(endpoint["metricRelabelings"][0]["regex"], name)}
+    assert renamed == {name for name in scores.keys() & operator.keys() if name.startswith("sandberth_")}
+
+
+def test_the_deployment_meets_the_restricted_level_of_its_namespace(own: LocalCluster) -> None:
+    deployment = str(COMPONENTS / "scheduler/deployment.yaml")
+
+    assert "created" in run_kubectl(own, "create", "--dry-run=server", "--warnings-as-errors", "-f", deployment)
+
+
+def test_pods_are_scheduled_without_scores_and_up_starts_it_again(own: LocalCluster) -> None:
+    scheduler = services.pid(own, services.SCHEDULER)
+    services.stop(own, services.SCORES)
+    schedule(own, "unscored")
+    assert [each["name"] for each in own.status()["programs"] if not each["running"]] == [services.SCORES]
+    assert reason(own, "pods/unscored") == "Unreachable"
+
+    sandberth(own, "cluster", "up", "--name", own.name)
+    schedule(own, "scored")
+
+    assert services.pid(own, services.SCHEDULER) == scheduler
+    assert reason(own, "pod/scored") == "Followed"
