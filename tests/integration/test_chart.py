@@ -314,7 +314,7 @@ def test_the_kinds_stay_at_an_uninstall_unless_they_are_to_go(helm: Helm) -> Non
         objects = helm.render(values)
         return [each["kind"] for each in objects if each["metadata"].get("annotations", {}).get(KEEP) == "keep"]
 
-    assert kept({}) == ["CustomResourceDefinition"] * 2
+    assert kept({}) == ["CustomResourceDefinition"] * 3
     assert kept({"crds": {"keep": False}}) == []
 
 

@@ -1,4 +1,4 @@
-"""`sandberth dashboard`: the dashboard of the operator or the scheduler in your browser, through kubectl's port-forward."""
+"""`sandberth dashboard`: the operator's or the scheduler's dashboard in a browser, through kubectl's port-forward."""
 
 import json
 import os

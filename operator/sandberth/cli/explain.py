@@ -1,6 +1,7 @@
 """`sandberth explain`: the recorded placement decision of a Sandbox or a Pod, and a Sandbox's decision as of now."""
 
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -35,7 +36,9 @@ _SHOWN = 5
 
 def show_explanation(
     *,
-    what: Annotated[list[str], typer.Argument(metavar="SANDBOX", help="NAME, sandbox/NAME, sandbox NAME, or pod/NAME.")],
+    what: Annotated[
+        list[str], typer.Argument(metavar="SANDBOX", help="NAME, sandbox/NAME, sandbox NAME, or pod/NAME.")
+    ],
     output: OutputOption = Output.TABLE,
     kubeconfig: Kubeconfig = None,
     context: Context = None,
@@ -55,9 +58,12 @@ def show_explanation(
     Example: sandberth explain pod/job-x7k2p
     """
     if (pod := _pod_name(what)) is not None:
-        from sandberth.inspection.podexplanation import explain_pod  # noqa: PLC0415 - keeps --help quick
+        from sandberth.cluster import services  # noqa: PLC0415 - keeps --help quick
+        from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
+        from sandberth.inspection.podexplanation import explain_pod  # noqa: PLC0415
 
-        local, _ = cluster_of(None, kubeconfig)
+        cluster, _ = cluster_of(None, kubeconfig)
+        local = None if cluster is None else partial(services.get, LocalCluster(cluster), services.SCORES)
 
         async def about_pod(client: "Client") -> "PodExplanation":
             return await explain_pod(client, namespace or client.access.namespace, pod, operator_namespace, local)

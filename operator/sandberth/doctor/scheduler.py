@@ -66,4 +66,6 @@ def _is_ignored(pod: Object, now: datetime) -> bool:
     # The API server sets the reason SchedulingGated, and it stays after the last gate is removed.
     was_tried = any(each["type"] == "PodScheduled" and each.get("reason") != "SchedulingGated" for each in conditions)
     age = (now - (instant(metadata.get("creationTimestamp")) or now)).total_seconds()
-    return age > LONG_SECONDS and not (was_tried or pod["spec"].get("schedulingGates") or "deletionTimestamp" in metadata)
+    return age > LONG_SECONDS and not (
+        was_tried or pod["spec"].get("schedulingGates") or "deletionTimestamp" in metadata
+    )

@@ -6,9 +6,8 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
-from sandberth.inspection.scorerecords import Record, Reply, ask_local_process, ask_replicas
+from sandberth.inspection.scorerecords import LocalGet, Record, Reply, ask_local_process, ask_replicas
 from sandberth.kube import names
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
@@ -33,7 +32,7 @@ class PodExplanation:
 
 
 async def explain_pod(
-    client: Client, namespace: str, name: str, installed_in: str, local_cluster: str | None = None
+    client: Client, namespace: str, name: str, installed_in: str, local: LocalGet | None = None
 ) -> PodExplanation:
     """Return the explanation. Raises ApiError, Unreachable, or SandberthError if there is no such Pod."""
     try:
@@ -47,10 +46,10 @@ async def explain_pod(
         return PodExplanation(pod, *case)
     uid = pod["metadata"]["uid"]
     try:
-        if local_cluster is None:
+        if local is None:
             replies = await ask_replicas(client, installed_in, uid)
         else:
-            replies = [await asyncio.to_thread(ask_local_process, LocalCluster(local_cluster), uid)]
+            replies = [await asyncio.to_thread(ask_local_process, local, uid)]
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from http import HTTPStatus
@@ -9,9 +10,7 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from sandberth.cluster import services
-from sandberth.cluster.errors import ClusterError
-from sandberth.cluster.local import LocalCluster
+from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.listing import list_objects
@@ -19,6 +18,8 @@ from sandberth.kube.objects import moment, utc
 from sandberth.kube.operatorpod import selector_of, setting_of
 from sandberth.kube.paths import pod_path
 from sandberth.kube.sandbox import Decision
+
+LocalGet = Callable[[str], tuple[int, str]]  # path -> status and text, from the process of a local cluster
 
 _TIMEOUT_SECONDS = 5.0
 _STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
@@ -47,14 +48,14 @@ async def ask_replicas(client: Client, namespace: str, uid: str) -> list[Reply]:
     return await asyncio.gather(*(_ask(client, namespace, pod, uid) for pod in live))
 
 
-def ask_local_process(cluster: LocalCluster, uid: str) -> Reply:
+def ask_local_process(get: LocalGet, uid: str) -> Reply:
     """Ask the process of a local cluster."""
     try:
-        status, text = services.get(cluster, services.SCORES, f"/decisions/{uid}")
+        status, text = get(f"/decisions/{uid}")
         if status != HTTPStatus.NOT_FOUND:
-            return _parsed(services.SCORES, text)
-        started = _STARTED.search(services.metrics(cluster, services.SCORES))
-    except ClusterError as error:
+            return _parsed("scores", text)
+        started = _STARTED.search(get("/metrics")[1])
+    except SandberthError as error:
         return Reply(problem=str(error))
     return Reply(started_at=utc(float(started[1])) if started else None)
 
