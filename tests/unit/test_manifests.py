@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.cli import reporter
+from sandberth.cli import operator, reporter
 from sandberth.flags import Flags
 from sandberth.kube import launcher, names
 from sandberth.kube.sandbox import Sandbox
@@ -319,11 +319,13 @@ def test_the_daemonset_says_the_nodes_size_and_has_no_limits_that_would_stand_fo
     assert container["resources"].keys() == {"requests"}
 
 
-def test_every_variable_of_the_manifests_is_an_option_of_the_reporter() -> None:
-    text = "".join(path.read_text() for path in [*BASE.glob("*.yaml"), *BASE.parent.glob("components/*/*.yaml")])
+@pytest.mark.parametrize("program", [reporter, operator], ids=["reporter", "operator"])
+def test_every_variable_of_the_manifests_is_an_option_of_its_program(program: Any) -> None:
+    paths = [*BASE.glob("*.yaml"), *BASE.parent.glob("components/*/*.yaml")]
+    text = "".join(path.read_text() for path in paths if (path.parent.name == "scheduler") == (program is operator))
     variables = set(re.findall(r"SANDBERTH_[A-Z_]+", text))
 
-    known = set(re.findall(r'envvar="(SANDBERTH_[A-Z_]+)"', inspect.getsource(reporter)))
+    known = set(re.findall(r'envvar="(SANDBERTH_[A-Z_]+)"', inspect.getsource(program)))
 
     assert variables
     assert variables <= known
