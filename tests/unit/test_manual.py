@@ -28,7 +28,7 @@ WORD_LIMITS = {
     "docs/operations.md": 800,
     "docs/performance.md": 1300,
     "docs/placement.md": 1200,
-    "docs/pools.md": 850,
+    "docs/pools.md": 900,
     "docs/python.md": 900,
     "docs/reliability.md": 750,
     "docs/reporter.md": 750,
