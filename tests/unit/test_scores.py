@@ -106,6 +106,22 @@ def test_other_profiles_and_unknown_nodes_get_equal_scores_and_preferences_come_
     assert cluster.ask(a_pod(topologySpreadConstraints=[{"whenUnsatisfiable": "ScheduleAnyway"}]), "ax") == {"a": 1}
 
 
+@pytest.mark.parametrize(
+    ("weights", "chosen"),
+    [({"a": 1}, "aaaa"), ({"a": 1, "b": 2}, "bbbb"), ({"a": 1, "b": 1}, "aabb"), ({"t": 1}, "aabb")],
+)
+def test_load_decides_among_the_nodes_that_a_pod_prefers_most(cluster, weights, chosen):
+    terms = [
+        {"weight": weight, "preference": {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}}
+        for node, weight in weights.items()
+    ]
+    affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": terms}}
+
+    found = [node for uid in "1234" for node in cluster.ask(a_pod(uid, affinity=affinity), "abtx")]
+
+    assert sorted(found) == list(chosen)
+
+
 def test_a_damaged_request_is_answered_or_rejected(cluster):
     container = {"name": "main", "resources": {"requests": {"cpu": "1e3", "memory": "1Gi"}}}
     valid, rng = body(a_pod(containers=[container], tolerations=[{"key": "soft"}])), Random(1)
@@ -127,10 +143,11 @@ def test_a_damaged_request_is_answered_or_rejected(cluster):
         (b'{"Pod":' + b"[" * 100_000, 400, "must be JSON"),
         (json.dumps({"Pod": a_pod(), "Nodes": {}}).encode(), 400, "nodeCacheCapable"),
         (body(a_pod("")), 400, "needs a uid"),
+        (body(a_pod(affinity={"nodeAffinity": 1})), 400, "nodeAffinity"),
         (body(a_pod(), "a" * (MAX_NODES + 1)), 400, "NodeNames"),
         (None, 413, "4 MiB"),
     ],
-    ids=["valid", "cut", "deep", "whole-nodes", "no-uid", "many-nodes", "huge"],
+    ids=["valid", "cut", "deep", "whole-nodes", "no-uid", "affinity", "many-nodes", "huge"],
 )
 async def test_the_endpoint_names_what_is_wrong(cluster, content, status, words):
     async def huge():

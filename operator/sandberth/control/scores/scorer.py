@@ -8,11 +8,13 @@ import orjson
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.explanation import decision_record, placed_message
+from sandberth.control.scores.affinity import most_preferred
 from sandberth.control.scores.inprogress import InProgress
 from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
+from sandberth.core.fleet import Node
 from sandberth.core.placement import Decision, Parameters, choose_among
 from sandberth.core.resources import Resources
 from sandberth.core.sampling import Sampler
@@ -61,13 +63,14 @@ class Scorer:
         try:
             pod = _sized(request.pod)
             constraints = constraints_of({"tolerations": request.spec.get("tolerations")})
+            preferred = most_preferred(request.spec, request.node_names, self._state.fleet)
         except (SandberthError, ValueError) as error:
             raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
         state, parameters = self._state, self.parameters
         requirements = Requirements(pod.nominal, pod.requests, constraints=constraints)
         self.in_progress.remove(pod.uid)
         with state.metrics.placement_seconds.time():
-            decision = self._choose(request.node_names, requirements, parameters)
+            decision = self._choose(preferred, request.node_names, requirements, parameters)
         if decision.chosen is None:
             return "unknown-nodes", encode_scores(request.node_names)
         node = decision.chosen.node.facts
@@ -76,10 +79,19 @@ class Scorer:
         score = _TIE_BREAK_SCORE if preferences(request.spec) else MAX_SCORE
         return "scored", encode_scores(request.node_names, node.name, score)
 
-    def _choose(self, names: list[str], requirements: Requirements, parameters: Parameters) -> Decision:
-        """Try nodes with a PreferNoSchedule taint last: they stay empty, and kube-scheduler would overrule them."""
-        state, avoided = self._state, requirements.constraints.avoided_taints
-        for usable in (lambda node: not avoided(node.facts), lambda _: True):
+    def _choose(
+        self, preferred: list[str], offered: list[str], requirements: Requirements, parameters: Parameters
+    ) -> Decision:
+        """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
+
+        A node that it overrules stays empty, and would be recommended again and again.
+        """
+        state = self._state
+
+        def is_untainted(node: Node) -> bool:
+            return not requirements.constraints.avoided_taints(node.facts)
+
+        for names, usable in ((preferred, is_untainted), (offered, is_untainted), (offered, lambda _: True)):
             decision = choose_among(
                 state.fleet,
                 names,
