@@ -68,7 +68,7 @@ def test_every_option_reaches_the_run(asked: list[Parameters], tmp_path: Path) -
     options = (
         "--target pod --count 7 --rate 2.5 --arrivals poisson --concurrency 3 --lifetime exp:2 --namespace here "
         "--nodes-selector pool=x,zone=y --memory 1Gi --image i --repeat 2 --singles 4 --probes 5 "
-        "--ready-when condition:Up --process me=1 --deadline 1m --seed 3"
+        "--ready-when condition:Up --process me=1 --deadline 1m --seed 3 --no-requests"
     )
 
     code, _, errors = run(*options.split(), "--output-dir", str(tmp_path))
@@ -93,6 +93,7 @@ def test_every_option_reaches_the_run(asked: list[Parameters], tmp_path: Path) -
             deadline_seconds=60.0,
             seed=3,
             processes=("me=1",),
+            no_requests=True,
         )
     ]
 
@@ -127,6 +128,7 @@ def test_without_matplotlib_the_run_succeeds_and_says_how_to_get_the_picture(
     [
         "--burst --rate 5",
         "--count 0",
+        "--no-requests --compare sandbox,pod",
         "--cpu x",
         "--cpu 0",
         "--memory lots",

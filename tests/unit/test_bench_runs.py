@@ -5,8 +5,11 @@ from typing import Any, cast
 import pytest
 
 from sandberth.bench import runs
+from sandberth.bench.errors import BenchError
 from sandberth.bench.parameters import Parameters
+from sandberth.bench.recorder import Recorder
 from sandberth.bench.runs import Stage, try_out
+from sandberth.bench.sending import Sender
 from sandberth.bench.target import SANDBOXES, Target
 from sandberth.cluster.display import QuietDisplay
 from tests.unit.bench_builders import a_pod
@@ -16,11 +19,12 @@ class SlowCluster:
     """Has every object run a moment after its create; it plays both the client and the watches."""
 
     left = 0
+    node = "node-1"
     recorder: Any = None
 
     async def send(self, _method: str, _path: str, *, body: Any) -> bytes:
         name = body["metadata"]["name"]
-        pod = a_pod(name, uid=f"pod-{name}", owners=(name,), node="node-1", running=True)
+        pod = a_pod(name, uid=f"pod-{name}", owners=(name,), node=self.node, running=bool(self.node), millicores=0)
         asyncio.get_running_loop().call_later(0.01, lambda: self.recorder.pod_seen(pod))
         return json.dumps({"metadata": {"name": name, "uid": name}}).encode()
 
@@ -35,3 +39,28 @@ def test_trying_a_target_out_takes_as_much_patience_as_was_asked_for(monkeypatch
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None)
 
     assert asyncio.run(try_out(stage, target, 0)) == ""
+
+
+async def test_a_missing_scheduler_is_reported_long_before_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = cast("Any", SlowCluster())
+    stage = Stage(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
+    target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, scheduler="sandberth")
+    assert await try_out(stage, target, 0) == ""
+
+    monkeypatch.setattr(runs, "_SCHEDULER_SECONDS", 0.05)
+    cluster.node = ""
+
+    with pytest.raises(BenchError, match=r"no scheduler named sandberth placed a Pod within 0\.05 s; install it"):
+        await try_out(stage, target, 1)
+
+
+async def test_a_pod_without_requests_counts_with_the_size_that_was_drawn_for_it() -> None:
+    cluster = cast("Any", SlowCluster())
+    cluster.recorder = Recorder(lambda: 0.0, None, is_pod=False)
+    record = cluster.recorder.expect("a", 0.0)
+    target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, no_requests=True)
+
+    await Sender(cluster, target, "here", cluster.recorder).create(record, "250m")
+    await asyncio.sleep(0.02)
+
+    assert (record.node, record.millicores) == ("node-1", 250)

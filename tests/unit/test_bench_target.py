@@ -66,6 +66,15 @@ def test_sandbox_and_pod_have_the_same_size_and_nodes() -> None:
     assert "nodeName" not in body["spec"]
 
 
+def test_scored_pods_differ_from_plain_ones_only_in_their_scheduler() -> None:
+    targets = found(Parameters(targets=("scored-pod", "pod"), no_requests=True))
+
+    scored, plain = (each.body("here", "a", "2")["spec"] for each in targets)
+    assert scored.pop("schedulerName") == "sandberth"
+    assert scored == plain
+    assert plain["containers"][0]["resources"] == {}
+
+
 def test_a_file_keeps_all_but_its_name_and_namespace(tmp_path: Path) -> None:
     text = (
         BOX + "metadata: {generateName: x-, namespace: there, labels: {a: b}, annotations: {c: d}}\nspec: {size: 1}\n"

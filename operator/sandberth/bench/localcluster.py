@@ -29,6 +29,7 @@ class ClusterPlan:
     seed: int = 0
     keep: bool = False
     as_tenant: bool = False  # subject to flow control; administrators are exempt
+    scores: bool = False  # also run the scheduler `sandberth`
 
 
 @contextmanager
@@ -52,6 +53,9 @@ def raised(plan: ClusterPlan, display: Display) -> Iterator[LocalCluster]:
             services.wait_until_reported(cluster)
             if plan.flags:
                 services.set_flags(cluster, plan.flags)
+        if plan.scores:
+            with display.step("starting the scheduler sandberth"):
+                services.start_scheduler(cluster)
         yield cluster
         completed = True
     finally:

@@ -25,7 +25,7 @@ class Milestones:
     deleted: float | None = None  # the response to the delete
     gone: float | None = None  # the object and its Pods
     node: str = ""  # of the newest Pod
-    millicores: int = 0  # the nominal size if a Pod states one, else what it requests
+    millicores: int = 0  # the nominal size if a Pod states one, else what it requests; --cpu with --no-requests
     pods: int = 0  # how many it has had, one after another or at once
     doubled: bool = False  # whether two Pods existed at once
     warm: bool = False  # whether its newest Pod was running before the create was sent

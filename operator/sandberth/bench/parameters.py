@@ -7,6 +7,7 @@ from typing import Any
 
 SANDBOX_TARGET = "sandbox"
 POD_TARGET = "pod"
+SCORED_POD_TARGET = "scored-pod"
 WARM_TARGET = "warm"
 
 
@@ -42,6 +43,7 @@ class Parameters:
     pool: int = 0  # ready Pods before each run of a target with a pool
     pool_file: str = ""  # the pool of the targets that are files
     on_claim: tuple[str, ...] = ()  # the command of the Sandboxes; with one, their pool has `start: OnClaim`
+    no_requests: bool = False  # Pods state no size; the figures count `cpu` for each
 
     def as_json(self) -> dict[str, Any]:
         """Return the parameters for bench.json."""

@@ -156,7 +156,7 @@ class Recorder:
             record.warm = since is not None and record.submitted is not None and since <= record.submitted
             record.pods += 1
             record.doubled |= len(record.live_pods) > 1
-        record.millicores = pod.millicores
+        record.millicores = pod.millicores or record.millicores
         self._reach(record, "pod_created", now)
         if pod.node:
             record.node = pod.node

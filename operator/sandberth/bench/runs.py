@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from sandberth.bench.arrivals import due_seconds
+from sandberth.bench.errors import BenchError
 from sandberth.bench.meters import Meters
 from sandberth.bench.milestones import Milestones
 from sandberth.bench.namespaces import GONE_SECONDS
@@ -27,6 +28,7 @@ from sandberth.sim.distributions import parse_times
 
 _POLL_SECONDS = 0.1
 _SINGLE_SECONDS = 60.0  # timeout for a single object
+_SCHEDULER_SECONDS = 20.0  # longer than a change of its leader
 _TRIED = 10
 _LATE_WRITES_SECONDS = 1.0  # the last write of a claim follows its start
 _MAX_FAILURES = 3  # consecutive failures after which the remaining objects are skipped
@@ -150,6 +152,9 @@ async def try_out(stage: Stage, target: Target, number: int) -> str:
     try:
         async with Retiring(scene.sender, parse_times("0"), Random(0), asked.concurrency) as retiring:
             with stage.display.step(f"{target.name}: warming up"):
+                if target.scheduler:
+                    await _require_scheduler(scene, target, jobs[0], min(asked.deadline_seconds, _SCHEDULER_SECONDS))
+                    jobs = jobs[1:]
                 await _create(scene, jobs, asked.concurrency, asked.deadline_seconds)
                 left = await scene.gone(retiring)
     finally:
@@ -258,12 +263,23 @@ async def _create(scene: _Scene, jobs: list[tuple[Milestones, str]], concurrency
     creating = asyncio.create_task(scene.sender.create_all(jobs, scene.began, concurrency))
     try:
         last_due = max((record.due for record, _ in jobs), default=0.0)
-        await scene.until(lambda: scene.recorder.settled >= len(jobs), last_due + seconds)
+        await scene.until(lambda: scene.recorder.settled >= len(scene.recorder.records), last_due + seconds)
     finally:
         creating.cancel()
         (outcome,) = await asyncio.gather(creating, return_exceptions=True)
     if isinstance(outcome, BaseException) and not isinstance(outcome, asyncio.CancelledError):
         raise outcome
+
+
+async def _require_scheduler(scene: _Scene, target: Target, job: tuple[Milestones, str], seconds: float) -> None:
+    """Raise BenchError unless a first Pod gets a node. The API server accepts any `schedulerName`."""
+    record, cpu = job
+    await scene.sender.create(record, cpu)
+    if not record.error and not await scene.until(lambda: record.placed is not None, seconds):
+        raise BenchError(
+            f"{target.source}: no scheduler named {target.scheduler} placed a Pod within {seconds:g} s; install it "
+            "(docs/scheduler.md) or use --bed. If it runs, check that --cpu and --memory fit on a node"
+        )
 
 
 async def _probe(stage: Stage, target: Target, repeat: int, number: int, load: _Scene) -> list[Run]:

@@ -10,6 +10,7 @@ from sandberth.bench.milestones import Milestones
 from sandberth.bench.recorder import Recorder
 from sandberth.bench.target import Resource, Target
 from sandberth.core.errors import SandberthError
+from sandberth.core.quantity import cpu_millicores
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
 from sandberth.kube.retries import backoff_seconds, retry_after_seconds
@@ -40,6 +41,8 @@ class Sender:
         """Create one object, retrying transient errors, and record the result."""
         path = self._target.resource.path(self._namespace)
         body = self._target.body(self._namespace, record.name, cpu)
+        if self._target.no_requests:
+            record.millicores = cpu_millicores(cpu)
         for attempt in range(1, _TRIES + 1):
             self._recorder.submitted(record)
             self.sent["POST", self._target.resource.plural] += 1

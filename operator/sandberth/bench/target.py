@@ -1,4 +1,4 @@
-"""What is created: cold or warm Sandboxes, plain Pods through the default scheduler, or the objects of a file."""
+"""What is created: cold or warm Sandboxes, plain Pods through one of two schedulers, or the objects of a file."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -7,7 +7,7 @@ from typing import Any
 
 from sandberth.bench.decoding import LABEL, LABEL_VALUE
 from sandberth.bench.errors import BenchError, TemplateError
-from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, WARM_TARGET, Parameters
+from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Parameters
 from sandberth.bench.readiness import Readiness, parse_readiness
 from sandberth.kube import names
 from sandberth.kube.client import Client
@@ -46,6 +46,8 @@ class Target:
     make: Callable[[str], Body]
     readiness: Readiness | None
     pool: tuple["Target", ...] = ()  # the objects that make up its pool, each under its `name`
+    scheduler: str = ""  # the `schedulerName` of plain Pods, if they set one
+    no_requests: bool = False
 
     @property
     def is_pod(self) -> bool:
@@ -72,8 +74,10 @@ async def find_targets(client: Client, parameters: Parameters) -> list[Target]:
             await _require_pools(client)
             target = Target(name, "--target warm", SANDBOXES, _sandbox_maker(parameters), Readiness())
             target = with_sandbox_pool(target, on_claim=bool(parameters.on_claim))
-        elif name == POD_TARGET:
-            target = Target(name, "--target pod", PODS, _pod_maker(parameters), Readiness())
+        elif name in (POD_TARGET, SCORED_POD_TARGET):
+            scheduler = names.SCHEDULER_NAME if name == SCORED_POD_TARGET else ""
+            target = Target(name, f"--target {name}", PODS, _pod_maker(parameters, scheduler), Readiness())
+            target = replace(target, scheduler=scheduler, no_requests=parameters.no_requests)
         else:
             template = load_template(Path(name))
             resource = await _served(client, name, template)
@@ -119,7 +123,7 @@ async def _load_pool(client: Client, source: str) -> tuple[Target, ...]:
 
 def load_template(path: Path) -> Body:
     """Return the one object of a YAML or JSON file. Raises TemplateError, which names the field."""
-    documents = _documents(path, "a target is sandbox, warm, pod or a file")
+    documents = _documents(path, "a target is sandbox, warm, pod, scored-pod or a file")
     if len(documents) != 1:
         raise TemplateError(str(path), "", f"holds {len(documents)} objects; a target is one")
     return _checked(str(path), documents[0])
@@ -221,7 +225,7 @@ def _sandbox_maker(parameters: Parameters) -> Callable[[str], Body]:
     return make
 
 
-def _pod_maker(parameters: Parameters) -> Callable[[str], Body]:
+def _pod_maker(parameters: Parameters, scheduler: str) -> Callable[[str], Body]:
     """Return Pods as Sandberth makes them, without a node: same sizes, no token, one container."""
 
     def make(cpu: str) -> Body:
@@ -232,7 +236,7 @@ def _pod_maker(parameters: Parameters) -> Callable[[str], Body]:
         container = {
             "name": "main",
             "image": parameters.image,
-            "resources": resources,
+            "resources": {} if parameters.no_requests else resources,
             "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
         }
         spec: Body = {
@@ -243,6 +247,8 @@ def _pod_maker(parameters: Parameters) -> Callable[[str], Body]:
         }
         if parameters.node_labels:
             spec["nodeSelector"] = dict(parameters.node_labels)
+        if scheduler:
+            spec["schedulerName"] = scheduler
         return {"apiVersion": "v1", "kind": "Pod", "spec": spec}
 
     return make

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, WARM_TARGET, Arrivals, Parameters
+from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Arrivals, Parameters
 from sandberth.bench.readiness import parse_readiness
 from sandberth.cli.checking import checked_by
 from sandberth.cli.flags import checked
@@ -60,7 +60,8 @@ def run_bench(
         str,
         typer.Option(
             help="What to create: sandbox; warm, Sandboxes with a pool; pod, plain Pods through the default "
-            "scheduler; or a FILE with one object of any other controller, whose Pods are recognised by owner or name."
+            "scheduler; scored-pod, plain Pods with schedulerName: sandberth; or a FILE with one object of any other "
+            "controller, whose Pods are recognised by owner or name."
         ),
     ] = "sandbox",
     compare: Annotated[str, typer.Option(help="Several targets, A,B; their runs alternate.")] = "",
@@ -119,6 +120,10 @@ def run_bench(
     memory: Annotated[
         str, typer.Option(callback=checked_by(whole_bytes), help="Memory of a Sandbox or Pod.")
     ] = _DEFAULTS.memory,
+    no_requests: Annotated[
+        bool,
+        typer.Option("--no-requests", help="Plain Pods have no requests or limits. The figures count --cpu for each."),
+    ] = False,
     image: Annotated[str, typer.Option(help="Container image.")] = _DEFAULTS.image,
     repeat: Annotated[int, typer.Option(min=1, max=100, help="Runs of each target; medians are shown.")] = 1,
     singles: Annotated[
@@ -191,6 +196,8 @@ def run_bench(
 
     Example: sandberth bench --compare warm,sandbox --pool 300 --count 100 --concurrency 100 --singles 200
 
+    Example: sandberth bench --bed bench --compare scored-pod,pod --background 0-3 --bed-nodes 20 --count 600
+
     Example: sandberth bench --target my-sandbox.yaml --rate 5 --arrivals poisson --count 200 --lifetime exp:30
 
     Example: sandberth bench --bed bench --compare sandbox,pod --count 1000 --burst --singles 200
@@ -203,6 +210,8 @@ def run_bench(
     targets = tuple(dict.fromkeys(each for each in (compare or target).split(",") if each))
     if not targets:
         raise typer.BadParameter("names no target", param_hint="'--compare'" if compare else "'--target'")
+    if no_requests and not set(targets) <= {POD_TARGET, SCORED_POD_TARGET}:
+        raise typer.BadParameter("--no-requests works only with the targets pod and scored-pod")
     parameters = Parameters(
         targets=targets,
         count=count,
@@ -225,6 +234,7 @@ def run_bench(
         pool=pool or (max(count, singles) if WARM_TARGET in targets or pool_file else 0),
         pool_file=pool_file,
         on_claim=tuple(shlex.split(on_claim)),
+        no_requests=no_requests,
     )
     _check_pool_options(parameters)
     usage, flags, interval = _background(background), checked(flag or []), duration_seconds(report_interval)
@@ -234,7 +244,9 @@ def run_bench(
         from sandberth.cluster.display import display_for_stderr  # noqa: PLC0415
 
         make_folder(output_dir)
-        plan = ClusterPlan(bed, bed_nodes, bed_node_cpu, usage, interval, flags, seed, keep, as_tenant) if bed else None
+        plan, scores = None, SCORED_POD_TARGET in targets
+        if bed:
+            plan = ClusterPlan(bed, bed_nodes, bed_node_cpu, usage, interval, flags, seed, keep, as_tenant, scores)
         content, runs = measure(parameters, plan, kubeconfig, display_for_stderr(), output_dir, clean=clean)
     _print(content, runs, output, output_dir)
     if plan is not None and keep:
@@ -253,7 +265,7 @@ def _require_bed_option(bed: str, options: Mapping[str, object]) -> None:
 
 def _check_pool_options(asked: Parameters) -> None:
     is_warm = WARM_TARGET in asked.targets
-    if asked.pool_file and set(asked.targets) <= {SANDBOX_TARGET, WARM_TARGET, POD_TARGET}:
+    if asked.pool_file and set(asked.targets) <= {SANDBOX_TARGET, WARM_TARGET, POD_TARGET, SCORED_POD_TARGET}:
         raise typer.BadParameter("--pool-file requires a FILE as target")
     if asked.pool and not (is_warm or asked.pool_file):
         raise typer.BadParameter("--pool requires the target warm, or --pool-file")
