@@ -1,0 +1,351 @@
+"""`schedulerName: sandberth` with the real kube-scheduler, on one idle node and two busy ones.
+
+On a slow machine some requests exceed kube-scheduler's timeout. So no test needs one particular request to succeed.
+"""
+
+import json
+import os
+import signal
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from sandberth.cluster import services
+from sandberth.cluster.local import LocalCluster
+from sandberth.cluster.places import cache_directory
+from sandberth.kube import names
+from sandberth.kube.template import DEFAULT_SCHEDULER
+from tests.exposition import value_of
+from tests.integration.bed import Object, Objects, operator_program, wait_for
+from tests.integration.berths import Berths, a_sized_template, berths_in, condition
+from tests.integration.conftest import ROOT, Kubectl, existing
+from tests.integration.hand_reporter import HandReporter
+from tests.integration.test_scheduler_path import HOSTNAME, LABELS, REQUIRED, a_claim, a_volume, near, no_scheduler, on
+
+pytestmark = pytest.mark.integration
+
+OURS = names.SCHEDULER_NAME
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+SIZE = {"cpu": "100m", "memory": "64Mi"}
+SECONDS = 60
+both_schedulers = pytest.mark.parametrize("scheduler", [DEFAULT_SCHEDULER, OURS])
+
+
+class Pods:
+    """Plain Pods without requests, and what `sandberth scores` says about them."""
+
+    def __init__(self, cluster: LocalCluster, objects: Objects, berths: Berths) -> None:
+        self._cluster, self._objects, self._berths = cluster, objects, berths
+        self.idle, self.busy, self.busiest = berths.nodes
+
+    def create(self, name: str, scheduler: str = OURS, **spec: Any) -> None:
+        metadata = {"name": name, "namespace": self._berths.namespace, "labels": LABELS}
+        containers = [{"name": "main", "image": "busybox"}]
+        spec = {"schedulerName": scheduler, "nodeSelector": self._berths.selector, "containers": containers, **spec}
+        self._objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+
+    def place(self, count: int, scheduler: str = OURS, **spec: Any) -> Counter[str]:
+        """Create Pods, and return the number of all Pods on each node once they are bound."""
+        for number in range(count):
+            self.create(f"pod-{number}", scheduler, **spec)
+        return self.bound()
+
+    def all(self) -> list[Object]:
+        return self._objects.list("Pod", self._berths.namespace)
+
+    def bound(self) -> Counter[str]:
+        wait_for(lambda: all(pod["spec"].get("nodeName") for pod in self.all()), SECONDS, "all Pods are bound")
+        return self._berths.nodes_of()
+
+    def node_of(self, name: str) -> str | None:
+        return self._berths.pod(name)["spec"].get("nodeName")
+
+    def metric(self, name: str, **labels: str) -> float | None:
+        return value_of(services.metrics(self._cluster, services.SCORES), f"sandberth_{name}", **labels)
+
+    def scored(self) -> float:
+        return self.metric("scores_requests_total", outcome="scored") or 0
+
+    def wait_until_counted(self, counts: Counter[str]) -> None:
+        """Wait until each Pod counts exactly once, with 100m, on its node."""
+        wanted = {node: counts[node] / 10 for node in self._berths.nodes}
+
+        def counted() -> dict[str, float | None]:
+            return {node: self.metric("node_accounted_cpu_cores", node=node) for node in wanted}
+
+        wait_for(
+            lambda: counted() == wanted and self.metric("scores_in_progress") == 0,
+            SECONDS,
+            lambda: f"{counted()} is {wanted}, with none in progress",
+        )
+
+
+@pytest.fixture(scope="module")
+def berths(
+    cluster: LocalCluster, objects: Objects, no_operator: None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Berths]:
+    operator = operator_program(cluster, tmp_path_factory.mktemp("operator"), "--scheduler-name", OURS)
+    with ExitStack() as stack:
+        stack.callback(operator.kill)
+        stack.callback(services.stop, cluster, services.SCORES)
+        stack.callback(services.stop, cluster, services.SCHEDULER)
+        operator.start()
+        services.start_scheduler(cluster)
+        operator.wait_ready()
+        namespace = stack.enter_context(existing(f"scores-{os.getpid()}", objects))
+        berths = stack.enter_context(berths_in(cluster, objects, namespace, operator))
+        berths.add_nodes(3, cpu="32")
+        reporter, pods = HandReporter(berths, objects, operator), Pods(cluster, objects, berths)
+        for node, cpu in zip(berths.nodes, ("0", "10", "20"), strict=True):
+            reporter.write(node, 1, 1, "0", used={"cpu": cpu, "memory": "1Gi"}, intervalSeconds=3600)
+        wait_for(lambda: pods.metric("node_used_cpu_cores", node=pods.busiest), SECONDS, "the reports are known")
+        yield berths
+
+
+@pytest.fixture
+def pods(cluster: LocalCluster, objects: Objects, berths: Berths) -> Iterator[Pods]:
+    """After each test, nothing may stay counted."""
+    pods = Pods(cluster, objects, berths)
+    yield pods
+    berths.clear()
+    pods.wait_until_counted(Counter())
+
+
+@pytest.fixture
+def volumes(objects: Objects, berths: Berths, pods: Pods, namespace: str) -> Iterator[list[Object]]:
+    """A claim that waits for its first consumer. Only the two busy nodes have a volume for it."""
+    name = f"data-{namespace}"
+    storage = {
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": name},
+        "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    }
+    shared = [storage, *(a_volume(f"{name}-{node}", name, node) for node in (pods.busy, pods.busiest))]
+    for each in (*shared, a_claim(berths.namespace, name, name)):
+        objects.create(each)
+    yield [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]
+    for each in shared:
+        objects.delete(each["kind"], each["metadata"]["name"])
+
+
+def one_of(*nodes: str) -> Object:
+    return {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": list(nodes)}]}
+
+
+# --- load ---
+
+
+def test_the_pods_of_the_example_job_go_to_the_idle_node(pods: Pods, berths: Berths, kubectl: Kubectl) -> None:
+    job = yaml.safe_load((ROOT / "manifests/examples/scheduler/job.yaml").read_text())
+    job["spec"]["template"]["spec"]["nodeSelector"] = berths.selector
+
+    kubectl("create", "-n", berths.namespace, "-f", "-", input=json.dumps(job))
+    try:
+        wait_for(lambda: len(pods.all()) == 20, SECONDS, "the Job has its Pods")
+        assert pods.bound()[pods.idle] >= 14
+    finally:
+        kubectl("delete", "-n", berths.namespace, "job", job["metadata"]["name"])
+
+
+def test_load_decides_among_preferred_nodes(pods: Pods) -> None:
+    preference = {"weight": 1, "preference": one_of(pods.busy, pods.busiest)}
+
+    counts = pods.place(20, affinity={"nodeAffinity": {PREFERRED: [preference]}})
+
+    assert counts[pods.idle] == 0
+    assert counts[pods.busy] >= 15
+
+
+def test_the_pods_of_kubespawner_are_scored(cluster: LocalCluster, pods: Pods, berths: Berths) -> None:
+    folder = cache_directory() / "kubespawner"
+    if not (folder / "installed.txt").exists():
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("KubeSpawner is missing: run .ci/kubespawner")
+    settings = {"scheduler_name": OURS, "namespace": berths.namespace, "node_selector": berths.selector}
+    command = [folder / "bin/python", "-I", Path(__file__).with_name("spawn_notebooks.py"), json.dumps(settings)]
+    before = pods.scored()
+
+    subprocess.run(command, env={"KUBECONFIG": str(cluster.kubeconfig)}, check=True, timeout=180)
+
+    assert [pod["spec"]["schedulerName"] for pod in pods.all()] == [OURS] * 3
+    wait_for(lambda: pods.scored() > before, what="they were scored")
+    pods.wait_until_counted(pods.bound())
+
+
+# --- kube-scheduler's features win over load ---
+
+
+@both_schedulers
+def test_a_claim_is_bound_on_the_node_of_its_pod(
+    pods: Pods, berths: Berths, objects: Objects, volumes: list[Object], scheduler: str
+) -> None:
+    name = volumes[0]["persistentVolumeClaim"]["claimName"]
+
+    (node,) = pods.place(1, scheduler, volumes=volumes)
+
+    claim = objects.get("PersistentVolumeClaim", name, berths.namespace) or {}
+    assert claim["spec"]["volumeName"] == f"{name}-{node}"
+
+
+@both_schedulers
+@pytest.mark.parametrize("kind", ["nodeAffinity", "podAffinity"])
+@pytest.mark.parametrize("rule", [REQUIRED, PREFERRED], ids=["required", "preferred"])
+def test_affinity_leads_to_the_busiest_node(pods: Pods, scheduler: str, kind: str, rule: str) -> None:
+    node, neighbour = one_of(pods.busiest), {"labelSelector": {"matchLabels": LABELS}, "topologyKey": HOSTNAME}
+    terms = {
+        "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [node]}, PREFERRED: [{"weight": 1, "preference": node}]},
+        "podAffinity": {REQUIRED: [neighbour], PREFERRED: [{"weight": 1, "podAffinityTerm": neighbour}]},
+    }
+    pods.create("neighbour", nodeName=pods.busiest)
+
+    assert pods.place(3, scheduler, affinity={kind: {rule: terms[kind][rule]}}) == {pods.busiest: 4}
+
+
+@both_schedulers
+def test_anti_affinity_allows_one_pod_on_each_node(pods: Pods, berths: Berths, scheduler: str) -> None:
+    assert pods.place(3, scheduler, affinity=near("podAntiAffinity")) == Counter(berths.nodes)
+
+    pods.create("fourth", scheduler, affinity=near("podAntiAffinity"))
+
+    said = wait_for(lambda: condition(berths.pod("fourth")["status"], "PodScheduled"), SECONDS, "a decision")
+    assert "anti-affinity" in said["message"]
+
+
+@both_schedulers
+@pytest.mark.parametrize("rule", ["DoNotSchedule", "ScheduleAnyway"])
+def test_topology_spread_gives_equal_counts(pods: Pods, berths: Berths, scheduler: str, rule: str) -> None:
+    spread = {"maxSkew": 1, "topologyKey": HOSTNAME, "whenUnsatisfiable": rule, "labelSelector": {"matchLabels": LABELS}}
+
+    assert pods.place(9, scheduler, topologySpreadConstraints=[spread]) == dict.fromkeys(berths.nodes, 3)
+
+
+@both_schedulers
+def test_a_node_with_prefer_no_schedule_is_the_last_resort(
+    pods: Pods, berths: Berths, objects: Objects, scheduler: str
+) -> None:
+    def set_taints(taints: list[Object], name: str) -> None:
+        """Return when the scheduler knows the change: a Pod that needs the new label gets the node."""
+        labels = {"example.com/change": f"{name}-{scheduler}"}
+        objects.patch("Node", pods.idle, {"metadata": {"labels": labels}, "spec": {"taints": taints}})
+        pods.create(name, scheduler, nodeSelector=labels)
+        pods.bound()
+
+    try:
+        set_taints([{"key": "example.com/spare", "effect": "PreferNoSchedule"}], "tainted")
+        assert pods.place(6, scheduler)[pods.idle] == 1
+    finally:
+        set_taints([], "untainted")
+
+
+@both_schedulers
+def test_a_gated_pod_waits_until_its_gate_is_removed(
+    pods: Pods, berths: Berths, objects: Objects, scheduler: str
+) -> None:
+    pods.create("gated", scheduler, schedulingGates=[{"name": "example.com/quota"}])
+    pods.create("later", scheduler)
+    wait_for(lambda: pods.node_of("later"), SECONDS, "the later Pod is bound")
+    assert pods.node_of("gated") is None
+
+    objects.patch("Pod", "gated", {"spec": {"schedulingGates": None}}, berths.namespace)
+
+    assert pods.bound().total() == 2
+
+
+# --- failures, and the cluster's own scheduler ---
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
+def test_a_burst_is_scheduled_without_scores_and_counted_exactly_afterwards(
+    cluster: LocalCluster, pods: Pods, berths: Berths, number: signal.Signals
+) -> None:
+    pid = services.pid(cluster, services.SCORES)
+
+    def create(index: int) -> None:
+        if index == 10:
+            os.kill(pid, number)
+        pods.create(f"burst-{index}")
+
+    try:
+        with ThreadPoolExecutor(3) as threads:
+            list(threads.map(create, range(18)))
+        assert pods.bound().total() == 18
+        berths.delete("burst-17", "Pod")  # its whole life passes during the outage
+        wait_for(lambda: len(pods.all()) == 17, SECONDS, "the Pod is gone")
+    finally:
+        if number == signal.SIGSTOP:
+            os.kill(pid, signal.SIGCONT)
+        services.start_scheduler(cluster)
+
+    pods.wait_until_counted(pods.bound())
+    before = pods.scored()
+    pods.wait_until_counted(pods.place(5))
+    wait_for(lambda: pods.scored() > before, what="kube-scheduler asks again")
+
+
+def test_it_has_its_own_lease_and_leaves_other_pods_alone(cluster: LocalCluster, objects: Objects, pods: Pods) -> None:
+    with no_scheduler(cluster):
+        pods.create("theirs", DEFAULT_SCHEDULER)
+        pods.create("ours")
+        wait_for(lambda: pods.node_of("ours"), SECONDS, "our Pod is bound")
+        assert pods.node_of("theirs") is None
+
+    assert pods.bound().total() == 2
+    # The local cluster's own scheduler runs without an election, so every such Lease is ours.
+    (lease,) = (each for each in objects.list("Lease") if "scheduler" in each["metadata"]["name"])
+    assert (lease["metadata"]["namespace"], lease["metadata"]["name"]) == (names.NAMESPACE, "sandberth-scheduler")
+    assert lease["spec"]["holderIdentity"]
+
+
+# --- Sandboxes ---
+
+
+def route_of(berths: Berths, name: str) -> tuple[str, str | None]:
+    """Wait until a Sandbox runs; return its Pod's scheduler, and the node that the operator chose."""
+    status, pod = berths.running(name, seconds=SECONDS), berths.pod(name)
+    assert status["nodeName"] == pod["spec"]["nodeName"]
+    return pod["spec"]["schedulerName"], pod["metadata"]["annotations"].get(names.NODE_NAME_ANNOTATION) or None
+
+
+def test_a_sandbox_with_a_volume_goes_through_the_scheduler(pods: Pods, berths: Berths, volumes: list[Object]) -> None:
+    berths.apply("box", a_sized_template(SIZE, volumes=volumes))
+
+    assert route_of(berths, "box") == (OURS, None)
+    pods.wait_until_counted(pods.bound())
+
+
+def test_sandboxes_with_anti_affinity_go_through_the_scheduler(pods: Pods, berths: Berths) -> None:
+    spec = a_sized_template(SIZE, affinity=near("podAntiAffinity"))
+    spec["podTemplate"]["metadata"] = {"labels": LABELS}
+
+    for name in "abc":
+        berths.apply(name, spec)
+
+    assert [route_of(berths, name) for name in "abc"] == [(OURS, None)] * 3
+    berths.counted("sandboxes", dict.fromkeys(berths.nodes, 1))
+    pods.wait_until_counted(Counter(berths.nodes))
+
+
+def test_a_sandbox_with_a_preferred_node_is_pinned(pods: Pods, berths: Berths) -> None:
+    berths.apply("box", on(pods.busiest, a_sized_template(SIZE, affinity=near("podAntiAffinity"))))
+
+    assert route_of(berths, "box") == (DEFAULT_SCHEDULER, pods.busiest)
+
+
+def test_a_sandbox_is_pinned_while_a_nodecapacity_is_disabled(pods: Pods, berths: Berths) -> None:
+    berths.set_capacity(pods.idle, unschedulable=True)
+    try:
+        berths.counted("schedulable", {pods.idle: 0})
+        berths.apply("box", a_sized_template(SIZE, affinity=near("podAntiAffinity")))
+
+        assert route_of(berths, "box") == (DEFAULT_SCHEDULER, pods.busy)
+    finally:
+        berths.set_capacity(pods.idle, unschedulable=None)
+        berths.counted("schedulable", {pods.idle: 1})
