@@ -222,7 +222,12 @@ def test_anti_affinity_allows_one_pod_on_each_node(pods: Pods, berths: Berths, s
 @both_schedulers
 @pytest.mark.parametrize("rule", ["DoNotSchedule", "ScheduleAnyway"])
 def test_topology_spread_gives_equal_counts(pods: Pods, berths: Berths, scheduler: str, rule: str) -> None:
-    spread = {"maxSkew": 1, "topologyKey": HOSTNAME, "whenUnsatisfiable": rule, "labelSelector": {"matchLabels": LABELS}}
+    spread = {
+        "maxSkew": 1,
+        "topologyKey": HOSTNAME,
+        "whenUnsatisfiable": rule,
+        "labelSelector": {"matchLabels": LABELS},
+    }
 
     assert pods.place(9, scheduler, topologySpreadConstraints=[spread]) == dict.fromkeys(berths.nodes, 3)
 

@@ -112,7 +112,10 @@ def test_other_profiles_and_unknown_nodes_get_equal_scores_and_preferences_come_
 )
 def test_load_decides_among_the_nodes_that_a_pod_prefers_most(cluster, weights, chosen):
     terms = [
-        {"weight": weight, "preference": {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}}
+        {
+            "weight": weight,
+            "preference": {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]},
+        }
         for node, weight in weights.items()
     ]
     affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": terms}}
