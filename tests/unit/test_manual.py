@@ -34,6 +34,7 @@ WORD_LIMITS = {
     "docs/reporter.md": 750,
     "docs/runbook.md": 1200,
     "docs/sandboxes.md": 950,
+    "docs/scheduler.md": 850,
     "docs/security.md": 900,
     "docs/testing.md": 1000,
     "docs/tutorial.md": 1350,
