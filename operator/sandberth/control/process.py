@@ -61,12 +61,17 @@ def set_up_logging(*, json_logs: bool) -> None:
         logging.getLogger(noisy).setLevel(logging.WARNING)
 
 
+def tune_garbage_collector() -> None:
+    """Collect less often. Call it after the imports."""
+    gc.freeze()  # imported objects are never garbage
+    gc.set_threshold(*_GC_THRESHOLDS)
+
+
 def run_process(settings: Settings, *, json_logs: bool = False) -> None:
     """Run an operator until SIGTERM or SIGINT; exit code 1 if a part of it failed."""
     sys.setrecursionlimit(_RECURSION_LIMIT)
     set_up_logging(json_logs=json_logs)
-    gc.freeze()  # imported objects are never garbage
-    gc.set_threshold(*_GC_THRESHOLDS)
+    tune_garbage_collector()
     sys.exit(uvloop.run(_run(settings)))
 
 

@@ -1,7 +1,6 @@
 """Runs `sandberth scores`: four watches, the extender's endpoint, probes and metrics, and the dashboard."""
 
 import asyncio
-import gc
 import logging
 from contextlib import AsyncExitStack
 from typing import Any
@@ -16,7 +15,7 @@ from sandberth.control.cache.flags import FlagSource
 from sandberth.control.dashboard.snapshot import Queues
 from sandberth.control.dashboard.view import Page
 from sandberth.control.nodes.metrics import exposition
-from sandberth.control.process import set_up_logging, stop_on_signals
+from sandberth.control.process import set_up_logging, stop_on_signals, tune_garbage_collector
 from sandberth.control.scores.scorer import Scorer
 from sandberth.control.scores.server import ExtenderServer
 from sandberth.control.settings import ScoreSettings, Settings
@@ -47,7 +46,7 @@ class Extender:
         EventHandlers(state).connect()
         self._scoring = scoring
         self._scorer = Scorer(state, scoring)
-        flags, configmaps = FlagSource(state, lambda: None), Store[dict[str, Any]](mapping_key)
+        flags, configmaps = FlagSource(state, self._scorer.flags_changed), Store[dict[str, Any]](mapping_key)
         configmaps.subscribe(lambda _, new: flags.observe(new))
         by_name = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
         self._informers: list[Informer[Any]] = [
@@ -68,7 +67,7 @@ class Extender:
         """Serve until `stopped` is set. Raises SandberthError if a port is in use or a watch cannot go on."""
         settings, work = self._state.settings, [self._sweep, *(informer.run for informer in self._informers)]
         probes = Server(alive=self._liveness_problem, ready=self._readiness_problem, exposition=self._exposition)
-        probes.documents = lambda path: self._scorer.decisions.get(path.partition("/decisions/")[2])
+        probes.documents = lambda path: self._scorer.history.document(path.partition("/decisions/")[2])
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._server.stop)
             stack.push_async_callback(probes.stop)
@@ -93,6 +92,7 @@ class Extender:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             self._scorer.in_progress.sweep()
+            self._scorer.history.publish(self._state.decisions)
 
     def _readiness_problem(self) -> str | None:
         blind = (each for each in self._informers if not each.is_synced or each.seconds_blind() > BLIND_SECONDS)
@@ -118,5 +118,5 @@ def run_scores(settings: Settings, scoring: ScoreSettings, *, json_logs: bool = 
             await Extender(settings, scoring, client).run(stopped)
 
     set_up_logging(json_logs=json_logs)
-    gc.freeze()  # a full collection would delay a response
+    tune_garbage_collector()
     uvloop.run(run())

@@ -1,17 +1,18 @@
 """Recommends one of the nodes that kube-scheduler offers for a Pod, with Best-of-K."""
 
-from collections import OrderedDict
 from dataclasses import replace
+from functools import lru_cache
 
 import msgspec
 import orjson
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scores.affinity import most_preferred
+from sandberth.control.scores.history import History, Scored
 from sandberth.control.scores.inprogress import InProgress
 from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
+from sandberth.core.constraints import Constraints
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
@@ -20,30 +21,28 @@ from sandberth.core.resources import Resources
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
 from sandberth.kube.constraints import constraints_of
-from sandberth.kube.objects import utc
 from sandberth.kube.podmodel import Pod
 from sandberth.kube.pods import PodFacts, nominal_of, pod_facts
 from sandberth.kube.template import DEFAULT_SCHEDULER, preferences
 
 SMALLEST = Resources(100, 200 * 2**20)  # what kube-scheduler's own scores assume without requests
 _TIE_BREAK_SCORE = 1  # the full score could outweigh a soft topology spread or a light preference
-_DECISIONS_KEPT = 10_000
 _decode_pod = msgspec.json.Decoder(Pod).decode
 
 
 class Scorer:
-    """Answers requests. `decisions` holds the latest ones as JSON, by Pod UID."""
+    """Answers requests."""
 
     def __init__(self, state: State, settings: ScoreSettings) -> None:
         self._state = state
         self._settings = settings
         self.in_progress = InProgress(state)
-        self.decisions: OrderedDict[str, bytes] = OrderedDict()
+        self.history = History()
+        self.flags_changed()
 
-    @property
-    def parameters(self) -> Parameters:
-        """K and R come from the flags. Pods are counted by UID, because reports know only their requests."""
-        return replace(
+    def flags_changed(self) -> None:
+        """Take K and R from the flags. Pods are counted by UID, because reports know only their requests."""
+        self.parameters = replace(
             self._state.flags.parameters,
             view=View.RECONCILED,
             alpha_percent=self._settings.usage_weight_percent,
@@ -62,9 +61,9 @@ class Scorer:
             return "other-scheduler", encode_scores(request.node_names)
         try:
             pod = _sized(request.pod)
-            constraints = constraints_of({"tolerations": request.spec.get("tolerations")})
+            constraints = _tolerating(orjson.dumps(request.spec.get("tolerations")))
             preferred = most_preferred(request.spec, request.node_names, self._state.fleet)
-        except (SandberthError, ValueError) as error:
+        except (SandberthError, ValueError, TypeError) as error:
             raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
         state, parameters = self._state, self.parameters
         requirements = Requirements(pod.nominal, pod.requests, constraints=constraints)
@@ -75,7 +74,7 @@ class Scorer:
             return "unknown-nodes", encode_scores(request.node_names)
         node = decision.chosen.node.facts
         self.in_progress.add(pod, node.uid)
-        self._record(pod, decision, placed_message(decision, parameters, requirements, ()), parameters)
+        self.history.add(pod.uid, Scored(pod.namespace, pod.name, decision, requirements, parameters, state.wall_s()))
         score = _TIE_BREAK_SCORE if preferences(request.spec) else MAX_SCORE
         return "scored", encode_scores(request.node_names, node.name, score)
 
@@ -105,15 +104,14 @@ class Scorer:
                 break
         return decision
 
-    def _record(self, pod: PodFacts, decision: Decision, message: str, parameters: Parameters) -> None:
-        record = decision_record(decision, 1, parameters, utc(self._state.wall_s()))
-        self._state.decisions.add(pod.namespace, pod.name, record, message)
-        self.decisions[pod.uid] = orjson.dumps({"decision": record.to_api(), "message": message})
-        if len(self.decisions) > _DECISIONS_KEPT:
-            self.decisions.popitem(last=False)
-
     def _is_ours(self, pod: Pod) -> bool:
         return (pod.spec.scheduler_name or DEFAULT_SCHEDULER) in self._settings.scheduler_names
+
+
+@lru_cache(maxsize=16)
+def _tolerating(tolerations: bytes) -> Constraints:
+    """Most Pods have the same tolerations."""
+    return constraints_of({"tolerations": orjson.loads(tolerations)})
 
 
 def _sized(pod: Pod) -> PodFacts:

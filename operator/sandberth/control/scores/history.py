@@ -1,0 +1,62 @@
+"""The latest decisions, for `sandberth explain` and the dashboard.
+
+They are formatted only when needed, because kube-scheduler waits for each response.
+"""
+
+from collections import OrderedDict, deque
+from typing import NamedTuple
+
+import orjson
+
+from sandberth.control.scheduling.explanation import decision_record, placed_message
+from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import Decision, Parameters
+from sandberth.kube.objects import utc
+from sandberth.kube.sandbox import Decision as DecisionStatus
+
+_KEPT = 10_000
+
+
+class Scored(NamedTuple):
+    """One decision for a Pod, with its inputs."""
+
+    namespace: str
+    name: str
+    decision: Decision
+    requirements: Requirements
+    parameters: Parameters
+    wall_s: float
+
+    def described(self) -> tuple[DecisionStatus, str]:
+        """Return the numbers and the message."""
+        record = decision_record(self.decision, 1, self.parameters, utc(self.wall_s))
+        return record, placed_message(self.decision, self.parameters, self.requirements, ())
+
+
+class History:
+    """Decisions by Pod UID."""
+
+    def __init__(self) -> None:
+        self._by_uid: OrderedDict[str, Scored] = OrderedDict()
+        self._unpublished: deque[Scored] = deque(maxlen=LENGTH)
+
+    def add(self, uid: str, scored: Scored) -> None:
+        """Add a decision, dropping the oldest if there are too many."""
+        self._by_uid[uid] = scored
+        self._unpublished.append(scored)
+        if len(self._by_uid) > _KEPT:
+            self._by_uid.popitem(last=False)
+
+    def document(self, uid: str) -> bytes | None:
+        """Return the last decision for a Pod as JSON."""
+        if uid not in self._by_uid:
+            return None
+        record, message = self._by_uid[uid].described()
+        return orjson.dumps({"decision": record.to_api(), "message": message})
+
+    def publish(self, log: DecisionLog) -> None:
+        """Move the new decisions to the dashboard's log."""
+        while self._unpublished:
+            scored = self._unpublished.popleft()
+            log.add(scored.namespace, scored.name, *scored.described())
