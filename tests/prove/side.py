@@ -15,6 +15,7 @@ from unittest.mock import patch
 from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.scheduling import bindings
@@ -98,6 +99,7 @@ class Side:
             streams=SimpleNamespace(pods=self.pods),
             ledger=self.ledger,
             pods_of=self.pods_of,
+            warm=WarmPods(self.ledger),
             without_requeue=lambda _: nullcontext(),
             now_s=lambda: self.now_s,
         )
