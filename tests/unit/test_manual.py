@@ -18,6 +18,7 @@ WORD_LIMITS = {
     "charts/sandberth/README.md": 100,
     "docs/README.md": 200,
     "docs/architecture.md": 1200,
+    "docs/benchmarks.md": 400,
     "docs/cli.md": 650,
     "docs/comparison.md": 650,
     "docs/conditions.md": 600,
