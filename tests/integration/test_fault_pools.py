@@ -68,9 +68,19 @@ def test_a_pod_that_a_deleted_sandbox_named_is_not_offered_again(boxes, faulty):
     wait_for(lambda: boxes.pod(name) is None)
 
 
+def test_a_sandbox_that_expires_before_the_hand_over_has_failed(boxes, faulty):
+    Pool(boxes.objects, boxes.namespace).full()
+    interrupted_claim(boxes, faulty)
+
+    boxes.patch(spec={"lifetime": {"shutdownTime": "2020-01-01T00:00:00Z"}})
+
+    assert "startedAt" not in boxes.has_phase("Failed")
+
+
 def test_a_rejected_claim_starts_cold_even_without_recovery(boxes, faulty):
     Pool(boxes.objects, boxes.namespace, ready=2).full()
     faulty.proxy.rules = [Rule(Fault.STATUS, **PATCH, status=403, message="a webhook says no")]
+    faulty.proxy.rules.append(Rule(Fault.STATUS, **STATUS, containing=b"PodLost", count=2))
 
     boxes.apply(recovery="Never")
 

@@ -125,7 +125,9 @@ def test_a_pool_that_fills_its_node_is_replaced_and_leaves_a_cordoned_node(berth
     pool = Pool(objects, home, on(berths), ready=2).full()
     old = set(pool.pods())
 
-    pool.patch(template={"spec": {"image": "alpine"}})
+    pool.patch(template={"spec": {"placement": {"architecture": "mistyped"}}})
+    assert set(pool.shows(reason="NoEligibleNode", ready=2).pods()) == old
+    pool.patch(template={"spec": {"image": "alpine", "placement": {"architecture": None}}})
     assert not old & set(pool.full().pods())
     berths.set_node(node, unschedulable=True)
 

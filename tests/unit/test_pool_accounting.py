@@ -134,3 +134,11 @@ def test_a_claim_raises_the_projected_usage_and_a_refill_does_not():
     for warm, used in ((True, 0), (False, 1_000)):
         fleet.ledger.set_warm("a.0", warm=warm)
         assert fleet.by_name("a").account.figures.projected_cpu(NOW_S, 1.0) == used
+
+
+def test_warm_pods_that_never_start_do_not_use_up_the_cap_on_starting_sandboxes():
+    fleet = fleet_with(a=1)
+    fleet.ledger.pod_observed(a_pod("a.0", pod_uid="a-0", node_name="a", starting=True))
+
+    assert choose(fleet, some_requirements(), parameters=Parameters(starting_cap=1), rng=Random(1), now_s=NOW_S).chosen
+    fleet.ledger.verify()

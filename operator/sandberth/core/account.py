@@ -76,7 +76,7 @@ class Account:
     accounted_at_report_cpu: int = 0  # the reconciled CPU at the time of the last report
     retired_histories: set[str] = field(default_factory=set)
     sandboxes: int = 0
-    warm: int = 0  # unclaimed Pods of pools; they are not in `sandboxes`
+    warm: int = 0  # unclaimed Pods of pools; they are not in `sandboxes` or `starting`
     warm_cpu: int = 0
     warm_at_report_cpu: int = 0
     starting: int = 0
@@ -245,7 +245,7 @@ class Account:
 
     def set_starting(self, allocation: Allocation, *, starting: bool) -> None:
         """Set whether the allocation counts towards the cap on starting sandboxes."""
-        if allocation.attempt_id is not None and allocation.starting != starting:
+        if allocation.attempt_id is not None and not allocation.warm and allocation.starting != starting:
             self.starting += 1 if starting else -1
         allocation.starting = starting
 
@@ -344,7 +344,7 @@ class Account:
                 self.warm_cpu += sign * allocation.nominal.cpu_millicores
             else:
                 self.sandboxes += sign
-            self.starting += sign if allocation.starting else 0
+                self.starting += sign if allocation.starting else 0
             if not allocation.answered:
                 self._count_in_progress(allocation, sign)
 

@@ -40,6 +40,7 @@ _RECHECK_SECONDS = 5.0  # for maxAge, start deadlines and RuntimeClasses
 _DELETES_AT_ONCE = 16
 _FAILURES_FORGOTTEN_SECONDS = 120.0
 _AVOID_NODE_SECONDS = 30.0
+_FEW_NODES = 3  # if more reject its Pods, the pool backs off
 _NO_ROOM = (PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.QUOTA_EXCEEDED)
 
 
@@ -208,7 +209,8 @@ class PoolController:
         memory.pod_failure, memory.pod_failed_s = f"Pod {failed[0].name}: {why}", now_s
         rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound)]
         memory.avoided |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
-        if len(rejected) < len(failed) and memory.retry_at_s <= now_s:
+        blames_template = len(rejected) < len(failed) or len(memory.avoided) > _FEW_NODES
+        if blames_template and memory.retry_at_s <= now_s:
             if memory.pod_failures:
                 memory.retry_at_s = now_s + pause_seconds(memory.pod_failures, self._state.rng)
             memory.pod_failures += 1
@@ -251,9 +253,11 @@ def _for_room(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
     is_stuck = memory.problem is not None and memory.problem.reason in _NO_ROOM
     if not is_stuck or inventory.starting or inventory.terminating or inventory.useless:
         return []
-    if not inventory.outdated or memory.deleted_for_room >= max(2 * inventory.surge, inventory.wanted // 2):
+    taken = [pod for pod in inventory.outdated if pod.uid in inventory.in_the_way][: inventory.surge]
+    if not taken or memory.deleted_for_room >= max(2 * inventory.surge, inventory.wanted // 2):
         return []
-    taken, inventory.outdated = inventory.outdated[: inventory.surge], inventory.outdated[inventory.surge :]
+    uids = {pod.uid for pod in taken}
+    inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]
     memory.deleted_for_room += len(taken)
     memory.problem = None
     return taken

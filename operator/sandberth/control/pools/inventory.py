@@ -26,6 +26,7 @@ class Inventory:
     failed: list[PodFacts] = field(default_factory=list)  # ended, or not ready in time
     useless: list[PodFacts] = field(default_factory=list)  # through no fault of the template
     terminating: int = 0
+    in_the_way: set[str] = field(default_factory=set)  # UIDs of outdated Pods on nodes that suit the template
 
     @property
     def surge(self) -> int:
@@ -56,6 +57,11 @@ def take_inventory(
     warm, now_s, max_age = state.warm, state.now_s(), pool.spec.max_age_seconds
     pods = [pod for pod in warm.by_pool.get(pool.uid, {}).values() if pod.namespace == pool.metadata.namespace]
     pods.sort(key=slot_of)
+    memory.ready_s = {
+        pod.uid: memory.ready_s.get(pod.uid) or (now_s if pod.uid in memory.born_s else _born_s(state, pod))
+        for pod in pods
+        if is_ready(pod)
+    }
     memory.born_s = {pod.uid: memory.born_s.get(pod.uid) or _born_s(state, pod) for pod in pods}
     memory.last_slot = max(memory.last_slot, pool.status.last_slot, *map(slot_of, pods[-1:]))
     inventory = Inventory(pool.spec.ready)
@@ -68,13 +74,15 @@ def take_inventory(
         elif pod.uid in warm.discarded or not _has_usable_node(state, pod, requirements if is_current else None):
             inventory.useless.append(pod)
         elif is_ready(pod):
-            (inventory.ready if is_current and age < max_age else inventory.outdated).append(pod)
+            is_fresh = is_current and now_s - memory.ready_s[pod.uid] < max_age
+            (inventory.ready if is_fresh else inventory.outdated).append(pod)
         elif not is_current:
             inventory.useless.append(pod)
         elif pod.terminal or pod.ended or age > _deadline_seconds(state, pool, pod):
             inventory.failed.append(pod)
         else:
             inventory.starting.append(pod)
+    inventory.in_the_way = {pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)}
     return inventory
 
 

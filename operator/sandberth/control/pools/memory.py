@@ -22,6 +22,7 @@ class PoolMemory:
     last_slot: int = 0
     creates: list[Attempts] = field(default_factory=list)  # with an unknown outcome
     born_s: dict[str, float] = field(default_factory=dict)  # Pod UID -> its creation by the monotonic clock
+    ready_s: dict[str, float] = field(default_factory=dict)  # Pod UID -> since when it is ready; maxAge counts from it
     deleted: dict[str, int] = field(default_factory=dict)  # Pod UID -> the version that a delete was sent for
     avoided: dict[str, float] = field(default_factory=dict)  # UID of a node that did not run a Pod -> until when
     problem: Problem | None = None  # of the last create

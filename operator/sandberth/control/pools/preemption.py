@@ -33,6 +33,7 @@ _BIND_SECONDS = 20.0  # kube-scheduler retries within 10 s; a Pod that takes lon
 _IGNORE_SECONDS = 300.0
 _QUOTA_LAG_SECONDS = 0.5  # until a quota's usage reflects a delete
 _QUOTA_KEPT_SECONDS = 5.0
+_QUOTA_TRIES = 3  # for one Sandbox; a quota with scopes may not count warm Pods at all
 
 
 class WaitingSandboxes(Protocol):
@@ -41,8 +42,8 @@ class WaitingSandboxes(Protocol):
     def without_node(self) -> list[Demand]:
         """Return what the Sandboxes need that found no node, in order of arrival."""
 
-    def over_quota(self, namespace: str, since_s: float) -> Iterator[str]:
-        """Yield the API server's message for each waiting Sandbox that a quota has rejected since then."""
+    def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
+        """Yield the UID and the API server's message for each waiting Sandbox that a quota has rejected since then."""
 
     def capacity_freed(self) -> None:
         """Try the Sandboxes without a node again."""
@@ -65,6 +66,7 @@ class Preemption:
         self._sandboxes = sandboxes
         self._unschedulable: dict[str, _Unschedulable] = {}  # by Pod UID
         self._quota_freed_s: dict[str, float] = {}  # by namespace
+        self._quota_tries: dict[str, tuple[int, float]] = {}  # Sandbox UID -> rounds with victims, and their expiry
         self._victims: set[str] = set()  # UIDs, of the last round
         self._deleted: set[str] = set()  # UIDs of victims that the cache still shows
         state.streams.pods.subscribe(self._pod_changed)
@@ -150,13 +152,17 @@ class Preemption:
     def _for_quota(self) -> Iterator[str]:
         warm, now_s = self._state.warm, self._state.now_s()
         self._quota_freed_s = {name: at_s for name, at_s in self._quota_freed_s.items() if self.needs_quota(name)}
+        tries = self._quota_tries = {uid: each for uid, each in self._quota_tries.items() if each[1] > now_s}
+        given_up = {uid for uid, (count, _) in tries.items() if count >= _QUOTA_TRIES}
         for namespace, pools in warm.pools.items():
             since_s = self._quota_freed_s.get(namespace, now_s - _QUOTA_KEPT_SECONDS) + _QUOTA_LAG_SECONDS
-            messages = list(islice(self._sandboxes.over_quota(namespace, since_s), _MOST_DEMANDS))
+            rejections = (each for each in self._sandboxes.over_quota(namespace, since_s) if each[0] not in given_up)
+            messages = dict(islice(rejections, _MOST_DEMANDS))
             if not messages:
                 continue
             pods = [pod for cached in pools.values() for pod in warm.by_pool.get(cached.pool.uid, {}).values()]
             pods = [pod for pod in pods if not pod.terminal and not warm.is_held(pod.uid)]
-            for pod in quota_victims(messages, sorted(pods, key=is_ready)):
+            if victims := quota_victims(messages.values(), sorted(pods, key=is_ready)):
                 self._quota_freed_s[namespace] = now_s
-                yield pod.uid
+                tries |= {uid: (tries.get(uid, (0, 0.0))[0] + 1, now_s + _IGNORE_SECONDS) for uid in messages}
+                yield from (pod.uid for pod in victims)

@@ -17,9 +17,10 @@ class QuotaQueues:
     def __len__(self) -> int:
         return sum(map(len, self._queues.values()))
 
-    def messages(self, namespace: str, since_s: float) -> Iterator[str]:
-        """Yield the messages of the rejections since then, newest first."""
-        return (message for message, at_s in reversed(self._queues.get(namespace, {}).values()) if at_s >= since_s)
+    def messages(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
+        """Yield UID and message of the rejections since then, newest first."""
+        queue = self._queues.get(namespace, {})
+        return ((uid, message) for uid, (message, at_s) in reversed(queue.items()) if at_s >= since_s)
 
     def rejected(self, namespace: str, uid: str, message: str, now_s: float) -> None:
         """Move a Sandbox to the back, because smaller ones may still fit."""

@@ -30,6 +30,7 @@ from sandberth.kube.warmpod import claim_patch, resync_patch
 
 LOG = logging.getLogger(__name__)
 _RESYNC_AFTER_SECONDS = 0.3
+_HAND_OVER_SECONDS = 30.0  # the status says Running meanwhile
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +115,9 @@ class Claims:
         if not work.seen.claimed_pod:
             return False
         work.memory.claim = work.memory.requirements = None
+        if work.memory.delete_sent == work.seen.claimed_pod and work.memory.claim_rejection:
+            await self._give_up(work, work.memory.claim_rejection)  # the last status write failed
+            return True
         pod = self._state.streams.pods.get(work.seen.claimed_pod) or await self._reader.claimed_pod(work)
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
             return False  # the program may have run, so `recovery` decides
@@ -128,14 +132,17 @@ class Claims:
         return True
 
     async def _hand_over(self, work: Work, pod: PodFacts) -> None:
-        state = self._state
+        state, memory, shutdown = self._state, work.memory, work.sandbox.spec.lifetime.shutdown_time
+        if shutdown is not None and shutdown.timestamp() <= state.wall_s():
+            await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
+            return
+        if memory.hand_over is None or memory.hand_over[0] != pod.uid:
+            memory.hand_over = pod.uid, work.now_s
         try:
             claimed = convert_pod(await state.api.patch_pod(pod, claim_patch(work.sandbox, work.stored_attempt, pod)))
         except (ApiError, ProgramError) as error:
-            # Once this version of the Pod is deleted, no patch of another leader can succeed either.
-            if _is_final(error) and await state.api.delete_warm_pod(pod):
-                work.memory.claim_rejection = f"the claim of Pod {pod.name} was rejected: {error}"
-                await self._give_up(work, work.memory.claim_rejection)
+            if _is_final(error) or work.now_s - memory.hand_over[1] > _HAND_OVER_SECONDS:
+                await self._withdraw(work, pod, f"the claim of Pod {pod.name} was rejected: {error}")
                 return
             await self._reader.claimed_pod(work)
             raise
@@ -145,6 +152,15 @@ class Claims:
             cached.hits += 1
             state.warm.changed(cached.pool.uid)
         state.streams.pods.observe(claimed, in_stream=False)
+
+    async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> None:
+        """Delete this version of the Pod, so that no patch of any leader can succeed, and end the attempt."""
+        if await self._state.api.delete_warm_pod(pod):
+            work.memory.delete_sent, work.memory.claim_rejection = pod.uid, message
+            await self._give_up(work, message)
+        else:
+            await self._reader.claimed_pod(work)
+            self._queue.add_after(work.uid, _RESYNC_AFTER_SECONDS)
 
     async def _give_up(self, work: Work, message: str) -> None:
         """End an attempt whose program never started. Another one follows, whatever `recovery` says."""

@@ -245,12 +245,12 @@ class SandboxController:
             await self._lifetime.after_end(work, pod)
         elif pod is None and work.memory.attempt is not None:
             await self._continue(work)  # its outcome comes first, whatever else is due
-        elif await self._lifetime.expired(work, pod):
+        elif (pod is None and await self.placer.claims.complete(work)) or await self._lifetime.expired(work, pod):
             return
         elif pod is not None:
             await self._pods.follow(work, pod)
             await self.placer.claims.resync(work, pod)
-        elif not await self.placer.claims.complete(work) and not await self._pods.lost(work):
+        elif not await self._pods.lost(work):
             await self._place(work)
 
     async def _without_second_pod(self, work: Work, pod: PodFacts | None) -> PodFacts | None:

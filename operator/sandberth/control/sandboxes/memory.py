@@ -67,6 +67,7 @@ class SandboxMemory(Attempts):
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
     pending_written_s: float = 0.0
     claim: tuple[int, Hit] | None = None  # the version of the Sandbox, and the warm Pod that its status is to name
+    hand_over: tuple[str, float] | None = None  # UID of the warm Pod, and when its first patch was sent
     claimed_s: float | None = None  # when the warm Pod was handed over
     claim_rejection: str = ""  # after one rejected claim the Sandbox starts cold
     miss: tuple[int, str] | None = None  # the number of a cold attempt, and why it got no warm Pod

@@ -61,8 +61,8 @@ class Placer:
         """Return what the Sandboxes need that found no node, in order of arrival."""
         return [Demand(requirements, count, excluded) for (requirements, excluded), count in self.waiting.groups()]
 
-    def over_quota(self, namespace: str, since_s: float) -> Iterator[str]:
-        """Yield the API server's message for each waiting Sandbox that a quota has rejected since then."""
+    def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
+        """Yield the UID and the API server's message for each waiting Sandbox that a quota has rejected since then."""
         return self.quota.messages(namespace, since_s)
 
     def capacity_freed(self) -> None:
