@@ -30,7 +30,6 @@ spec:
     - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.reason!="Placed")].reason', description: Why it is in this state}
     - {name: Pod IP, type: string, priority: 1, jsonPath: .status.podIP, description: Address of its Pod}
     - {name: Score, type: number, priority: 1, jsonPath: .status.placement.score, description: Score of its node when it was chosen; lower is less loaded}
-    - {name: Pool, type: string, priority: 1, jsonPath: .status.placement.pool, description: The SandboxPool of a warm start}
     schema:
       openAPIV3Schema:
         description: >-

@@ -156,7 +156,7 @@ def test_an_uninstall_by_default_touches_no_sandbox_and_a_new_release_takes_over
     left = [each for each in ours(kubectl) if "customresourcedefinition" in each]
     helm.with_values(install, {})
 
-    assert len(left) == 2
+    assert len(left) == 3
     again = kubectl("get", "sandboxes.sandberth.dev/box", "-n", "kept", "-o", "jsonpath={.metadata.uid}").stdout
     assert again == uid
     kubectl("delete", "namespace", "kept", "--wait=false")

@@ -112,7 +112,8 @@ def test_service_accounts_can_do_their_work_and_no_more(kubectl: Kubectl, home: 
         can(kubectl, OPERATOR, "get", f"namespaces/{home}", "-n", home),
         can(kubectl, OPERATOR, "update", "sandboxes.sandberth.dev", "-n", home),
         can(kubectl, OPERATOR, "list", "events", "-n", home),
-        can(kubectl, OPERATOR, "patch", "pods", "-n", home),
+        can(kubectl, OPERATOR, "update", "pods", "-n", home),  # test_pools.py has the limits of its patches
+        can(kubectl, OPERATOR, "patch", "configmaps", "-n", home),
         can(kubectl, API_REPORTER, "delete", "pods", "-n", home),
         can(kubectl, REPORTER, "list", "pods", "-n", home),
     ]
@@ -195,6 +196,8 @@ def test_applying_the_manifests_again_takes_no_setting_back(kubectl: Kubectl) ->
     alpha = json.dumps({"data": {"best-of-k-alpha": "50"}})
     overlay = str(ROOT / "manifests/overlays/local")
     try:
+        # Only a change makes the patch the field's owner, and an earlier test may have left this value.
+        kubectl("patch", *flags, "--type", "merge", "-p", alpha.replace("50", "51"))
         kubectl("patch", *flags, "--type", "merge", "-p", alpha)
         kubectl("annotate", "namespace", NAMESPACE, "--overwrite", f"{HOST_FEATURES_ANNOTATION}=,")
 

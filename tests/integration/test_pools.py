@@ -179,6 +179,8 @@ def test_warm_pods_give_way_within_a_quota(boxes, objects, home):
 
 def test_a_restricted_namespace_gets_non_root_warm_pods(boxes, objects, home):
     objects.patch("Namespace", home, {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
+    root = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "root", "namespace": home}}
+    wait_for(lambda: refusal(lambda: objects.create(root | a_template_spec()["podTemplate"], dry_run="All")))
     Pool(objects, home, start="OnClaim").full()
 
     boxes.apply(command=["id"])

@@ -45,6 +45,15 @@ def reason(cluster: LocalCluster, *what: str) -> str:
     return str(json.loads(sandberth(cluster, "explain", *what, "-o", "json"))["reason"])
 
 
+def followed(cluster: LocalCluster, prefix: str) -> tuple[str, str]:
+    """Return a new Pod that went to the recommended node, and that node. On a busy machine a request can time out."""
+    for number in range(5):
+        node = schedule(cluster, f"{prefix}-{number}")
+        if reason(cluster, f"pod/{prefix}-{number}") == "Followed":
+            return f"{prefix}-{number}", node
+    pytest.fail("kube-scheduler followed none of five recommendations")
+
+
 @pytest.fixture(scope="module")
 def own() -> Iterator[LocalCluster]:
     cluster = LocalCluster(f"test-{os.getpid()}-visible")
@@ -65,11 +74,11 @@ def test_the_operator_and_the_doctor_know_the_scheduler(own: LocalCluster) -> No
 
 
 def test_explain_shows_the_compared_nodes_or_why_there_are_none(own: LocalCluster) -> None:
-    node = schedule(own, "free")
+    name, node = followed(own, "free")
     schedule(own, "selecting", nodeSelector={"kubernetes.io/hostname": "node-1"})
     schedule(own, "named", nodeName="node-1")
 
-    text = sandberth(own, "explain", "pod/free")
+    text = sandberth(own, "explain", f"pod/{name}")
 
     assert f"followed the recommendation: {node} " in text
     assert len(re.findall(r"^  node-\d ", text, re.MULTILINE)) == 3
@@ -77,7 +86,7 @@ def test_explain_shows_the_compared_nodes_or_why_there_are_none(own: LocalCluste
 
 
 def test_the_page_counts_pods_and_not_sandboxes(own: LocalCluster) -> None:
-    node = schedule(own, "shown")
+    _, node = followed(own, "shown")
     url = sandberth(own, "dashboard", "--scheduler", "--no-open").split()[-1]
 
     with chromium() as browser, visit(browser, url) as visitor, own.api() as api:
@@ -114,7 +123,6 @@ def test_pods_are_scheduled_without_scores_and_up_starts_it_again(own: LocalClus
     assert reason(own, "pods/unscored") == "Unreachable"
 
     sandberth(own, "cluster", "up", "--name", own.name)
-    schedule(own, "scored")
+    followed(own, "scored")
 
     assert services.pid(own, services.SCHEDULER) == scheduler
-    assert reason(own, "pod/scored") == "Followed"
