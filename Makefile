@@ -89,7 +89,7 @@ kubespawner: # installs KubeSpawner into the user's cache for a test of the sche
 image: venv ## build the image sandberth:dev
 	$(BIN)/sandberth cluster image
 
-test: test-unit test-integration ## run all tests that need neither Docker nor minutes each
+test: test-programs test-unit test-integration ## run all tests that need neither Docker nor minutes each
 
 test-unit: venv ## unit and property tests
 	$(BIN)/pytest -q -n auto tests/unit tests/property
@@ -97,7 +97,9 @@ test-unit: venv ## unit and property tests
 test-page: programs chromium ## test the dashboard in a real browser: build/screenshots
 	$(BIN)/pytest -q tests/integration/test_web_*.py
 
-test-programs: programs chromium prometheus kubespawner ## build and install the programs that integration tests need
+test-programs: ## build and install the programs that integration tests need
+	@$(MAKE) --no-print-directory --jobs=3 venv go-kwok kubespawner
+	@$(MAKE) --no-print-directory programs chromium prometheus
 	$(BIN)/python -m sandberth.cluster.programs helm
 
 test-integration: test-programs ## tests against a real API server, three files at once

@@ -31,7 +31,7 @@ def test_the_tests_on_real_kubelets_run_where_docker_answers(tmp_path: Path) -> 
 
     assert (done.returncode, done.stderr) == (0, "")
     ran = done.stdout.split()
-    assert ran[:4] == ["check", "test-programs", "docker", "test-kind-up"]
+    assert ran[:4] == ["test-programs", "check", "docker", "test-kind-up"]
     assert sorted(ran[4:6]) == ["test", "test-kind"]
     assert ran[6:] == ["test-kind-down", "test-newest", "bench-gate"]
 
@@ -44,7 +44,7 @@ def test_without_docker_it_says_in_one_line_what_is_left_out(tmp_path: Path, doc
     assert "test-kind" not in done.stdout
 
 
-@pytest.mark.parametrize("failing", ["check", "test-programs", "test-kind-up", "test-newest", "bench-gate"])
+@pytest.mark.parametrize("failing", ["test-programs", "check", "test-kind-up", "test-newest", "bench-gate"])
 def test_what_fails_ends_it(tmp_path: Path, failing: str) -> None:
     done = run_ci(tmp_path, docker="exit 0", make=f'echo "$1"; test "$1" != {failing}')
 
