@@ -70,7 +70,10 @@ def show_explanation(
 
         _print_pod(ask(kubeconfig, context, about_pod), output)
         return
-    name = name_of(what)
+    try:
+        name = name_of(what)
+    except typer.BadParameter as error:
+        raise typer.BadParameter(f"{error.message}; for a Pod use pod/NAME") from error
 
     async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Explanation]":
         from sandberth.inspection.explanation import explain  # noqa: PLC0415 - keeps --help quick

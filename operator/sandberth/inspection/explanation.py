@@ -122,7 +122,8 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
 async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:
     body = await snapshot.state.api.get(sandbox_path(namespace, name))
     if body is None:
-        raise NoSuchSandbox(f"there is no Sandbox {name} in namespace {namespace}; use -n for another namespace")
+        fix = "use -n for another namespace, or pod/NAME for a Pod"
+        raise NoSuchSandbox(f"there is no Sandbox {name} in namespace {namespace}; {fix}")
     seen = cached_sandbox(body)
     try:
         return seen.parse()
