@@ -143,9 +143,13 @@ def test_many_threads_share_one_client(sandbox: Sandbox) -> None:
 
 
 def test_logs_are_read_whole_and_followed(client: Client) -> None:
-    counting = "for n in 1 2 3; do echo line $n; sleep 0.2; done; printf end"
+    # It waits for the test, because a program that has ended is never running.
+    counting = "echo line 1; until [ -e /tmp/go ]; do sleep 0.2; done; echo line 2; sleep 1; echo line 3; printf end"
     with client.sandbox(image=IMAGE, command=["sh", "-c", counting], until="running", **SMALL) as sandbox:
-        assert list(sandbox.logs(follow=True)) == ["line 1", "line 2", "line 3", "end"]
+        lines = sandbox.logs(follow=True)
+        assert next(lines) == "line 1"
+        sandbox.exec(["touch", "/tmp/go"])
+        assert list(lines) == ["line 2", "line 3", "end"]
         sandbox.wait("finished")
         assert sandbox.logs() == "line 1\nline 2\nline 3\nend"
         assert sandbox.logs(tail=1) == "end"

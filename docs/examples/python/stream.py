@@ -2,8 +2,9 @@
 
 import asyncio
 import os
+from contextlib import suppress
 
-from sandberth import AsyncClient, AsyncSandbox
+from sandberth import AsyncClient, AsyncSandbox, SandboxFailed
 
 IMAGE = os.environ.get("SANDBOX_IMAGE", "python:3.12-slim")
 COUNTER = "import time\nfor n in range(3):\n    print('tick', n, flush=True)\n    time.sleep(0.2)"
@@ -13,8 +14,10 @@ IDLE = ["sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait"]
 async def follow(client: AsyncClient) -> list[str]:
     """Return the lines of a program, read while it runs."""
     async with client.sandbox(
-        image=IMAGE, command=["python3", "-c", COUNTER], cpu="50m", memory="32Mi", until="running"
+        image=IMAGE, command=["python3", "-c", COUNTER], cpu="50m", memory="32Mi", until="placed"
     ) as sandbox:
+        with suppress(SandboxFailed):  # a short program can end before it is seen running, and has a log too
+            await sandbox.wait("running")
         return [line async for line in sandbox.logs(follow=True)]
 
 
