@@ -106,6 +106,7 @@ test-integration: test-programs ## tests against a real API server, three files 
 	$(BIN)/pytest -q $(FILES_AT_ONCE) -m "not soak" tests/integration
 
 test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)
+	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.cluster.programs kube-apiserver
 	SANDBERTH_BUILD=kube-apiserver $(BIN)/pytest -q $(FILES_AT_ONCE) -m "versions and not soak" tests/integration
 
 soak: test-programs ## tests that take minutes each: silent connections, long leases, storms of faults, kills
