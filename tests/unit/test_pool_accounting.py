@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from sandberth.control.nodes.metrics import exposition
 from sandberth.control.pools.quota import quota_victims
 from sandberth.core.constraints import Constraints
 from sandberth.core.placement import Parameters, choose, choose_among
@@ -13,6 +14,7 @@ from sandberth.core.views import View
 from sandberth.kube import names
 from sandberth.kube.pods import convert_pod
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, some_requirements
+from tests.exposition import value_of
 
 EXACT = Parameters(view=View.RECONCILED)
 
@@ -142,3 +144,11 @@ def test_warm_pods_that_never_start_do_not_use_up_the_cap_on_starting_sandboxes(
 
     assert choose(fleet, some_requirements(), parameters=Parameters(starting_cap=1), rng=Random(1), now_s=NOW_S).chosen
     fleet.ledger.verify()
+
+
+def test_starting_warm_pods_do_not_change_the_number_of_starting_sandboxes():
+    fleet = fleet_with(a=2)
+    for attempt_id, uid in (("a.0", "a-0"), ("a.1", "a-1"), ("box.1", "box")):
+        fleet.ledger.pod_observed(a_pod(attempt_id, pod_uid=uid, node_name="a", starting=True))
+
+    assert value_of(exposition(fleet, NOW_S, EXACT), "sandberth_node_starting_sandboxes", node="a") == 1

@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 
 from sandberth.control.nodes.capacities import schedulable_reason
-from sandberth.control.nodes.metrics import starting_sandboxes
 from sandberth.core.constraints import Rejection
 from sandberth.core.evenness import Evenness, evenness
 from sandberth.core.fit import Requirements
@@ -100,7 +99,7 @@ def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: 
         unconfirmed_count=account.unconfirmed(),
         in_progress=0 if view is None else view.in_progress,
         sandboxes=account.sandboxes,
-        starting=starting_sandboxes(account),
+        starting=account.starting,
         warm=account.warm,
         warm_cpu_millicores=account.warm_cpu,
         pods=len(account.allocations),

@@ -114,22 +114,16 @@ def _pods(node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
     return Lack(len(node.account.allocations) - limit, f"has {len(node.account.allocations)} Pods of {limit}")
 
 
-def _counted_kinds(node: Node) -> str:
-    return "Sandboxes and warm Pods" if node.account.warm else "Sandboxes"
-
-
 def _sandboxes(node: Node, _ask: Requirements, _parameters: Parameters) -> Lack:
     limit = node.settings.max_sandboxes or 0
     count = node.account.sandboxes + node.account.warm
-    return Lack(count - limit, f"has {count} {_counted_kinds(node)}, its maxSandboxes is {limit}")
+    kinds = "Sandboxes and warm Pods" if node.account.warm else "Sandboxes"
+    return Lack(count - limit, f"has {count} {kinds}, its maxSandboxes is {limit}")
 
 
 def _starting(node: Node, _ask: Requirements, parameters: Parameters) -> Lack:
     limit = node.settings.max_starting or parameters.starting_cap or 0
-    return Lack(
-        node.account.starting - limit,
-        f"has {node.account.starting} starting {_counted_kinds(node)}, its limit is {limit}",
-    )
+    return Lack(node.account.starting - limit, f"has {node.account.starting} starting Sandboxes, its limit is {limit}")
 
 
 def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:

@@ -4,7 +4,6 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
-from sandberth.control.nodes.metrics import starting_sandboxes
 from sandberth.core.account import Account
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.report import Report
@@ -88,7 +87,7 @@ def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_ui
         allocatable.memory_bytes,
         max(account.held_memory, account.requested_memory),
         account.sandboxes + sum(attempt_id.rpartition(".")[0] not in pool_uids for attempt_id in account.reported_only),
-        starting_sandboxes(account),
+        account.starting,
         account.zombies,
         None if age is None else max(0, int(age)),
         fresh_reason(account, now_s)[1].value,

@@ -36,13 +36,6 @@ class NodeMetric:
     value: Callable[[NodeSample], float | None]
 
 
-def starting_sandboxes(account: Account) -> int:
-    """Return how many Sandboxes do not run yet. `Account.starting` also counts warm Pods."""
-    if not (account.starting and account.warm):
-        return account.starting
-    return account.starting - sum(each.warm and each.starting for each in account.allocations.values())
-
-
 def _used_cpu(sample: NodeSample) -> float | None:
     used = sample.account.reported_used_cpu
     return None if used is None else used / 1000
@@ -84,7 +77,7 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_starting_sandboxes",
         "Sandboxes on the node that do not run yet.",
-        lambda sample: starting_sandboxes(sample.account),
+        lambda sample: sample.account.starting,
     ),
     NodeMetric("sandberth_node_warm_pods", "Unclaimed Pods of pools on the node.", lambda sample: sample.account.warm),
     NodeMetric(
