@@ -18,6 +18,7 @@ from sandberth.kube.client import whole_object
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import Phase
 from sandberth.kube.paths import pod_path
+from sandberth.kube.retries import backoff_seconds
 
 T = TypeVar("T")
 
@@ -64,7 +65,7 @@ class Locator:
         """Wait until a claim is complete, or the attempt after a lost claim has started."""
         namespace, name, was_warm = snapshot.namespace, snapshot.name, snapshot.is_warm
         loop_time, seconds = asyncio.get_running_loop().time, self._requests.timeout_seconds
-        deadline, pause = loop_time() + seconds, _FIRST_PAUSE_SECONDS
+        deadline, tries = loop_time() + seconds, 0
         while snapshot.is_warm or (was_warm and snapshot.status.phase in _NOT_STARTED):
             if snapshot.is_warm and (pod := await self._owned_pod(snapshot)):
                 return pod
@@ -72,8 +73,8 @@ class Locator:
                 raise SandboxNotFound(namespace, name, "has ended and has no Pod", reason="NotFound")
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+            tries += 1
+            await asyncio.sleep(backoff_seconds(tries, first=_FIRST_PAUSE_SECONDS, longest=_LONGEST_PAUSE_SECONDS))
             snapshot = await self._read()
         return Pod(pod_path(namespace, name))
 
