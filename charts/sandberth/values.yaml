@@ -13,8 +13,8 @@ image:
 crds:
   # Whether the chart installs and upgrades the CRDs.
   enabled: true
-  # Whether an uninstall keeps the CRDs. Deleting them deletes all Sandboxes. Delete Sandboxes first, while the operator
-  # runs. Otherwise their Pods keep running.
+  # Whether an uninstall keeps the CRDs. Deleting them deletes all Sandboxes. Delete pools and Sandboxes first, while the
+  # operator runs. Otherwise their Pods keep running.
   keep: true
 
 operator:
