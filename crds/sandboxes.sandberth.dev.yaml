@@ -43,8 +43,8 @@ spec:
           metadata: {type: object}
           spec:
             description: >-
-              The desired workload: either image with the fields next to it, or podTemplate. All but lifetime is
-              immutable once the Sandbox is placed; while it waits for a node it may be corrected.
+              The desired workload: either image with the fields next to it, or podTemplate. All but lifetime and
+              suspended is immutable once the Sandbox is placed; while it waits for a node it may be corrected.
             type: object
             # A single rule reads each field once, because each access makes the API server copy this object's schema.
             x-kubernetes-validations:
@@ -167,6 +167,14 @@ spec:
                   gets NonRoot. Only with image.
                 type: string
                 enum: [Root, NonRoot]
+              stdin:
+                description: >-
+                  Keeps the program's standard input open until the first client that attaches has left, as kubectl run -i
+                  does. Only with image.
+                type: boolean
+              tty:
+                description: Gives the program a terminal; usually set together with stdin. Only with image.
+                type: boolean
               podTemplate:
                 description: >-
                   A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host
@@ -292,6 +300,12 @@ spec:
                     type: string
                     format: date-time
                     pattern: '^[1-9][0-9]{3}-.*([Zz]|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$'
+                  shutdownPolicy:
+                    description: >-
+                      What happens to the Sandbox at shutdownTime. Retain, also if not set, keeps it. Delete deletes it with
+                      its Pod, even if it has finished before, waits or is suspended.
+                    type: string
+                    enum: [Retain, Delete]
                   ttlSecondsAfterFinished:
                     description: Seconds after the end at which the Sandbox itself is deleted; absent means never.
                     type: integer
@@ -312,6 +326,11 @@ spec:
                 type: string
                 enum: [Recreate, Never]
                 default: Recreate
+              suspended:
+                description: >-
+                  True deletes the Pod and keeps the Sandbox, as Pending with reason Suspended. False places it again.
+                  Only persistent volumes keep their files. No effect on a finished Sandbox; not allowed in a SandboxPool.
+                type: boolean
           status:
             description: The observed state of the Sandbox; written by the operator alone.
             type: object
@@ -360,6 +379,6 @@ spec:
                   alpha, sampler): the effective values. sampled: how many eligible nodes were compared. candidates (node, score,
                   accounted CPU, inProgress, reportAgeSeconds): the best ten of them at most. rejected: how many nodes were
                   not eligible, by reason. decidedAt: when. pool, podUID: the SandboxPool and the Pod of a warm start.
-                  coldAttempt: a coming attempt that found no warm Pod.
+                  coldAttempt: a coming attempt that found no warm Pod. suspendedPod: the Pod that must be gone before a resume.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true  # validating each field costs a sixth of a status write

@@ -270,6 +270,14 @@ spec:
                           gets NonRoot. Only with image.
                         type: string
                         enum: [Root, NonRoot]
+                      stdin:
+                        description: >-
+                          Keeps the program's standard input open until the first client that attaches has left, as kubectl run -i
+                          does. Only with image.
+                        type: boolean
+                      tty:
+                        description: Gives the program a terminal; usually set together with stdin. Only with image.
+                        type: boolean
                       podTemplate:
                         description: >-
                           A whole Pod, instead of image. Security settings that it leaves out are filled in. hostPath, host
@@ -395,6 +403,12 @@ spec:
                             type: string
                             format: date-time
                             pattern: '^[1-9][0-9]{3}-.*([Zz]|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$'
+                          shutdownPolicy:
+                            description: >-
+                              What happens to the Sandbox at shutdownTime. Retain, also if not set, keeps it. Delete deletes it with
+                              its Pod, even if it has finished before, waits or is suspended.
+                            type: string
+                            enum: [Retain, Delete]
                           ttlSecondsAfterFinished:
                             description: Seconds after the end at which the Sandbox itself is deleted; absent means never.
                             type: integer
@@ -415,3 +429,8 @@ spec:
                         type: string
                         enum: [Recreate, Never]
                         default: Recreate
+                      suspended:
+                        description: >-
+                          True deletes the Pod and keeps the Sandbox, as Pending with reason Suspended. False places it again.
+                          Only persistent volumes keep their files. No effect on a finished Sandbox; not allowed in a SandboxPool.
+                        type: boolean

@@ -39,6 +39,12 @@ spec:
     message: "metadata.annotations: keys that start with sandberth.dev/ belong to Sandberth"
   - expression: "size(variables.pod) == 0 || !has(variables.spec.runAs)"
     message: "spec.runAs: runAs belongs to image; with podTemplate set securityContext in podTemplate.spec"
+  - expression: "size(variables.pod) == 0 || variables.spec.?stdin.orValue(false) != true"
+    message: "spec.stdin: stdin belongs to image; with podTemplate set it on a container in podTemplate.spec"
+  - expression: "size(variables.pod) == 0 || variables.spec.?tty.orValue(false) != true"
+    message: "spec.tty: tty belongs to image; with podTemplate set it on a container in podTemplate.spec"
+  - expression: "object.kind != 'SandboxPool' || variables.deleting || variables.spec.?suspended.orValue(false) != true"
+    message: "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0"
   - expression: "!has(variables.pod.nodeName)"
     message: "spec.podTemplate.spec.nodeName: nodeName is chosen by Sandberth; use spec.placement.preferredNode"
   - expression: "!has(variables.pod.schedulerName) || variables.pod.schedulerName in ['', 'default-scheduler']"
@@ -49,8 +55,8 @@ spec:
     message: "spec.podTemplate.spec.ephemeralContainers: ephemeralContainers cannot be part of a new Pod; use kubectl debug"
   - expression: >-
       variables.oldNode == '' || variables.oldNode == null || (variables.spec.map(key, key) + variables.oldSpec.map(key, key))
-      .all(key, key == 'lifetime' || variables.spec[?key] == variables.oldSpec[?key])
-    message: "spec: spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change"
+      .all(key, key in ['lifetime', 'suspended'] || variables.spec[?key] == variables.oldSpec[?key])
+    message: "spec: spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change, and spec.suspended"
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -173,6 +173,10 @@ def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
     for key, models in (("env", spec.env), ("ports", spec.ports)):
         if models:
             container[key] = [model.to_api() for model in models]
+    if spec.stdin:
+        container["stdin"] = container["stdinOnce"] = True
+    if spec.tty:
+        container["tty"] = True
     pod_spec: dict[str, Any] = {"containers": [container], "restartPolicy": "Never"}
     if spec.service_account_name:
         pod_spec["serviceAccountName"] = spec.service_account_name

@@ -39,7 +39,13 @@ def shape_of(sandbox: Sandbox, pool: PoolSpec, default_user: RunAs) -> Shape:
     spec = sandbox.spec.model_dump(
         by_alias=True,
         exclude_none=True,
-        exclude={"lifetime": True, "recovery": True, "pod_template": True, "placement": {"preferred_node"}},
+        exclude={
+            "lifetime": True,
+            "recovery": True,
+            "suspended": True,
+            "pod_template": True,
+            "placement": {"preferred_node"},
+        },
     )
     if sandbox.spec.pod_template is None:
         spec.setdefault("runAs", default_user)

@@ -90,6 +90,7 @@ class PlacedReason(StrEnum):
     UNSCHEDULABLE = "Unschedulable"
     POD_LOST = "PodLost"
     CREATE_UNANSWERED = "CreateUnanswered"
+    SUSPENDED = "Suspended"
 
 
 class ReadyReason(StrEnum):
@@ -102,6 +103,7 @@ class ReadyReason(StrEnum):
     CONTAINER_ENDED = "ContainerEnded"
     POD_LOST = "PodLost"
     NODE_UNREACHABLE = "NodeUnreachable"
+    SUSPENDED = "Suspended"
     FINISHED = "Finished"
 
 

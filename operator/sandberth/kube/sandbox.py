@@ -3,6 +3,7 @@
 `template.py` validates pod templates.
 """
 
+import hashlib
 import re
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal, Self
@@ -54,6 +55,7 @@ def _check_extended(text: str) -> str:
 
 
 ExtendedQuantity = Annotated[AnyQuantity, AfterValidator(_check_extended)]
+Switch = Annotated[bool | None, AfterValidator(lambda value: value or None)]  # false equals absent
 
 
 class SecretReference(ApiModel):
@@ -148,9 +150,10 @@ class PlacementWishes(ApiModel):
 
 
 class Lifetime(ApiModel):
-    """When the Sandbox ends and is deleted. Only this part may change after placement."""
+    """When the Sandbox ends and is deleted. This part may change after placement."""
 
     shutdown_time: AwareDatetime | None = None
+    shutdown_policy: Literal["Retain", "Delete"] | None = None
     ttl_seconds_after_finished: int | None = Field(None, ge=0, le=_YEAR_SECONDS)
     start_deadline_seconds: int = Field(600, ge=1, le=_YEAR_SECONDS)
 
@@ -166,11 +169,14 @@ class SandboxSpec(ApiModel):
     image_pull_secrets: tuple[SecretReference, ...] = ()
     service_account_name: str | None = None
     run_as: Literal["Root", "NonRoot"] | None = None
+    stdin: Switch = None
+    tty: Switch = None
     pod_template: PodTemplate | None = None
     resources: SandboxResources = Field(default_factory=SandboxResources)  # pydantic would copy one that holds a map
     placement: PlacementWishes = Field(default_factory=PlacementWishes)
     lifetime: Lifetime = Lifetime()
     recovery: Literal["Recreate", "Never"] = "Recreate"
+    suspended: Switch = None
 
     @model_validator(mode="after")
     def _is_one_of_two(self) -> Self:
@@ -185,12 +191,24 @@ class SandboxSpec(ApiModel):
             )
         if self.pod_template is not None and self.run_as is not None:
             raise ValueError("runAs belongs to image; with podTemplate set securityContext in podTemplate.spec")
+        if self.pod_template is not None and (self.stdin or self.tty):
+            field = "stdin" if self.stdin else "tty"
+            raise ValueError(f"{field} belongs to image; with podTemplate set it on a container in podTemplate.spec")
         return self
 
     @property
     def fingerprint(self) -> int:
-        """A number that identifies this spec within the process, ignoring the lifetime."""
-        return hash(self.model_dump_json(exclude={"lifetime"}))
+        """A number that identifies this spec within the process, ignoring `lifetime` and `suspended`."""
+        return hash(self._workload())
+
+    @property
+    def digest(self) -> str:
+        """Like `fingerprint`, but the same in every process."""
+        return hashlib.sha256(self._workload().encode()).hexdigest()[:16]
+
+    def _workload(self) -> str:
+        unset = (field for field in ("stdin", "tty") if not getattr(self, field))
+        return self.model_dump_json(exclude={"lifetime", "suspended", *unset})
 
     def _has_shorthand(self) -> bool:
         return bool(
@@ -239,6 +257,7 @@ class Decision(ApiModel):
     pool: str | None = None  # the SandboxPool of a warm start
     pod_uid: str | None = Field(None, alias="podUID")  # the warm Pod that this attempt claims
     cold_attempt: int | None = Field(None, ge=1)  # this coming attempt must not claim a warm Pod
+    suspended_pod: str | None = None  # the name of the Pod that must be gone before a resume
 
 
 def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:
