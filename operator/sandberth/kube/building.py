@@ -108,6 +108,8 @@ def _pod(
     if requirements.divides_cpu:
         request = requirements.requests_at(overcommit_percent).cpu_millicores
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
+    if sandbox.spec.lifetime.shutdown_time is not None:  # so that a new leader can tell a renewal from a correction
+        annotations = {**annotations, names.SPEC_ANNOTATION: sandbox.spec.digest}
     given = pod_metadata(sandbox)
     return {
         "apiVersion": "v1",

@@ -34,6 +34,7 @@ NOMINAL_MEMORY_ANNOTATION: Final = f"{PREFIX}nominal-memory"
 NODE_NAME_ANNOTATION: Final = f"{PREFIX}node-name"  # the chosen node, if kube-scheduler binds the Pod
 NODE_UID_ANNOTATION: Final = f"{PREFIX}node-uid"
 GENERATION_ANNOTATION: Final = f"{PREFIX}generation"
+SPEC_ANNOTATION: Final = f"{PREFIX}spec"  # a digest of the spec, if the Sandbox has a shutdown time
 POOL_LABEL: Final = f"{PREFIX}pool"  # the name of the pool that created a Pod; it stays after the claim
 WARM_LABEL: Final = f"{PREFIX}warm"  # until the claim: a digest of what a Sandbox must have in common with the Pod
 CLAIMED_ANNOTATION: Final = f"{PREFIX}claimed"  # the Pod's own UID, so a copy does not belong to the Sandbox

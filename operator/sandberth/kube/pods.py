@@ -102,6 +102,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     unschedulable: str | None = None  # kube-scheduler's message if it could not bind the pod
     warm: Warm | None = None
     claimed: Claimed | None = None
+    spec_digest: str = ""  # of the Sandbox that the pod was made from
 
     @property
     def controller_uid(self) -> str | None:
@@ -172,6 +173,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         claimed=claimed,
         nominal=requests.size if controller_uid is None else nominal_of(annotations, requests.size),
         generation=_whole_number(annotations.get(names.GENERATION_ANNOTATION)),
+        spec_digest=annotations.get(names.SPEC_ANNOTATION, ""),
         requests=requests,
         phase=sys.intern(status.phase),
         deleting=metadata.deletion_timestamp is not None,

@@ -21,6 +21,7 @@ class Waiting(Generic[G]):
         self._enqueue = enqueue
         self._groups: dict[G, dict[str, None]] = {}
         self._group_of: dict[str, G] = {}
+        self._woken: set[str] = set()  # whose retry has no result yet
         self._wake_is_due = False
         self._next_wake_s = 0.0
 
@@ -34,8 +35,15 @@ class Waiting(Generic[G]):
         """Return each group with its number of Sandboxes."""
         return [(group, len(members)) for group, members in self._groups.items()]
 
+    def must_wait(self, uid: str, group: G) -> bool:
+        """Return whether a Sandbox waits in this group, and a try now could overtake an earlier one."""
+        if self._group_of.get(uid) != group or uid in self._woken:
+            return False
+        return self._wake_is_due or next(iter(self._groups[group])) != uid
+
     def add(self, uid: str, group: G) -> None:
         """Append a Sandbox to its group. If it is already there, it keeps its position."""
+        self._woken.discard(uid)
         if self._group_of.get(uid) == group:
             return
         self.remove(uid)
@@ -47,6 +55,7 @@ class Waiting(Generic[G]):
 
         If it was the first, retry the next, because it may have consumed a wake-up.
         """
+        self._woken.discard(uid)
         group = self._group_of.pop(uid, None)
         if group is None:
             return None
@@ -83,4 +92,6 @@ class Waiting(Generic[G]):
     def _try_first(self, group: G) -> None:
         members = self._groups.get(group)
         if members:
-            self._enqueue(next(iter(members)))
+            first = next(iter(members))
+            self._woken.add(first)
+            self._enqueue(first)

@@ -134,7 +134,9 @@ class Claims:
     async def _hand_over(self, work: Work, pod: PodFacts) -> None:
         state, memory, shutdown = self._state, work.memory, work.sandbox.spec.lifetime.shutdown_time
         if shutdown is not None and shutdown.timestamp() <= state.wall_s():
-            await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
+            await self._reader.reread(work)  # a renewal queues the Sandbox again
+            if state.streams.sandboxes.get(work.uid) is work.seen:
+                await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
             return
         if memory.hand_over is None or memory.hand_over[0] != pod.uid:
             memory.hand_over = pod.uid, work.now_s

@@ -32,7 +32,7 @@ from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondit
 from sandberth.kube.nodes import Node
 from sandberth.kube.objects import describe, utc
 from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import failure_of, pause_after
+from sandberth.kube.retries import Failure, failure_of, pause_after
 
 LOG = logging.getLogger(__name__)
 _CREATES, _STATUSES, _STARTS, _DELETES, _CLAIMS = "creates", "statuses", "starts", "deletes", "claims"
@@ -203,7 +203,7 @@ class SandboxController:
             seen = self._state.streams.sandboxes.get(uid)
             LOG.info("Sandbox %s: %s; retrying.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
             self.queue.add_after(uid, self._pause_after(uid, error))
-            if self._errors[uid] > 1:  # one conflict is normal and keeps the queue position
+            if self._errors[uid] > 1 and failure_of(error) is not Failure.MOVED_ON:  # renewals cause conflicts
                 self.placer.forget(uid)
         except Exception:
             self.placer.forget(uid)
@@ -241,6 +241,8 @@ class SandboxController:
     async def _step(self, work: Work, pod: PodFacts | None) -> None:
         if work.sandbox.deletion_timestamp is not None:
             await self._being_deleted(work, pod)
+        elif await self._lifetime.deleted_at_shutdown(work):
+            return
         elif work.status.phase is not None and work.status.phase.is_terminal:
             await self._lifetime.after_end(work, pod)
         elif pod is None and work.memory.attempt is not None:

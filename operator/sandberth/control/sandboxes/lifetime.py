@@ -14,6 +14,7 @@ from sandberth.kube.names import FinishedReason, Phase, SandboxCondition
 from sandberth.kube.pods import PodFacts
 
 _MOST_CLOCK_SKEW_SECONDS = 86_400.0
+_RECHECK_SECONDS = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,14 +52,39 @@ class Lifetime:
             memory.pod_made = (pod.uid, work.now_s)
         return work.now_s - memory.pod_made[1]
 
-    async def expired(self, work: Work, pod: PodFacts | None) -> bool:
-        """End a Sandbox whose shutdown time has come; False while there is time, or if it has ended by itself."""
+    async def deleted_at_shutdown(self, work: Work) -> bool:
+        """Apply `shutdownPolicy: Delete` in any phase; return False while there is time, or with another policy."""
+        if work.sandbox.spec.lifetime.shutdown_policy != "Delete" or not self._shutdown_is_due(work):
+            return False
+        await self._delete(work)
+        return True
+
+    def _shutdown_is_due(self, work: Work) -> bool:
+        """Return whether the shutdown time has come. If it is still ahead, queue the Sandbox for then."""
         shutdown = work.sandbox.spec.lifetime.shutdown_time
-        if shutdown is None or (pod is not None and pod.terminal):
+        if shutdown is None:
             return False
         left = shutdown.timestamp() - self._state.wall_s()
         if left > 0:
             self._queue.add_after(work.uid, left)
+        return left <= 0
+
+    async def _delete(self, work: Work) -> None:
+        """Delete this version of the Sandbox, so that a stored change of its lifetime wins. The Pod follows."""
+        version = work.seen.resource_version
+        if work.memory.deleted_version == version:
+            return
+        if await self._state.api.delete_sandbox(work.sandbox.namespace, work.sandbox.name, work.uid, version):
+            work.memory.deleted_version = version
+        else:
+            await self._reader.reread(work)
+            self._queue.add_after(work.uid, _RECHECK_SECONDS)
+
+    async def expired(self, work: Work, pod: PodFacts | None) -> bool:
+        """End a Sandbox whose shutdown time has come; False while there is time, or if it has ended by itself."""
+        if work.sandbox.spec.lifetime.shutdown_policy == "Delete" or (pod is not None and pod.terminal):
+            return False
+        if not self._shutdown_is_due(work):
             return False
         if work.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
             phase, message = Phase.SUCCEEDED, "the shutdown time has come"
@@ -87,10 +113,8 @@ class Lifetime:
             self._queue.add_after(work.uid, left)
         elif not await self._reader.is_current(work):
             self._queue.add(work.uid)
-        elif not await self._state.api.delete_sandbox(
-            work.sandbox.namespace, work.sandbox.name, work.uid, work.seen.resource_version
-        ):
-            await self._reader.reread(work)  # its TTL may have changed
+        else:
+            await self._delete(work)
 
     def _seconds_since_end(self, work: Work) -> float:
         """Return how long this process has known that a Sandbox has ended. Its finishedAt comes from a node's clock.

@@ -23,13 +23,13 @@ class Exclusion:
 
     until_s: float
     changes: int | None  # the node's counter at the rejection; None: set once the Pod is gone
-    # The generation that kube-scheduler could not bind (a newer one may try at once); None if a kubelet rejected it.
-    generation: int | None = None
+    # The spec that kube-scheduler could not bind (another one may try at once); None if a kubelet rejected it.
+    fingerprint: int | None = None
     expires_s: float = inf  # after kube-scheduler's failure set only when no other node is left to try
 
-    def is_over(self, now_s: float, changes: int, generation: int) -> bool:
-        """Return whether the Sandbox, of this generation now and without a Pod, may try the node again."""
-        if self.generation not in {None, generation} or now_s >= self.expires_s:
+    def is_over(self, now_s: float, changes: int, fingerprint: int) -> bool:
+        """Return whether the Sandbox, with this spec now and without a Pod, may try the node again."""
+        if self.fingerprint not in {None, fingerprint} or now_s >= self.expires_s:
             return True
         if self.changes is None:
             self.changes = changes
@@ -47,7 +47,7 @@ class SandboxMemory(Attempts):
     root_is_forbidden: bool = False  # by the Pod Security level of its namespace
     rejections: int = 0  # definite rejections in a row by namespace or policy
     rejected_reason: str = ""
-    rejected_generation: int = 0
+    rejected_fingerprint: int = 0  # a corrected spec ends the backoff; a renewal does not
     retry_at_s: float = 0.0
     excluded: dict[str, Exclusion] = field(default_factory=dict)  # Node UID -> until when
     node_rejections: int = 0
@@ -65,6 +65,7 @@ class SandboxMemory(Attempts):
     taken_by: str | None = None  # why its Pod is being removed, if known
     next_attempt_at_s: float = 0.0  # the earliest time to replace a lost Pod
     delete_sent: str | None = None  # UID of the Pod whose delete was answered
+    deleted_version: int | None = None  # of the Sandbox, once its own delete was answered
     pending_written_s: float = 0.0
     claim: tuple[int, Hit] | None = None  # the version of the Sandbox, and the warm Pod that its status is to name
     hand_over: tuple[str, float] | None = None  # UID of the warm Pod, and when its first patch was sent

@@ -35,6 +35,7 @@ from sandberth.kube.retries import Failure, failure_of, pause_after, pause_of
 from sandberth.kube.template import ignored_preferences, scheduler_features
 
 _RECHECK_SECONDS = 60.0  # volumes and RuntimeClasses are not watched
+_IN_LINE = frozenset({PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE})
 _REPORT_AFTER_TRIES = 3
 _REPORT_FAILURES_AFTER_SECONDS = 0.75
 _REPORT_SILENCE_AFTER_SECONDS = 1.5  # a shorter delay would cost normal creates a write
@@ -92,6 +93,8 @@ class Placer:
         memory = work.memory
         if self._must_pause(work):
             self.waiting.remove(work.uid)  # it must not block the rest of its group
+            if _is_still_rejected(work) and work.seen.waits_for == memory.rejected_reason:
+                await self._writer.write_still_waiting(work)
             return None
         verdict = await self._validator.of(work.sandbox, memory)
         if verdict.requirements is None:
@@ -111,18 +114,23 @@ class Placer:
         if not excluded and self._suits_our_scheduler(work, requirements) and self._open_unplaced(work, requirements):
             self.waiting.remove(work.uid)
             return await self.send(work)
-        decision = self._start(work, requirements, excluded)
-        if decision.chosen is not None:
+        is_edited = work.seen.waits_for in _IN_LINE and work.status.observed_generation != work.sandbox.generation
+        keeps_its_place = is_edited and self.waiting.must_wait(work.uid, (requirements, excluded))
+        decision = None if keeps_its_place else self._start(work, requirements, excluded)
+        if decision is not None and decision.chosen is not None:
             memory.retry_at_s = 0.0
             self.waiting.placed(work.uid)
             return await self.send(work)
         if self._leave_to_scheduler(work, requirements):
             self.waiting.remove(work.uid)
             return await self.send(work)
-        is_new = work.uid not in self.waiting
-        self.waiting.add(work.uid, (requirements, excluded))
         if memory.requirements is None or memory.requirements[0] != work.sandbox.generation:
             self._queue.add_after(work.uid, _RECHECK_SECONDS)
+        if decision is None:
+            await self._writer.write_still_waiting(work)
+            return None
+        is_new = work.uid not in self.waiting
+        self.waiting.add(work.uid, (requirements, excluded))
         message = no_node_message(decision, len(self._state.fleet.nodes), requirements)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if self._retry_unbindable_nodes(work):
@@ -249,7 +257,7 @@ class Placer:
     def _must_pause(self, work: Work) -> bool:
         """Return whether the Sandbox is in backoff. If so, schedule its retry."""
         memory = work.memory
-        rejected = memory.retry_at_s if memory.rejected_generation == work.sandbox.generation else 0.0
+        rejected = memory.retry_at_s if _is_still_rejected(work) else 0.0
         left = max(rejected, memory.next_attempt_at_s) - work.now_s
         if left > 0:
             self._queue.add_after(work.uid, left)
@@ -267,7 +275,7 @@ class Placer:
         excluded = work.memory.excluded
         for node_uid, exclusion in list(excluded.items()):
             node = self._state.fleet.nodes.get(node_uid)
-            if node is None or exclusion.is_over(work.now_s, node.changes, work.sandbox.generation):
+            if node is None or exclusion.is_over(work.now_s, node.changes, work.sandbox.spec.fingerprint):
                 del excluded[node_uid]
                 continue
             due = exclusion.until_s if work.now_s < exclusion.until_s else exclusion.expires_s
@@ -327,7 +335,7 @@ class Placer:
     def _retry_unbindable_nodes(self, work: Work) -> bool:
         """Try nodes where kube-scheduler could not bind the Sandbox again, but later; return whether there are any."""
         memory = work.memory
-        tried = [exclusion for exclusion in memory.excluded.values() if exclusion.generation is not None]
+        tried = [exclusion for exclusion in memory.excluded.values() if exclusion.fingerprint is not None]
         for exclusion in tried:
             if exclusion.expires_s == inf:
                 exclusion.expires_s = memory.retry_unschedulable_at_s
@@ -343,10 +351,14 @@ class Placer:
         else:
             self.quota.left(work.sandbox.namespace, work.uid)
         memory.rejections += 1
-        memory.rejected_generation = work.sandbox.generation
+        memory.rejected_fingerprint = work.sandbox.spec.fingerprint
         memory.rejected_reason = reason
         pause = pause_of(Failure.REFUSED, memory.rejections, self._state.rng)
         memory.retry_at_s = work.now_s + pause
         self._queue.add_after(work.uid, pause)
         requirements = memory.requirements[1] if memory.requirements is not None else None
         await self._writer.write_waiting(work, reason, message, requirements=requirements)
+
+
+def _is_still_rejected(work: Work) -> bool:
+    return work.memory.retry_at_s > work.now_s and work.memory.rejected_fingerprint == work.sandbox.spec.fingerprint

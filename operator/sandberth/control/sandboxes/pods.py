@@ -195,7 +195,7 @@ def _is_outdated(work: Work, pod: PodFacts) -> bool:
     """Return whether the spec changed after this Pod was created and before Placed was written.
 
     A Pod with a later generation than the Sandbox means that the cached Sandbox is stale. A change of `lifetime` does
-    not affect the Pod, but only the process that created it knows whether anything else changed.
+    not affect the Pod, but without a digest only the process that created it knows whether anything else changed.
     """
     return (
         work.status.node_name is None
@@ -203,4 +203,5 @@ def _is_outdated(work: Work, pod: PodFacts) -> bool:
         and pod.generation is not None
         and pod.generation < work.sandbox.generation
         and work.memory.made_from != (pod.generation, work.sandbox.spec.fingerprint)
+        and pod.spec_digest != work.sandbox.spec.digest
     )

@@ -70,6 +70,12 @@ class StatusWriter:
         await self.write(work, self._waiting(work, reason, message, record=record, requirements=requirements))
         work.memory.pending_written_s = work.now_s
 
+    async def write_still_waiting(self, work: Work) -> None:
+        """Write that the stored reason for waiting also holds for the current generation."""
+        old = work.status.condition(SandboxCondition.PLACED)
+        if old is not None:
+            await self.write_waiting(work, PlacedReason(old.reason), old.message)
+
     async def write_attempt_ended(
         self, work: Work, number: int, reason: PlacedReason, message: str, *, has_run: bool = True
     ) -> None:

@@ -111,10 +111,10 @@ class Unbound:
         first = self._state.settings.unschedulable_after_seconds / 2
         pause = pause_seconds(rests + 1, self._state.rng, first=first, longest=LONGEST_EXCLUSION_SECONDS)
         memory.retry_unschedulable_at_s = work.now_s + pause
-        generation = work.sandbox.generation
+        fingerprint = work.sandbox.spec.fingerprint
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None:
-            memory.excluded[node.facts.uid] = Exclusion(work.now_s + pause, None, generation)
+            memory.excluded[node.facts.uid] = Exclusion(work.now_s + pause, None, fingerprint)
         if tries_since == 0:
-            memory.retry_at_s, memory.rejected_generation = work.now_s + pause, generation
+            memory.retry_at_s, memory.rejected_fingerprint = work.now_s + pause, fingerprint
             memory.rejected_reason = PlacedReason.UNSCHEDULABLE
