@@ -17,6 +17,7 @@ from tests.integration.applying import (
     sandbox_body,
 )
 from tests.integration.bed import Object, Objects, wait_for
+from tests.integration.pools import pool_body
 from tests.integration.stored import schema_of_nothing
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator")]
@@ -107,6 +108,9 @@ def _with_resources(**fields: Any) -> dict[str, Any]:
         ({**a_template_spec(), "args": ["x"]}, "serviceAccountName belong to image; with podTemplate they stand in"),
         ({"podTemplate": {"spec": {"containers": []}}}, "spec.podTemplate.spec.containers"),
         ({"podTemplate": {"spec": {}}}, "spec.podTemplate.spec.containers: Required value"),
+        (a_template_spec() | {"stdin": True}, "spec.stdin: stdin belongs to image"),
+        (a_template_spec() | {"tty": True}, "spec.tty: tty belongs to image"),
+        (an_image_spec(lifetime={"shutdownPolicy": "Keep"}), "spec.lifetime.shutdownPolicy: Unsupported value"),
         (an_image_spec(recovery="Always"), 'spec.recovery: Unsupported value: "Always"'),
         (an_image_spec(lifetime={"shutdownTime": "tomorrow"}), "spec.lifetime.shutdownTime"),
         (an_image_spec(lifetime={"ttlSecondsAfterFinished": -1}), "spec.lifetime.ttlSecondsAfterFinished"),
@@ -200,7 +204,7 @@ def test_our_prefix_on_a_sandbox_is_refused(objects: Objects, kind: str) -> None
     assert f"metadata.{kind}: keys that start with sandberth.dev/ belong to Sandberth" in message
 
 
-# Every field of the spec but lifetime, with two values.
+# Every field of the spec but lifetime and suspended, with two values.
 TWO_VALUES: dict[str, tuple[Any, Any]] = {
     "image": ("busybox:1.36", "busybox:1.37"),
     "command": (["sh"], ["ash"]),
@@ -210,6 +214,8 @@ TWO_VALUES: dict[str, tuple[Any, Any]] = {
     "imagePullSecrets": ([{"name": "one"}], [{"name": "other"}]),
     "serviceAccountName": ("one", "other"),
     "runAs": ("Root", "NonRoot"),
+    "stdin": (True, False),
+    "tty": (True, False),
     "podTemplate": ({"spec": {"containers": CONTAINERS}}, {"spec": {"containers": CONTAINERS, "hostname": "other"}}),
     "resources": ({"cpu": 1, "memory": "1Gi"}, {"cpu": 2}),
     "placement": ({"architecture": "amd64"}, {"preferredNode": "node-2"}),
@@ -230,7 +236,7 @@ def test_fields_of_a_spec_that_must_stay_are_all_tried(kubectl: Kubectl) -> None
     definition = json.loads(kubectl("get", "crd", "sandboxes.sandberth.dev", "-o", "json").stdout)
     schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 
-    assert schema["properties"]["spec"]["properties"].keys() - {"lifetime"} == TWO_VALUES.keys()
+    assert schema["properties"]["spec"]["properties"].keys() - {"lifetime", "suspended"} == TWO_VALUES.keys()
 
 
 @pytest.mark.parametrize("kind", KINDS_OF_SPEC)
@@ -359,3 +365,16 @@ def test_unknown_template_key_swapped_for_another_is_a_change(objects: Objects, 
 
     assert IMMUTABLE in placed
     assert cleared == ""
+
+
+def test_a_placed_sandbox_may_be_suspended_but_not_changed_with_it(objects: Objects, home: str) -> None:
+    place_new(objects, home, a_template_spec() | {"stdin": False, "tty": False})
+
+    assert [patch(objects, home, {"spec": {"suspended": value}}) for value in (True, False, None)] == ["", "", ""]
+    assert IMMUTABLE in patch(objects, home, {"spec": {"suspended": True, "recovery": "Never"}})
+
+
+def test_a_pool_cannot_be_suspended(objects: Objects, home: str) -> None:
+    message = refusal(lambda: objects.create(pool_body(home, an_image_spec(suspended=True))))
+
+    assert "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0" in message

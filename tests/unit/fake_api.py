@@ -106,6 +106,15 @@ class Bench:
         self.put_sandbox({"metadata": metadata, "spec": wanted})
         return uid
 
+    def edit(self, name: str = "box", *, is_seen: bool = True, **spec: Any) -> None:
+        """Store a change of the spec; without `is_seen` the cache stays behind."""
+        body = self.sandbox(name)
+        body["spec"] |= spec
+        body["metadata"]["generation"] += 1
+        body["metadata"]["resourceVersion"] = self.api.next_version()
+        if is_seen:
+            self.put_sandbox(body)
+
     def put_sandbox(self, body: Object) -> None:
         metadata = body["metadata"]
         metadata["resourceVersion"] = self.api.next_version()

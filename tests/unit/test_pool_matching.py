@@ -35,6 +35,8 @@ def differences(pool, spec, **metadata):
         (PROGRAM, []),
         ({"resources": {"memory": "1024Mi", "cpu": "1000m"}}, []),
         ({"lifetime": {"ttlSecondsAfterFinished": 1}, "recovery": "Never", "runAs": "Root"}, []),
+        ({"stdin": False, "tty": False, "suspended": True}, []),
+        ({"stdin": True, "tty": True}, ["spec.stdin", "spec.tty"]),
         ({"image": "node"}, ["spec.image"]),
         ({"resources": {"cpu": "1001m", "memory": "1Gi"}}, ["spec.resources.cpu"]),
         ({"env": [SECRET]}, ["spec.env"]),

@@ -242,9 +242,10 @@ async def test_three_nodes_in_a_row_are_followed_by_a_rest_in_which_the_spec_may
     assert len(set(nodes)) == 3
     assert bench.api.verbs().count("create") == 3
     assert bench.status()["phase"] == "Pending"
-    body = bench.sandbox()
-    body["metadata"]["generation"] = 2
-    bench.put_sandbox(body)
+    bench.edit(lifetime={"shutdownTime": "2099-01-01T00:00:00Z"})
+    await bench.step(uid)
+    assert bench.api.verbs().count("create") == 3, "a renewal is no correction"
+    bench.edit(resources={"cpu": "2", "memory": "1Gi"})
     await bench.step(uid)
     assert bench.api.verbs().count("create") == 4
 

@@ -153,7 +153,11 @@ def _print_conditions(answer: "Explanation") -> None:
 
 def _print_record(record: "Decision | None", *, waits: bool, has_attempts: bool = True) -> None:
     if record is None or record.decided_at is None:
-        typer.echo("No decision is recorded" + (f"; its Pod was found on {record.node}" if record else "") + ".")
+        typer.echo(
+            "No decision is recorded"
+            + (f"; its Pod was found on {record.node}" if record and record.node else "")
+            + "."
+        )
         return
     flags = record.flags
     knobs = ""

@@ -55,7 +55,9 @@ class Gauges(Collector):
             "sandberth_sandboxes", "Sandboxes, by phase.", "phase", [(p, phases[p]) for p in (NEW, *map(str, Phase))]
         )
         waiting = {reason: (count, longest) for reason, count, longest in self.phase_counts.waiting()}
-        reasons = [str(reason) for reason in PlacedReason if reason is not PlacedReason.PLACED]
+        reasons = [
+            str(reason) for reason in PlacedReason if reason not in {PlacedReason.PLACED, PlacedReason.SUSPENDED}
+        ]
         reasons += [reason for reason in waiting if reason not in reasons]
         yield _by(
             "sandberth_sandboxes_waiting",

@@ -16,6 +16,7 @@ _FIXES: dict[str, str] = {
     PlacedReason.REFUSED_BY_POLICY: "the message names the policy; correct the Sandbox or the policy",
     PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
     PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
+    PlacedReason.SUSPENDED: "it was resumed; if this lasts, find out why its last Pod does not end: kubectl get pods",
 }
 
 
@@ -46,9 +47,11 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
 
 
 def _waits_seconds(sandbox: Object, now: datetime) -> float:
-    """Return for how long a Sandbox has had no node, 0 if it has one or has ended."""
+    """Return for how long a Sandbox has had no node, 0 if it has one, has ended or is suspended."""
     phase = (sandbox.get("status") or {}).get("phase")
     if phase not in {None, Phase.PENDING} or sandbox["metadata"].get("deletionTimestamp"):
+        return 0.0
+    if isinstance(spec := sandbox.get("spec"), dict) and spec.get("suspended"):
         return 0.0
     since = instant(_placed(sandbox).get("lastTransitionTime") or sandbox["metadata"]["creationTimestamp"])
     return 0.0 if since is None else (now - since).total_seconds()

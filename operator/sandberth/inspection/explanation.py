@@ -74,7 +74,11 @@ async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Expla
     """
     sandbox = await _read(snapshot, namespace, name)
     phase = sandbox.status.phase
-    waits = sandbox.status.node_name is None and not (phase is not None and phase.is_terminal)
+    waits = (
+        sandbox.status.node_name is None
+        and not sandbox.spec.suspended
+        and not (phase is not None and phase.is_terminal)
+    )
     try:
         await snapshot.take()
         return Explanation(sandbox, waits, await now_of(snapshot, sandbox), start=_start(sandbox, snapshot))

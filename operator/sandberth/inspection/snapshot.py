@@ -103,7 +103,7 @@ class ClusterSnapshot:
             for seen in self.state.streams.sandboxes
             if seen.phase not in over and self.state.pod_of(seen.uid) is None
         ]
-        return sum("deletionTimestamp" not in decoded(seen.content)["metadata"] for seen in waiting)
+        return sum(_wants_a_pod(seen.content) for seen in waiting)
 
     async def take(self) -> None:
         """Read everything as it is now. Raises ApiError, Unreachable or BrokenStream."""
@@ -178,3 +178,9 @@ class ClusterSnapshot:
         reported_at = moment(report.reported_at)
         age = 0.0 if reported_at is None else max(0.0, self.state.wall_s() - reported_at.timestamp())
         return self.state.now_s() - age
+
+
+def _wants_a_pod(content: bytes) -> bool:
+    sandbox = decoded(content)
+    is_suspended = isinstance(sandbox["spec"], dict) and sandbox["spec"].get("suspended")
+    return not is_suspended and "deletionTimestamp" not in sandbox["metadata"]

@@ -16,6 +16,7 @@ _PLACED: Mapping[str, str] = {
     PlacedReason.UNSCHEDULABLE: "kube-scheduler could not bind it to the nodes that were tried; others are tried",
     PlacedReason.POD_LOST: "its Pod is gone; a new one is created",
     PlacedReason.CREATE_UNANSWERED: "the API server has not responded to the Pod create; the same request is repeated",
+    PlacedReason.SUSPENDED: "it needs no node until it is resumed",
 }
 _READY: Mapping[str, str] = {
     ReadyReason.POD_READY: "it can be used",
@@ -25,6 +26,7 @@ _READY: Mapping[str, str] = {
     ReadyReason.CONTAINER_ENDED: "a container has exited; others are still running",
     ReadyReason.POD_LOST: "its Pod is gone or being deleted",
     ReadyReason.NODE_UNREACHABLE: "its node is not ready; it counts as alive there and is not replaced",
+    ReadyReason.SUSPENDED: "it was suspended; sandberth resume starts it again",
     ReadyReason.FINISHED: "it has ended",
 }
 _FINISHED: Mapping[str, str] = {

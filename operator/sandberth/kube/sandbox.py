@@ -20,7 +20,7 @@ from pydantic import (
 )
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
-from sandberth.kube.names import Phase
+from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.objects import (
     AnyQuantity,
     ApiModel,
@@ -287,6 +287,12 @@ class SandboxStatus(ApiModel):
     def condition(self, condition_type: str) -> Condition | None:
         """Return the condition of that type, None if it was never written."""
         return next((item for item in self.conditions if item.type == condition_type), None)
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the operator has suspended the Sandbox and not tried to place it since."""
+        placed = self.condition(SandboxCondition.PLACED) if self.phase is Phase.PENDING else None
+        return placed is not None and placed.reason == PlacedReason.SUSPENDED
 
 
 class Sandbox(ApiObject):

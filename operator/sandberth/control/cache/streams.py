@@ -29,7 +29,7 @@ LOG = logging.getLogger(__name__)
 NEW = "New"  # phase of a Sandbox without a status
 OTHER = "Other"  # replaces an unknown reason
 _PHASES = {phase.value: phase.value for phase in Phase}  # all Sandboxes share these strings
-_REASONS = {reason.value: reason.value for reason in PlacedReason}
+_REASONS = {reason.value: reason.value for reason in PlacedReason} | {PlacedReason.SUSPENDED.value: ""}
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class CachedSandbox:
     content: bytes
     problem: str = ""  # why the spec is left out of the content
     phase: str = NEW
-    waits_for: str = ""  # the reason of a Pending Sandbox's condition Placed
+    waits_for: str = ""  # the reason of a Pending Sandbox's condition Placed, unless it is suspended
     has_whole_status: bool = True  # False: the status could not be encoded and is empty in `content`
     claimed_pod: str = ""  # the UID of the warm Pod that a Running Sandbox names in its status
 

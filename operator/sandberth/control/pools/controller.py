@@ -190,6 +190,8 @@ class PoolController:
 
     async def _check(self, cached: CachedPool) -> Template | str:
         pool, shape = cached.pool, template_shape(self._state, cached)
+        if pool.sandbox.spec.suspended:
+            return "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0"
         verdict = await Validator(self._state).of(pool.sandbox, Attempts(self._state.now_s()))
         if verdict.requirements is None or shape is None:
             return verdict.message or "it is nested too deeply, or has a number that is too large"

@@ -16,7 +16,7 @@ from sandberth.control.cache.streams import CachedSandbox, lived_seconds
 from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
-from sandberth.control.sandboxes.lifetime import Lifetime
+from sandberth.control.sandboxes.lifetime import Lifetime, Suspension
 from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.placing import Placer
 from sandberth.control.sandboxes.pods import Pods
@@ -53,6 +53,7 @@ class SandboxController:
         self.placer = Placer(state, self.memories, self._reader, self._writer, self.queue)
         parts = (state, self._reader, self._writer, self._remover)
         self._lifetime = Lifetime(*parts, self.placer, self.queue)
+        self._suspension = Suspension(*parts, self.placer, self.queue, self._lifetime)
         self._pods = Pods(*parts, self.placer, self.queue, Unbound(*parts, self.queue), self._lifetime)
         state.streams.sandboxes.subscribe(self._sandbox_changed)
         state.streams.pods.subscribe(self._pod_changed)
@@ -247,7 +248,11 @@ class SandboxController:
             await self._lifetime.after_end(work, pod)
         elif pod is None and work.memory.attempt is not None:
             await self._continue(work)  # its outcome comes first, whatever else is due
-        elif (pod is None and await self.placer.claims.complete(work)) or await self._lifetime.expired(work, pod):
+        elif (
+            await self._suspension.holds(work, pod)
+            or (pod is None and await self.placer.claims.complete(work))
+            or await self._lifetime.expired(work, pod)
+        ):
             return
         elif pod is not None:
             await self._pods.follow(work, pod)
@@ -282,7 +287,9 @@ class SandboxController:
             self.queue.add_after(work.uid, left)
             return
         pod = await self.placer.send(work)
-        if pod is not None and not await self._lifetime.expired(work, pod):
+        if work.sandbox.spec.suspended and work.memory.attempt is None:
+            self.queue.add(work.uid)
+        elif pod is not None and not await self._lifetime.expired(work, pod):
             await self._pods.follow(work, pod)
 
     async def _being_deleted(self, work: Work, pod: PodFacts | None) -> None:

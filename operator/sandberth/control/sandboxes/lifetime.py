@@ -1,4 +1,4 @@
-"""Ends Sandboxes: start deadline, shutdown time, final status, and removal after the TTL."""
+"""Stops Sandboxes: start deadline, shutdown time, final status, removal after the TTL, and suspension."""
 
 from dataclasses import dataclass
 
@@ -7,6 +7,7 @@ from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.placing import Placer
+from sandberth.control.sandboxes.podends import Ending, ending_of
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
@@ -126,3 +127,67 @@ class Lifetime:
             age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
             work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
         return work.now_s - work.memory.ended_s
+
+
+@dataclass(frozen=True, slots=True)
+class Suspension:
+    """Applies `spec.suspended`.
+
+    The status ends the attempt before its Pod is deleted, and says Suspended until that Pod is gone, also after a
+    resume. So no leader takes the program's exit for a result, or starts a second Pod.
+    """
+
+    _state: State
+    _reader: Reader
+    _writer: StatusWriter
+    _remover: Remover
+    _placer: Placer
+    _queue: WorkQueue[str]
+    _lifetime: Lifetime
+
+    async def holds(self, work: Work, pod: PodFacts | None) -> bool:
+        """Take the next step of a suspension. Return False if there is none, or it is over."""
+        is_stored = work.status.is_suspended and (pod is None or work.number_of(pod) <= work.stored_attempt)
+        if not is_stored and (not work.sandbox.spec.suspended or _has_exited(pod)):
+            return False
+        if await self._lifetime.expired(work, None if is_stored else pod):
+            return True
+        if work.sandbox.spec.suspended:
+            await self._store(work, pod)
+        if pod is not None:
+            await self._remover.remove(work, pod)
+            return True
+        if work.sandbox.spec.suspended:
+            self._discard_warm_pod(work)
+            return True
+        if not await self._reader.pod_is_gone(work) or self._discard_warm_pod(work):
+            self._queue.add_after(work.uid, _RECHECK_SECONDS)
+            return True
+        work.memory.first_seen_s = work.now_s  # the suspension is not part of its start
+        return False
+
+    async def _store(self, work: Work, pod: PodFacts | None) -> None:
+        memory = work.memory
+        self._placer.waits_no_more(work)
+        number = max(memory.last_number, work.stored_attempt, 0 if pod is None else work.number_of(pod))
+        generation = work.sandbox.generation
+        await self._writer.write(
+            work, statuses.suspended_status(work.status, pod, attempt=number, generation=generation, now=work.now)
+        )
+        self._state.warm.release(work.uid)
+        memory.claim = memory.record = memory.requirements = memory.taken_by = None
+        memory.retry_at_s = memory.next_attempt_at_s = 0.0
+
+    def _discard_warm_pod(self, work: Work) -> bool:
+        """Have the pool delete the Pod of an interrupted claim. Return whether a late patch could still claim it."""
+        placement = work.status.placement
+        pod = None if placement is None else self._state.warm.pods.get(placement.pod_uid or "")
+        if pod is None or pod.deleting or pod.namespace != work.sandbox.namespace:
+            return False
+        self._state.warm.discard(pod.uid)
+        return True
+
+
+def _has_exited(pod: PodFacts | None) -> bool:
+    """Return whether the program ended by itself, which is final."""
+    return pod is not None and pod.terminal and ending_of(pod) in {Ending.COMPLETED, Ending.FAILED}

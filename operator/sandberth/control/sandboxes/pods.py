@@ -46,6 +46,9 @@ class Pods:
         self._placer.waits_no_more(work)
         number = work.number_of(pod)
         work.memory.last_number = max(work.memory.last_number, number)
+        if await self._is_only_cached(work, pod):
+            self._queue.add(work.uid)
+            return
         if _is_outdated(work, pod):
             await self._remover.remove(work, pod)
             return
@@ -89,6 +92,13 @@ class Pods:
                 work.memory.unschedulables
             ) = 0
             self._count_start(work, pod)
+
+    async def _is_only_cached(self, work: Work, pod: PodFacts) -> bool:
+        """Return whether the Pod of an ended attempt is gone: a new leader may see the status before the deletion."""
+        behind = work.stored_attempt - work.number_of(pod)
+        if behind > 0 or (behind == 0 and work.status.node_name is None and pod.bound and not pod.terminal):
+            return await self._reader.pod_of_attempt(work.uid, pod) is not pod
+        return False
 
     def _count_start(self, work: Work, pod: PodFacts) -> None:
         metrics, made, now_s = self._state.metrics, work.memory.pod_made, self._state.now_s()

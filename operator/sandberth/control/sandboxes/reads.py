@@ -43,7 +43,9 @@ class Reader:
 
     async def pod_is_gone(self, work: Work) -> bool:
         """Return whether a Pod that is missing from the cache really does not exist."""
-        found = await self._state.api.get(pod_path(work.sandbox.namespace, work.status.pod_name or work.sandbox.name))
+        placement = work.status.placement if work.status.is_suspended else None
+        name = work.status.pod_name if placement is None else placement.suspended_pod
+        found = await self._state.api.get(pod_path(work.sandbox.namespace, name or work.sandbox.name))
         pod = None if found is None else convert_pod(found)
         if pod is None or pod.owner_uid != work.uid:
             return True
@@ -61,7 +63,7 @@ class Reader:
         return pods.get(work.seen.claimed_pod)
 
     async def pod_of_attempt(self, uid: str, pod: PodFacts) -> PodFacts | None:
-        """Return the Pod from a create with an unknown outcome. `pod` is the cached one.
+        """Return the Pod of an attempt that is unanswered or has ended. `pod` is the cached one.
 
         The cache may be stale: that Pod may be gone, and a retry may have created another.
         """

@@ -27,6 +27,8 @@ _WAITING_REASONS = {  # a container's own reason -> the Sandbox's
     ),
 }
 _MESSAGE_LIMIT = 1024
+_SUSPENDED = "it is placed once spec.suspended is false and no earlier Pod is left"
+_WITHOUT_POD: Mapping[str, Any] = {"phase": Phase.PENDING, "node_name": None, "pod_name": None, "pod_ip": None}
 SCHEDULER_SAYS = "kube-scheduler: "
 _ORDER: dict[str, int] = {condition: position for position, condition in enumerate(SandboxCondition)}
 
@@ -73,18 +75,14 @@ def waiting_status(
     requirements: Requirements | None = None,
 ) -> SandboxStatus:
     """Return the status of a Sandbox without a node: Pending, with the reason."""
-    update: dict[str, Any] = {
-        "phase": Phase.PENDING,
-        "node_name": None,
-        "pod_name": None,
-        "pod_ip": None,
-        "observed_generation": generation,
-    }
+    update = {**_WITHOUT_POD, "observed_generation": generation}
     if record is not None:
         cold = status.placement.cold_attempt if status.placement is not None else None
         update["placement"] = record.model_copy(update={"cold_attempt": cold}) if cold else record
     if requirements is not None:
         update["resources"] = nominal_size(requirements.nominal)
+    if status.is_suspended:  # the wait begins now, so Placed gets a new transition time
+        update["conditions"] = tuple(each for each in status.conditions if each.type != SandboxCondition.PLACED)
     status = status.model_copy(update=update)
     status = with_condition(status, SandboxCondition.PLACED, False, reason, message, generation=generation, now=now)
     if status.condition(SandboxCondition.READY) is not None:
@@ -92,6 +90,24 @@ def waiting_status(
         why = ReadyReason.POD_LOST if lost else ReadyReason.STARTING
         text = message if lost else "waits for a node"
         status = with_condition(status, SandboxCondition.READY, False, why, text, generation=generation, now=now)
+    return status
+
+
+def suspended_status(
+    status: SandboxStatus, pod: PodFacts | None, *, attempt: int, generation: int, now: datetime
+) -> SandboxStatus:
+    """Return the status of a suspended Sandbox. It ends all attempts up to `attempt`."""
+    placement = status.placement
+    if attempt > (0 if placement is None else placement.attempt):
+        placement = DecisionStatus(attempt=attempt)
+    if placement is not None and status.pod_name:
+        placement = placement.model_copy(update={"suspended_pod": status.pod_name})
+    update = {**_WITHOUT_POD, "observed_generation": generation, "placement": placement}
+    if status.started_at is None and pod is not None and pod.ran:
+        update["started_at"] = moment(pod.started_at)
+    status = status.model_copy(update=update)
+    for kind in (SandboxCondition.PLACED, SandboxCondition.READY):
+        status = with_condition(status, kind, False, PlacedReason.SUSPENDED, _SUSPENDED, generation=generation, now=now)
     return status
 
 
