@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from docs.site.flags import installed
+from sandberth import Client
 from sandberth.cluster import services
 from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
@@ -115,6 +116,13 @@ def operator(cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) ->
         yield program
     finally:
         program.kill()
+
+
+@pytest.fixture
+def client(cluster: LocalCluster, operator: OperatorProgram, home: str) -> Iterator[Client]:
+    """The Python client for `home`."""
+    with Client(kubeconfig=cluster.kubeconfig, namespace=home) as client:
+        yield client
 
 
 @pytest.fixture

@@ -54,12 +54,6 @@ with Client(kubeconfig=sys.argv[1], namespace=sys.argv[2]) as client:
 """
 
 
-@pytest.fixture
-def client(cluster: LocalCluster, operator: OperatorProgram, home: str) -> Iterator[Client]:
-    with Client(kubeconfig=cluster.kubeconfig, namespace=home) as client:
-        yield client
-
-
 def test_a_block_has_a_sandbox_that_runs_and_nobody_has_it_after(client: Client, objects: Objects) -> None:
     with client.sandbox(**SMALL, labels={"team": "a"}) as sandbox:
         assert sandbox.phase is names.Phase.RUNNING

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from sandberth import Client
 from sandberth.cluster.kind.cluster import KindCluster
 from sandberth.cluster.kind.deploy import deploy
 from sandberth.cluster.places import locked
@@ -80,6 +81,13 @@ def namespace(bed: KindBed) -> Iterator[str]:
     """A namespace of its own, which goes with all that is in it."""
     with new_namespace(bed) as name:
         yield name
+
+
+@pytest.fixture
+def client(bed: KindBed, namespace: str) -> Iterator[Client]:
+    """The Python client for that namespace."""
+    with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as client:
+        yield client
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 """The Python client where containers really run: commands, logs, and a program inside the cluster."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import TypedDict
 
 import pytest
+import uvloop
 import yaml
 
 from sandberth import (
@@ -41,12 +43,6 @@ BINARY = bytes(range(256)) * 4096  # 1 MiB with every byte there is, line ends a
 
 
 @pytest.fixture
-def client(bed: KindBed, namespace: str) -> Iterator[Client]:
-    with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as client:
-        yield client
-
-
-@pytest.fixture
 def sandbox(client: Client) -> Iterator[Sandbox]:
     with client.sandbox(image=IMAGE, command=SLEEPING, cpu="50m", memory="64Mi") as sandbox:
         yield sandbox
@@ -65,6 +61,16 @@ def test_a_command_gives_its_output_its_error_output_and_its_exit_code(sandbox: 
         result.check()
     assert sandbox.exec(["true"], check=True).exit_code == 0
     assert sandbox.exec(["nonesuch"]).exit_code == 127
+
+
+def test_a_slow_reader_gets_the_end_of_the_output_under_uvloop(bed: KindBed, sandbox: Sandbox) -> None:
+    async def read() -> int:
+        async with AsyncClient(kubeconfig=bed.cluster.kubeconfig, namespace=sandbox.namespace) as client:
+            box = await client.get(sandbox.name)
+            async with box.process(["head", "-c", "3000000", "/dev/zero"]) as process:
+                return sum([await asyncio.sleep(0.005, len(chunk.data)) async for chunk in process])
+
+    assert [uvloop.run(read()) for _ in range(4)] == [3_000_000] * 4
 
 
 def test_input_comes_out_as_it_went_in_and_ends(sandbox: Sandbox) -> None:

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from sandberth import Client, ExecTimeout
+from sandberth import ExecTimeout
 from sandberth.kube import names
 from tests.kind.bed import GREETING, IMAGE
 from tests.kind.rooms import condition_of
@@ -12,12 +12,6 @@ from tests.kind.rooms import condition_of
 SIZE = {"cpu": "100m", "memory": "48Mi"}
 TOKEN = {"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "token", "key": "value"}}}
 COLD = {"other": "label"}
-
-
-@pytest.fixture
-def client(bed, namespace):
-    with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as client:
-        yield client
 
 
 def ready_pod(bed, namespace, start, **template):

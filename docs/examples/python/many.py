@@ -1,33 +1,22 @@
-"""Many Sandboxes at once, from threads: a Client may be shared by any number of them."""
+"""Many Sandboxes, four at a time. A terminal shows a progress bar."""
 
 import os
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 
-from sandberth import Client
+from sandberth import Client, Sandbox
 
 IMAGE = os.environ.get("SANDBOX_IMAGE", "python:3.12-slim")
 COUNT = int(os.environ.get("SANDBOX_COUNT", "8"))
 
 
-def solve(client: Client, number: int) -> tuple[str, int]:
-    """Return the node that a Sandbox was on, and what its program printed."""
-    program = ["python3", "-c", f"print({number} ** 2)"]
-    with client.sandbox(
-        image=IMAGE,
-        command=program,
-        cpu="50m",
-        memory="32Mi",
-        until="finished",
-        labels={"example": "many"},
-        shutdown_after=600,  # the net under this program: what it leaves behind ends by itself,
-        ttl_seconds_after_finished=60,  # and goes
-    ) as sandbox:
-        return sandbox.node or "", int(sandbox.logs())
+def solve(sandbox: Sandbox, number: int) -> tuple[str, int]:
+    """Return the node that a Sandbox is on, and what a program there printed."""
+    result = sandbox.exec(["python3", "-c", f"print({number} ** 2)"], check=True)
+    return sandbox.node or "", int(result.stdout)
 
 
-with Client() as client, ThreadPoolExecutor(COUNT) as threads:
-    solved = list(threads.map(lambda number: solve(client, number), range(COUNT)))
+with Client() as client:
+    solved = client.map(solve, range(COUNT), IMAGE, limit=4, cpu="100m", memory="32Mi", labels={"example": "many"})
     left = client.list(labels={"example": "many"})
 
 print("squares", [square for _, square in solved])

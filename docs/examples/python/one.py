@@ -5,7 +5,6 @@ import os
 from sandberth import Client
 
 IMAGE = os.environ.get("SANDBOX_IMAGE", "python:3.12-slim")
-IDLE = ["sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait"]  # what runs until commands come, and ends when told to
 
 PROGRAM = """
 import sys
@@ -13,13 +12,13 @@ numbers = [int(line) for line in sys.stdin]
 print(f"{len(numbers)} numbers, {sum(numbers)} in all")
 """
 
-with Client() as client, client.sandbox(image=IMAGE, command=IDLE, cpu="100m", memory="64Mi") as sandbox:
+with Client() as client, client.open(IMAGE, cpu="100m", memory="64Mi") as sandbox:
     print("on", sandbox.node)
 
     result = sandbox.exec(["python3", "-c", "print(6 * 7)"])
     print("answer", result.exit_code, result.stdout.strip())
 
-    sandbox.exec(["sh", "-c", "cat > /tmp/program.py"], stdin=PROGRAM, check=True)
+    sandbox.files.write("/tmp/program.py", PROGRAM)
     result = sandbox.exec(["python3", "/tmp/program.py"], stdin="1\n2\n39\n", check=True)
     print(result.stdout.strip())
 

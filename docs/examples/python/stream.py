@@ -8,7 +8,6 @@ from sandberth import AsyncClient, AsyncSandbox, SandboxFailed
 
 IMAGE = os.environ.get("SANDBOX_IMAGE", "python:3.12-slim")
 COUNTER = "import time\nfor n in range(3):\n    print('tick', n, flush=True)\n    time.sleep(0.2)"
-IDLE = ["sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait"]
 
 
 async def follow(client: AsyncClient) -> list[str]:
@@ -37,7 +36,7 @@ async def main() -> None:
     """Follow two programs while talking to a third."""
     async with (
         AsyncClient() as client,
-        client.sandbox(image=IMAGE, command=IDLE, cpu="50m", memory="32Mi") as sandbox,
+        client.open(IMAGE, cpu="50m", memory="32Mi") as sandbox,
     ):
         one, other, said = await asyncio.gather(follow(client), follow(client), talk(sandbox))
     print(one == other, one)

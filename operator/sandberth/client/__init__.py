@@ -2,8 +2,8 @@
 
 import logging
 
-from sandberth.client.asynchronous import AsyncClient, AsyncSandbox
-from sandberth.client.blocking import Client, Process, Sandbox
+from sandberth.client.asynchronous import AsyncClient
+from sandberth.client.blocking import Client, Files, Process, Sandbox
 from sandberth.client.changes import Change
 from sandberth.client.errors import (
     AlreadyExists,
@@ -11,10 +11,13 @@ from sandberth.client.errors import (
     ExecError,
     ExecInterrupted,
     ExecTimeout,
+    FileError,
+    FileNotFound,
     Forbidden,
     InvalidSandbox,
     NotServed,
     OutputTooLarge,
+    PortError,
     SandboxError,
     SandboxFailed,
     SandboxNotFound,
@@ -24,7 +27,11 @@ from sandberth.client.errors import (
     SandboxTimeout,
 )
 from sandberth.client.execution import AsyncProcess, Chunk, ExecResult
+from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
+from sandberth.client.files import AsyncFiles, FileInfo
+from sandberth.client.ports import Address
+from sandberth.client.sandbox import AsyncSandbox
 from sandberth.client.snapshot import Milestone
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError, Unreachable
@@ -34,9 +41,11 @@ from sandberth.kube.names import Phase
 logging.getLogger("sandberth").addHandler(logging.NullHandler())  # silent unless logging is configured
 
 __all__ = [
+    "Address",
     "AlreadyExists",
     "ApiError",
     "AsyncClient",
+    "AsyncFiles",
     "AsyncProcess",
     "AsyncSandbox",
     "Change",
@@ -47,6 +56,11 @@ __all__ = [
     "ExecInterrupted",
     "ExecResult",
     "ExecTimeout",
+    "Exit",
+    "FileError",
+    "FileInfo",
+    "FileNotFound",
+    "Files",
     "Forbidden",
     "InvalidSandbox",
     "KubeconfigError",
@@ -54,6 +68,7 @@ __all__ = [
     "NotServed",
     "OutputTooLarge",
     "Phase",
+    "PortError",
     "Process",
     "SandberthError",
     "Sandbox",

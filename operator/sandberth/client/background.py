@@ -1,4 +1,4 @@
-"""An event loop in a background thread, for the blocking client."""
+"""Connects threads and asyncio: an event loop for the blocking client, and threads for blocking calls."""
 
 import asyncio
 import os
@@ -35,6 +35,11 @@ class _Threads(ThreadPoolExecutor):
 
         threading.Thread(target=run, name="sandberth-client-call", daemon=True).start()
         return outcome
+
+
+async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function that may block for long. Its thread takes no place in a pool and does not delay Python's exit."""
+    return await asyncio.wrap_future(_Threads().submit(function, *arguments))
 
 
 class BackgroundLoop:

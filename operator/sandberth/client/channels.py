@@ -40,9 +40,9 @@ class NotStarted(ExecError):  # noqa: N818 - named for what happened to the comm
         self.exit_code = exit_code
 
 
-def query_of(command: Sequence[str], container: str, *, stdin: bool) -> list[tuple[str, str]]:
-    """Return the parameters of an exec."""
-    streams = [("stdout", "true"), ("stderr", "true"), *([("stdin", "true")] if stdin else [])]
+def query_of(command: Sequence[str], container: str, *, stdin: bool, tty: bool = False) -> list[tuple[str, str]]:
+    """Return the parameters of an exec or attach. A terminal has one output stream."""
+    streams = [("stdout", "true"), ("tty" if tty else "stderr", "true"), *([("stdin", "true")] if stdin else [])]
     named = [("container", container)] if container else []
     return [*(("command", word) for word in command), *named, *streams]
 
@@ -56,6 +56,11 @@ def input_messages(data: bytes) -> Iterator[bytes]:
 def end_of_input() -> bytes:
     """Return the message that closes the input, in version 5."""
     return bytes([_CLOSE, Channel.STDIN])
+
+
+def resize(columns: int, rows: int) -> bytes:
+    """Return the message that sets the size of the terminal."""
+    return bytes([Channel.RESIZE]) + msgspec.json.encode({"Width": columns, "Height": rows})
 
 
 def exit_code_of(content: bytes) -> int:
@@ -74,8 +79,15 @@ def exit_code_of(content: bytes) -> int:
     if status.get("reason") == "NonZeroExitCode" and codes and str(codes[0]).lstrip("-").isdigit():
         return int(codes[0])
     message = str(status.get("message") or "no message")
-    if ("executable file" in message and "not found" in message) or "no such file or directory" in message:
-        raise NotStarted(message, NOT_FOUND_EXIT_CODE)
-    if "permission denied" in message or "exec format error" in message or "is a directory" in message:
-        raise NotStarted(message, NOT_EXECUTABLE_EXIT_CODE)
+    if code := start_error_code(message):
+        raise NotStarted(message, code)
     raise ExecError(message)
+
+
+def start_error_code(message: str) -> int | None:
+    """Return a shell's exit code for the runtime's message about a program that cannot start, else None."""
+    if ("executable file" in message and "not found" in message) or "no such file or directory" in message:
+        return NOT_FOUND_EXIT_CODE
+    if "permission denied" in message or "exec format error" in message or "is a directory" in message:
+        return NOT_EXECUTABLE_EXIT_CODE
+    return None

@@ -14,6 +14,9 @@ SandberthError
 |   +-- ExecTimeout          it timed out; see `killed` (also a TimeoutError)
 |   +-- OutputTooLarge       it exceeded the output limit
 |   +-- ExecInterrupted      the connection broke: the result is unknown
++-- FileError                a file cannot be read, written or copied
+|   +-- FileNotFound         the path does not exist (also a LookupError)
++-- PortError                a port number is invalid, or the local port is not available
 +-- ApiError                 any other response of the API server (kube/errors.py)
 |   +-- Forbidden            `verb` and `resource` are not allowed here
 |   +-- AlreadyExists        another object has the name
@@ -133,6 +136,18 @@ class ExecInterrupted(ExecError):  # noqa: N818
     """The connection broke before the exit code arrived. The command may have had effects and may still run."""
 
 
+class FileError(SandberthError):
+    """A file cannot be read, written or copied. The message names the path and the cause."""
+
+
+class FileNotFound(FileError, LookupError):  # noqa: N818
+    """The path does not exist."""
+
+
+class PortError(SandberthError):
+    """A port number is invalid, or the local port is not available."""
+
+
 class Forbidden(ApiError):  # noqa: N818
     """The user may not do this. `verb` and `resource` are what a Role has to allow in `namespace`."""
 
@@ -196,3 +211,13 @@ def fields_of(error: ApiError) -> dict[str, str]:
     if not any(found) and error.message:
         return {"": error.message}  # a policy's or a decoder's text, which names the field itself
     return found
+
+
+def about_the_pod(error: SandberthError, namespace: str, name: str) -> SandberthError:
+    """Translate an error about a Pod into one about its Sandbox. Return other errors unchanged."""
+    if isinstance(error, ApiError) and error.not_found:
+        text = f"has no Pod: {error.message}"
+        return SandboxNotFound(namespace, name, text, reason="NotFound", message=error.message)
+    if isinstance(error, ApiError) and error.status == 400:
+        return SandboxNotRunning(namespace, name, f"has no running container: {error.message}", message=error.message)
+    return error

@@ -1,12 +1,10 @@
 """Runs commands in a Sandbox: websocket, deadline and cleanup."""
 
 import asyncio
-import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
-from http import HTTPStatus
-from typing import Literal, NoReturn, Self
+from typing import Literal, Self
 
 import aiohttp
 
@@ -18,19 +16,16 @@ from sandberth.client.errors import (
     ExecInterrupted,
     ExecTimeout,
     OutputTooLarge,
-    SandboxNotFound,
     SandboxNotRunning,
 )
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.requests import Requests
+from sandberth.client.sockets import Sockets
+from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.retries import client_pause
 
 MAX_OUTPUT_BYTES = 64 * 2**20
 _HEARTBEAT_SECONDS = 60.0
 _KILL_SECONDS = 10.0
-_BUSY_CODES = frozenset({429, 503})
 _ENV_SPELLINGS = ('"env"', "`env`", "'env'")  # runc, crun, youki
 _LAUNCHER_WITHOUT_ENV = b'exec: "env": '
 
@@ -124,11 +119,9 @@ class AsyncProcess:
         try:
             async with asyncio.timeout_at(self._deadline):
                 for message in channels.input_messages(content):
-                    await self._socket.send_bytes(message)
+                    await self._send(message)
         except TimeoutError as error:
             raise ExecTimeout(self.command, self._seconds or 0.0, killed=False) from error
-        except (aiohttp.ClientError, OSError) as error:
-            raise ExecInterrupted(f"{self.command[0]} takes no more input: {error}") from error
 
     @property
     def can_close_stdin(self) -> bool:
@@ -142,8 +135,15 @@ class AsyncProcess:
                 f"the API server speaks {self._socket.protocol} only, which cannot end the input of a command; "
                 f"{channels.V5} comes with Kubernetes 1.30"
             )
+        await self._send(channels.end_of_input())
+
+    async def resize(self, columns: int, rows: int) -> None:
+        """Set the size of the command's terminal. The command must have been started with `tty=True`."""
+        await self._send(channels.resize(columns, rows))
+
+    async def _send(self, message: bytes) -> None:
         try:
-            await self._socket.send_bytes(channels.end_of_input())
+            await self._socket.send_bytes(message)
         except (aiohttp.ClientError, OSError) as error:
             raise ExecInterrupted(f"{self.command[0]} takes no more input: {error}") from error
 
@@ -176,10 +176,8 @@ class AsyncProcess:
 class Executor:
     """Runs commands in the Pod of one Sandbox."""
 
-    def __init__(self, requests: Requests, locator: Locator, namespace: str, name: str) -> None:
-        self._requests = requests
-        self._namespace = namespace
-        self._name = name
+    def __init__(self, sockets: Sockets, locator: Locator) -> None:
+        self._sockets = sockets
         self._locator = locator
         self._has_env: dict[str, bool] = {}  # container -> whether its image has the program `env`, once that is known
 
@@ -213,12 +211,35 @@ class Executor:
 
     @asynccontextmanager
     async def process(
-        self, command: Sequence[str], container: str, *, stdin: bool, env: Mapping[str, str], seconds: float | None
+        self,
+        command: Sequence[str],
+        container: str,
+        *,
+        stdin: bool,
+        env: Mapping[str, str],
+        seconds: float | None,
+        tty: bool = False,
     ) -> AsyncIterator[AsyncProcess]:
         """Yield a running command. Leaving the block kills it if it still runs."""
         await self._probe_env(container)
-        async with self._process(command, container, env=env, seconds=seconds, stdin=stdin) as process:
+        async with self._process(command, container, env=env, seconds=seconds, stdin=stdin, tty=tty) as process:
             yield process
+
+    def script(
+        self, text: str, arguments: Sequence[str], container: str, *, stdin: bool
+    ) -> AbstractAsyncContextManager[AsyncProcess]:
+        """Like `process`, for a shell script. The shell sets the mark, which saves the probe for `env`."""
+        mark = marking.new_mark()
+        command = marking.marked_script(text, arguments, mark)
+        return self._process(command, container, env={}, seconds=None, stdin=stdin, mark=mark)
+
+    @asynccontextmanager
+    async def attach(self, container: str, *, stdin: bool, tty: bool) -> AsyncIterator[AsyncProcess]:
+        """Yield the streams of the container's own program."""
+        query = channels.query_of((), container, stdin=stdin, tty=tty)
+        async with AsyncExitStack() as stack:
+            socket = await self._locator.with_pod(lambda pod: self._sockets.open(stack, pod, "attach", query))
+            yield AsyncProcess(socket, ("the program",), seconds=None, is_marked=False)
 
     async def _probe_env(self, container: str) -> bool:
         if container not in self._has_env:
@@ -241,27 +262,31 @@ class Executor:
         env: Mapping[str, str],
         seconds: float | None,
         stdin: bool,
+        tty: bool = False,
         heartbeat: float | None = None,
+        mark: str | None = None,
     ) -> AsyncIterator[AsyncProcess]:
         words = _words(command)
-        has_env = self._uses_env(words, container)
+        has_env = mark is None and self._uses_env(words, container)
         if env and not has_env:
             raise ExecError("env= needs the program `env` in the image, and a command name without `=`")
-        mark = secrets.token_hex(16) if has_env else None
-        argv = words if mark is None else marking.marked(words, mark, env)
+        argv: Sequence[str] = words
+        if has_env:
+            mark = marking.new_mark()
+            argv = marking.marked(words, mark, env)
         target: Pod | None = None
 
         async def connect(pod: Pod) -> aiohttp.ClientWebSocketResponse:
             nonlocal target
             target = pod
-            launched = pod.command(argv, container)
-            return await self._socket(stack, pod, launched, container, stdin=stdin, heartbeat=heartbeat)
+            query = channels.query_of(pod.command(argv, container), container, stdin=stdin, tty=tty)
+            return await self._sockets.open(stack, pod, "exec", query, heartbeat=heartbeat)
 
         async with AsyncExitStack() as stack:
             process: AsyncProcess | None = None
             try:
                 socket = await self._locator.with_pod(connect)
-                process = AsyncProcess(socket, words, seconds=seconds, is_marked=mark is not None)
+                process = AsyncProcess(socket, words, seconds=seconds, is_marked=has_env)
                 yield process
             except _NoEnvProgram:
                 raise
@@ -278,48 +303,13 @@ class Executor:
                     await asyncio.shield(self._kill(target, mark, container))
                 if isinstance(error, ExecError) and "container not found" in str(error):
                     text = f"has no running container: {error}"
-                    raise SandboxNotRunning(self._namespace, self._name, text, message=str(error)) from error
+                    raise SandboxNotRunning(
+                        self._sockets.namespace, self._sockets.name, text, message=str(error)
+                    ) from error
                 raise
             else:
                 if mark is not None and not process.is_over:
                     await self._kill(target, mark, container)
-
-    async def _socket(
-        self,
-        stack: AsyncExitStack,
-        pod: Pod,
-        argv: Sequence[str],
-        container: str,
-        *,
-        stdin: bool,
-        heartbeat: float | None,
-    ) -> aiohttp.ClientWebSocketResponse:
-        """Open the websocket. Retry if the server is busy, but not after a lost response."""
-        path = f"{pod.path}/exec"
-        query = channels.query_of(argv, container, stdin=stdin)
-        connection = await self._requests.connection()
-        failures = 0
-        try:
-            async with asyncio.timeout(self._requests.timeout_seconds):
-                while True:
-                    try:
-                        return await stack.enter_async_context(
-                            connection.websocket(path, query, protocols=channels.PROTOCOLS, heartbeat_seconds=heartbeat)
-                        )
-                    except ApiError as error:
-                        if error.status not in _BUSY_CODES:
-                            self._raise_rejection(error)
-                        failures += 1
-                        await asyncio.sleep(client_pause(error, failures))
-        except TimeoutError as error:
-            raise Unreachable("GET", path, error) from error
-
-    def _raise_rejection(self, error: ApiError) -> NoReturn:
-        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:  # the node started no command and gives no reason
-            text = "has no running container, or its node does not respond"
-            raise SandboxNotRunning(self._namespace, self._name, text, message=error.message) from error
-        translated = self._requests.translated(error, "create and get", "pods/exec", self._namespace, self._name)
-        raise about_the_pod(translated, self._namespace, self._name) from error
 
     async def _kill(self, pod: Pod | None, mark: str, container: str) -> bool:
         """Kill the marked processes and return whether that is confirmed."""
@@ -328,20 +318,10 @@ class Executor:
         argv = tuple(marking.killing(mark))
         try:
             async with AsyncExitStack() as stack:
-                socket = await self._socket(stack, pod, argv, container, stdin=False, heartbeat=None)
+                socket = await self._sockets.open(stack, pod, "exec", channels.query_of(argv, container, stdin=False))
                 return await AsyncProcess(socket, argv, seconds=_KILL_SECONDS, is_marked=False).wait() == 0
         except SandberthError:
             return False
-
-
-def about_the_pod(error: SandberthError, namespace: str, name: str) -> SandberthError:
-    """Translate an error about a Pod into one about its Sandbox. Return other errors unchanged."""
-    if isinstance(error, ApiError) and error.not_found:
-        text = f"has no Pod: {error.message}"
-        return SandboxNotFound(namespace, name, text, reason="NotFound", message=error.message)
-    if isinstance(error, ApiError) and error.status == 400:
-        return SandboxNotRunning(namespace, name, f"has no running container: {error.message}", message=error.message)
-    return error
 
 
 async def _collected(
@@ -379,8 +359,7 @@ async def _fed(process: AsyncProcess, content: bytes | None) -> AsyncIterator[No
     try:
         yield
     finally:
-        feeding.cancel()
-        await asyncio.gather(feeding, return_exceptions=True)
+        await cancel(feeding)
 
 
 async def _feed(process: AsyncProcess, content: bytes) -> None:

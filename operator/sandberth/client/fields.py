@@ -14,7 +14,7 @@ from pydantic import Field, InstanceOf, StrictFloat, StrictInt, TypeAdapter, Val
 
 from sandberth.client.errors import InvalidSandbox
 from sandberth.client.snapshot import Milestone
-from sandberth.kube import names
+from sandberth.kube import defaults, names
 
 MAX_PATH_LENGTH = 217  # a kubelet's folder NAMESPACE_NAME_UID has 255 characters at the most, the UID 36
 _LETTERS = "bcdfghjklmnpqrstvwxz2456789"  # no vowels: no words
@@ -35,6 +35,9 @@ class SandboxFields(TypedDict, total=False):
     service_account_name: str
     run_as: Literal["Root", "NonRoot"]
     """Root can install packages; NonRoot is user 65532 without capabilities."""
+    stdin: bool
+    """Keeps the program's input open until the first `attach` ends."""
+    tty: bool
     template: Mapping[str, Any]
     """A whole pod spec, or {"metadata": ..., "spec": ...}, instead of `image`."""
     cpu: str | int | float
@@ -49,6 +52,11 @@ class SandboxFields(TypedDict, total=False):
     """When the Sandbox ends, even if this program has exited. Needs a time zone."""
     shutdown_after: timedelta | float
     """The same as a time from now, in seconds or as a timedelta."""
+    shutdown_policy: Literal["Retain", "Delete"]
+    """Whether the Sandbox object stays after its shutdown time."""
+    keep_alive: timedelta | float | None
+    """The Sandbox is deleted at most this many seconds after the client has closed or died."""
+    suspended: bool
     ttl_seconds_after_finished: int
     start_deadline_seconds: int
     recovery: Literal["Recreate", "Never"]
@@ -64,6 +72,9 @@ _SPELLING = {  # argument -> (part of the spec, name there)
     "service_account_name": ("", "serviceAccountName"),
     "run_as": ("", "runAs"),
     "recovery": ("", "recovery"),
+    "stdin": ("", "stdin"),
+    "tty": ("", "tty"),
+    "suspended": ("", "suspended"),
     "ephemeral_storage": ("resources", "ephemeralStorage"),
     "cpu": ("resources", "cpu"),
     "memory": ("resources", "memory"),
@@ -71,6 +82,7 @@ _SPELLING = {  # argument -> (part of the spec, name there)
     "node_selector": ("placement", "nodeSelector"),
     "preferred_node": ("placement", "preferredNode"),
     "architecture": ("placement", "architecture"),
+    "shutdown_policy": ("lifetime", "shutdownPolicy"),
     "ttl_seconds_after_finished": ("lifetime", "ttlSecondsAfterFinished"),
     "start_deadline_seconds": ("lifetime", "startDeadlineSeconds"),
 }
@@ -87,6 +99,14 @@ _TYPES: dict[str, _Type] = {  # arguments that are not strings
         (("cpu", "memory", "ephemeral_storage"), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
         (("extended",), dict[str, int | str], "a dict of whole numbers"),
         (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of strings"),
+        (("stdin", "tty", "suspended"), bool, "True or False"),
+        (
+            ("keep_alive",),
+            Annotated[
+                timedelta, Field(ge=timedelta(seconds=defaults.SHORTEST_KEEP_ALIVE_SECONDS), le=timedelta(days=1))
+            ],
+            f"seconds or a timedelta, from {defaults.SHORTEST_KEEP_ALIVE_SECONDS} s to a day",
+        ),
         (("shutdown_time",), InstanceOf[datetime], "a datetime"),
         (
             ("shutdown_after",),
@@ -127,6 +147,30 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
         "metadata": metadata,
         "spec": _spec(namespace, name, fields, now),
     }
+
+
+def idle_fields(image: str | None, fields: SandboxFields, *, keep: bool) -> SandboxFields:
+    """Return the fields with the defaults of `open`: a program that waits for commands, a size and keep-alive."""
+    given = {key: value for key, value in ({"image": image} | dict(fields)).items() if value is not None}
+    added: dict[str, Any] = {"recovery": "Never"}  # an empty replacement would look like lost files
+    if not keep and "keep_alive" not in fields:
+        added["keep_alive"] = defaults.KEEP_ALIVE_SECONDS
+    if "template" not in given:
+        added |= {"cpu": defaults.CPU, "memory": defaults.MEMORY}
+        if "args" not in given:
+            added["command"] = defaults.IDLE
+    return cast("SandboxFields", added | given)
+
+
+def keep_alive_of(fields: SandboxFields) -> timedelta | None:
+    """Return `keep_alive` of fields that `sandbox_body` has accepted."""
+    value = fields.get("keep_alive")
+    return None if value is None else _TYPES["keep_alive"][0].validate_python(value)
+
+
+def timestamp(moment: datetime) -> str:
+    """Return a time in the API's format."""
+    return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
 def _checked(namespace: str, name: str, fields: SandboxFields) -> SandboxFields:
@@ -182,7 +226,7 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
         spec["podTemplate"] = template if "containers" not in template else {"spec": template}
     end = _shutdown_time(namespace, name, fields, now)
     if end is not None:
-        spec.setdefault("lifetime", {})["shutdownTime"] = end.astimezone(UTC).isoformat().replace("+00:00", "Z")
+        spec.setdefault("lifetime", {})["shutdownTime"] = timestamp(end)
     return spec
 
 

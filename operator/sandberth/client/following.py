@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from sandberth.client.requests import Requests
+from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client as Connection
 from sandberth.kube.errors import ApiError, Unreachable
@@ -135,8 +136,7 @@ class Follower:
         """End the watch."""
         task, self._task = self._task, None
         if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel(task)
 
     def _each(self) -> list[Mailbox]:
         return [mailbox for mailboxes in self._mailboxes.values() for mailbox in mailboxes]

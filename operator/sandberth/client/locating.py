@@ -16,7 +16,7 @@ from sandberth.kube import launcher
 from sandberth.kube.client import Client as Connection
 from sandberth.kube.client import whole_object
 from sandberth.kube.errors import ApiError
-from sandberth.kube.names import Phase
+from sandberth.kube.names import Phase, PlacedReason
 from sandberth.kube.paths import pod_path
 from sandberth.kube.retries import backoff_seconds
 
@@ -61,9 +61,23 @@ class Locator:
                 raise
         return await request(current)
 
+    async def read_pod(self) -> dict[str, Any]:
+        """Return the Pod object. Raises SandboxNotFound if it is gone or being deleted."""
+        snapshot = self._last_read()
+
+        async def read(pod: Pod) -> dict[str, Any]:
+            body = await self._owned_body(snapshot, pod.path)
+            if body is None or body["metadata"].get("deletionTimestamp"):
+                raise SandboxNotFound(snapshot.namespace, snapshot.name, "has lost its Pod", reason="NotFound")
+            return body
+
+        return await self.with_pod(read)
+
     async def _find(self, snapshot: Snapshot) -> Pod:
         """Wait until a claim is complete, or the attempt after a lost claim has started."""
         namespace, name, was_warm = snapshot.namespace, snapshot.name, snapshot.is_warm
+        if snapshot.is_suspended:
+            raise SandboxNotRunning(namespace, name, "is suspended; resume it first", reason=PlacedReason.SUSPENDED)
         loop_time, seconds = asyncio.get_running_loop().time, self._requests.timeout_seconds
         deadline, tries = loop_time() + seconds, 0
         while snapshot.is_warm or (was_warm and snapshot.status.phase in _NOT_STARTED):
@@ -84,7 +98,14 @@ class Locator:
 
     async def _owned_pod(self, snapshot: Snapshot) -> Pod | None:
         path = pod_path(snapshot.namespace, snapshot.pod_name or snapshot.name)
+        body = await self._owned_body(snapshot, path)
+        if body is None:
+            return None
+        containers = body["spec"]["containers"]  # a webhook may have put another one first
+        launched = (each["name"] for each in containers if launcher.EXECUTABLE in each.get("command", ()))
+        return Pod(path, next(launched, None))
 
+    async def _owned_body(self, snapshot: Snapshot, path: str) -> dict[str, Any] | None:
         async def send(connection: Connection) -> dict[str, Any]:
             return whole_object(await connection.get(path), "GET", path)
 
@@ -94,8 +115,5 @@ class Locator:
             if error.not_found:
                 return None
             raise
-        if all(owner["uid"] != snapshot.uid for owner in body["metadata"].get("ownerReferences") or ()):
-            return None
-        containers = body["spec"]["containers"]  # a webhook may have put another one first
-        launched = (each["name"] for each in containers if launcher.EXECUTABLE in each.get("command", ()))
-        return Pod(path, next(launched, None))
+        owners = body["metadata"].get("ownerReferences") or ()
+        return body if any(owner["uid"] == snapshot.uid for owner in owners) else None

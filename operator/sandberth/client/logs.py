@@ -1,9 +1,10 @@
 """Reads and follows a Sandbox's log."""
 
+import math
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from sandberth.client.execution import about_the_pod
+from sandberth.client.errors import about_the_pod
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.requests import Requests
 from sandberth.kube.client import Client as Connection
@@ -25,6 +26,7 @@ class Logs:
         *,
         tail: int | None,
         timestamps: bool,
+        since_seconds: float | None = None,
     ) -> None:
         self._requests = requests
         self._namespace = namespace
@@ -33,6 +35,8 @@ class Logs:
         self._params: dict[str, str | int] = {"container": container} if container else {}
         if tail is not None:
             self._params["tailLines"] = tail
+        if since_seconds is not None:
+            self._params["sinceSeconds"] = math.ceil(since_seconds)
         if timestamps:
             self._params["timestamps"] = "true"
 
@@ -46,7 +50,7 @@ class Logs:
 
         try:
             content = await self._requests.send(
-                "get", "pods/log", self._namespace, send, name=self._name, of_a_node=True
+                "get", "pods/log", self._namespace, send, name=self._name, needs_slot=False
             )
         except ApiError as error:
             better = about_the_pod(error, self._namespace, self._name)
@@ -57,30 +61,38 @@ class Logs:
 
     async def follow(self) -> AsyncGenerator[str, None]:
         """Yield the lines without their ends, until the container ends. Raises Unreachable if the stream breaks."""
-        first, lines = await self._locator.with_pod(self._open)
-        async with aclosing(lines):
-            if first is not None:
+        begun = bytearray()
+        async with aclosing(self.chunks(follow=True)) as chunks:
+            async for chunk in chunks:
+                begun += chunk
+                if b"\n" in chunk:
+                    *lines, begun = begun.split(b"\n")
+                    for line in lines:
+                        yield line.decode("utf-8", "replace")
+        if begun:
+            yield begun.decode("utf-8", "replace")
+
+    async def chunks(self, *, follow: bool) -> AsyncGenerator[bytes, None]:
+        """Yield the bytes as they arrive."""
+
+        async def start(pod: Pod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
+            chunks = self._chunks(pod, follow=follow)
+            return await anext(chunks, b""), chunks  # only reading shows whether the Pod exists
+
+        first, others = await self._locator.with_pod(start)
+        async with aclosing(others):
+            if first:
                 yield first
-            async for line in lines:
-                yield line
+            async for chunk in others:
+                yield chunk
 
-    async def _open(self, pod: Pod) -> tuple[str | None, AsyncGenerator[str, None]]:
-        """Return the first line and the others. Only reading shows whether the Pod exists."""
-        lines = self._lines(pod)
-        return await anext(lines, None), lines
-
-    async def _lines(self, pod: Pod) -> AsyncGenerator[str, None]:
+    async def _chunks(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
         connection = await self._requests.connection()
-        begun = b""
-        chunks = connection.stream(f"{pod.path}/log", {**self._params, "follow": "true"}, accept=_TEXT)
+        chunks = connection.stream(f"{pod.path}/log", {**self._params, "follow": str(follow).lower()}, accept=_TEXT)
         try:
             async with aclosing(chunks):
                 async for chunk in chunks:
-                    *lines, begun = (begun + chunk).split(b"\n")
-                    for line in lines:
-                        yield line.decode("utf-8", "replace")
+                    yield chunk
         except ApiError as error:
             translated = self._requests.translated(error, "get", "pods/log", self._namespace, self._name)
             raise about_the_pod(translated, self._namespace, self._name) from error
-        if begun:
-            yield begun.decode("utf-8", "replace")

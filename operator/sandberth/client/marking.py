@@ -4,6 +4,7 @@ Kubernetes has no API to stop a command, and closing the connection does not sto
 inherit it, and `sh` searches /proc for it. In images without these programs, commands run but survive their timeout.
 """
 
+import secrets
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -27,6 +28,16 @@ while [ $pass -lt 20 ]; do
 done
 exit 1
 """
+
+
+def new_mark() -> str:
+    """Return a mark that no other command has."""
+    return secrets.token_hex(16)
+
+
+def marked_script(text: str, arguments: Sequence[str], mark: str) -> list[str]:
+    """Return a command that runs a shell script, and marks the programs that it starts."""
+    return ["sh", "-c", f"export {VARIABLE}={mark}\n{text}", "sh", *arguments]
 
 
 def marked(command: Sequence[str], mark: str, env: Mapping[str, str]) -> list[str]:

@@ -69,15 +69,18 @@ class Requests:
             self._loop = None
             await self._connection.__aexit__(None, None, None)
 
-    async def create(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Create a Sandbox and return it as stored, even if a response was lost."""
+    async def create(self, body: dict[str, Any], rebuild: Callable[[], dict[str, Any]] | None = None) -> dict[str, Any]:
+        """Create a Sandbox and return it as stored, even if a response was lost.
+
+        `rebuild` gives the body at the moment of sending, because a create can wait long for a slot.
+        """
         namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
         manager = f"sandberth-python-{secrets.token_hex(8)}"
         params = {"fieldManager": manager, "fieldValidation": "Strict"}
         path = sandbox_path(namespace)
 
         async def send(connection: Connection) -> dict[str, Any]:
-            return whole_object(await connection.post(path, body, params), "POST", path)
+            return whole_object(await connection.post(path, rebuild() if rebuild else body, params), "POST", path)
 
         try:
             return await self.send("create", SANDBOXES, namespace, send, name=name)
@@ -122,6 +125,23 @@ class Requests:
             if not page_params["continue"]:
                 return found
 
+    async def patch(
+        self, namespace: str, name: str, uid: str, spec: dict[str, Any], *, needs_slot: bool = True
+    ) -> dict[str, Any]:
+        """Change fields of the spec and return the Sandbox. Raises SandboxNotFound, also if it has another UID."""
+        path, body = sandbox_path(namespace, name), {"metadata": {"uid": uid}, "spec": spec}
+        params = {"fieldManager": "sandberth-python", "fieldValidation": "Strict"}
+
+        async def send(connection: Connection) -> dict[str, Any]:
+            try:
+                return whole_object(await connection.patch(path, body, params=params), "PATCH", path)
+            except ApiError as error:
+                if "metadata.uid" in fields_of(error):
+                    raise SandboxNotFound(namespace, name, "was deleted and recreated", reason="NotFound") from error
+                raise
+
+        return await self.send("patch", SANDBOXES, namespace, send, name=name, needs_slot=needs_slot)
+
     async def delete(self, namespace: str, name: str, uid: str | None = None) -> bool:
         """Delete a Sandbox; return whether there was one. With a UID, one of another UID is left alone."""
 
@@ -144,18 +164,18 @@ class Requests:
         request: Callable[[Connection], Awaitable[T]],
         *,
         name: str = "",
-        of_a_node: bool = False,
+        needs_slot: bool = True,
     ) -> T:
         """Send a request and retry transient failures until the deadline.
 
         The timeout starts at the first send, so it excludes the wait for a concurrency slot. Requests that a node
-        serves use no slot, because the node may never respond.
+        serves use no slot, because the node may never respond. Renewals use none, because they must not wait.
         """
         connection = await self.connection()
         loop, failures, began_at = asyncio.get_running_loop(), 0, inf
         while True:
             try:
-                async with nullcontext() if of_a_node else self._slots:
+                async with self._slots if needs_slot else nullcontext():
                     began_at = min(began_at, loop.time())
                     deadline = began_at + self.timeout_seconds
                     async with asyncio.timeout_at(deadline):

@@ -73,6 +73,11 @@ class Snapshot:
         return self.pod_name is not None and (pool is not None or self.pod_name != self.name)
 
     @property
+    def is_suspended(self) -> bool:
+        """Return whether the spec asks for suspension and the operator has carried it out."""
+        return bool(self.manifest.get("spec", {}).get("suspended")) and self.status.is_suspended
+
+    @property
     def container(self) -> str:
         """Return the container that kubectl would choose: the one that the annotation names, else the first."""
         template = (self.manifest.get("spec") or {}).get("podTemplate")
@@ -114,6 +119,11 @@ class Snapshot:
             return status.phase is names.Phase.RUNNING
         return milestone == "ready" and _holds(status.condition(names.SandboxCondition.READY))
 
+    def check_not_ended(self, wanted: str) -> None:
+        """Raise SandboxFailed if the Sandbox has ended, and so will never be in the `wanted` state."""
+        if self.status.phase is not None and self.status.phase.is_terminal:
+            raise self._failure(wanted)
+
     def is_placed(self) -> bool:
         """Return whether it has a node."""
         return _holds(self.status.condition(names.SandboxCondition.PLACED))
@@ -136,7 +146,7 @@ class Snapshot:
         kind = SandboxTimeout if milestone == "finished" else SandboxNotReady
         return kind(self.namespace, self.name, text, reason=reason, message=message)
 
-    def _failure(self, milestone: Milestone) -> SandboxFailed:
+    def _failure(self, milestone: str) -> SandboxFailed:
         finished = self.status.condition(names.SandboxCondition.FINISHED)
         reason, message = (finished.reason, finished.message) if finished is not None else (str(self.status.phase), "")
         what = "failed" if self.status.phase is names.Phase.FAILED else f"has ended, so it will not be {milestone}"

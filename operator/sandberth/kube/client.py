@@ -12,6 +12,8 @@ import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
+from datetime import datetime
+from email.utils import parsedate_to_datetime
 from types import TracebackType
 from typing import Any, Self, cast
 from urllib.parse import quote, urlencode
@@ -245,6 +247,13 @@ class Client:
                         yield line
                     begun = [last]
 
+    async def server_time(self, path: str) -> datetime | None:
+        """Return the Date header of the response to a GET, in whole seconds. A proxy may have removed it."""
+        limits = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS)
+        async with self._response("GET", path, None, limits=limits, headers={"Accept": JSON}) as response:
+            await response.read()
+            return parsedate_to_datetime(response.headers["Date"]) if "Date" in response.headers else None
+
     async def stream(
         self, path: str, params: Params | None = None, *, idle_seconds: float | None = None, accept: str = JSON
     ) -> AsyncGenerator[bytes, None]:
@@ -291,6 +300,7 @@ class Client:
             except (aiohttp.ClientError, OSError) as error:
                 cause = _redacted(error)
                 raise Unreachable("GET", path, cause) from cause
+        _read_end_last(socket)
         async with socket:
             yield socket
 
@@ -425,3 +435,10 @@ class _Connector(aiohttp.TCPConnector):
                 connection.release()
                 raise
         return connection
+
+
+def _read_end_last(socket: aiohttp.ClientWebSocketResponse) -> None:
+    """Stop reading from the network while TLS data waits for a slow reader. At the stream's end, uvloop drops it."""
+    transport = getattr(getattr(socket, "_conn", None), "transport", None)  # aiohttp has no public access
+    if limit := getattr(transport, "set_read_buffer_limits", None):
+        limit(high=1, low=0)

@@ -1,0 +1,216 @@
+"""Packs local files into a tar stream, and unpacks a tar stream that cannot be trusted.
+
+Permissions, modification times, links and named pipes are kept. Owners and set-ID bits are not. `tarfile` reads the
+format, but does not extract: its filters reject links to absolute paths, which every Python virtual environment has.
+"""
+
+import logging
+import os
+import secrets
+import stat
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO, cast
+
+from sandberth.client.errors import FileError
+
+LOG = logging.getLogger(__name__)
+_BLOCK_BYTES = 2**20
+_HEADER_BYTES = 2**20  # `tarfile` keeps a header of any size in memory
+_MODE = 0o1777
+_TYPES = {
+    stat.S_IFREG: tarfile.REGTYPE,
+    stat.S_IFDIR: tarfile.DIRTYPE,
+    stat.S_IFLNK: tarfile.SYMTYPE,
+    stat.S_IFIFO: tarfile.FIFOTYPE,
+}
+
+
+def pack(source: Path, name: str | None) -> Iterator[bytes]:
+    """Yield, in blocks, an archive of a file or folder under `name`. Without a name it has the folder's contents."""
+    block = bytearray()
+    for piece in _pieces(source, name):
+        block += piece
+        if len(block) >= _BLOCK_BYTES:
+            yield bytes(block)
+            block.clear()
+    yield bytes(block) + bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
+    linked: dict[tuple[int, int], str] = {}  # a file with several names -> the first
+    pending = [(str(source), root)]
+    while pending:
+        path, name = pending.pop()
+        found = os.lstat(path)
+        if stat.S_ISDIR(found.st_mode):
+            pending += [(entry.path, f"{name or '.'}/{entry.name}") for entry in os.scandir(path)]
+        if stat.S_IFMT(found.st_mode) not in _TYPES:
+            LOG.warning("%r is a socket or device and was not copied", path)
+        elif name is not None:
+            info = tarfile.TarInfo(name)
+            info.type, info.mode, info.mtime = (
+                _TYPES[stat.S_IFMT(found.st_mode)],
+                found.st_mode & _MODE,
+                int(found.st_mtime),
+            )
+            if info.issym():
+                info.linkname = os.readlink(path)
+            elif info.isreg():
+                first = linked.setdefault((found.st_dev, found.st_ino), name) if found.st_nlink > 1 else name
+                if first == name:
+                    info.size = found.st_size
+                else:
+                    info.type, info.linkname = tarfile.LNKTYPE, first
+            yield info.tobuf(tarfile.GNU_FORMAT)
+            if info.size:
+                yield from _content(path, info.size)
+
+
+def _content(path: str, size: int) -> Iterator[bytes]:
+    left = size
+    with open(path, "rb", buffering=0) as file:
+        while left:
+            piece = file.read(min(left, _BLOCK_BYTES))
+            if not piece:
+                raise FileError(f"{path} became shorter while it was copied")
+            left -= len(piece)
+            yield piece
+    yield bytes(-size % tarfile.BLOCKSIZE)
+
+
+class _Forward:
+    """A stream as the file that `tarfile` expects. Its own stream mode is much slower, and has no limit for headers."""
+
+    def __init__(self, stream: IO[bytes]) -> None:
+        self._stream = stream
+        self._position = 0
+        self.header_bytes = 0
+
+    def tell(self) -> int:
+        return self._position
+
+    def seek(self, position: int) -> None:
+        self.read(position - self._position)
+
+    def read(self, size: int) -> bytes:
+        self.header_bytes += size
+        if size < 0 or self.header_bytes > _HEADER_BYTES:
+            raise tarfile.ReadError("a header has a wrong size")
+        return self._exactly(size)
+
+    def copy(self, size: int, descriptor: int) -> None:
+        while size > 0:
+            piece = self._exactly(min(size, _BLOCK_BYTES))
+            size -= len(piece)
+            while piece:
+                piece = piece[os.write(descriptor, piece) :]
+
+    def _exactly(self, size: int) -> bytes:
+        data = self._stream.read(size)
+        if len(data) < size:
+            raise tarfile.ReadError("it ends too early")
+        self._position += size
+        return data
+
+
+def unpack(stream: IO[bytes], target: Path) -> None:
+    """Unpack an archive of one file, or of the folder ".", to `target`. Nothing else is written.
+
+    Raises FileError for any other archive, and OSError.
+    """
+    source = _Forward(stream)
+    try:
+        with tarfile.TarFile(fileobj=cast("IO[bytes]", source)) as archive:
+            unpacker = _Unpacker(source, str(target))
+            while info := archive.next():
+                unpacker.add(info)
+                source.header_bytes = 0
+                archive.members.clear()  # type: ignore[attr-defined]  # it would hold every header
+            unpacker.finish()
+    except (tarfile.TarError, ValueError, OverflowError, RecursionError, IndexError) as error:
+        raise FileError(f"the Sandbox sent a damaged archive: {error}") from error
+
+
+class _Unpacker:
+    """Writes only into folders that it has made or checked, and never replaces one. So it follows no link."""
+
+    def __init__(self, source: _Forward, target: str) -> None:
+        self._source = source
+        self._target = target
+        self._is_first = True
+        self._folders: dict[str, str] = {}  # name in the archive -> path
+        self._unfinished: list[tuple[str, tarfile.TarInfo]] = []  # folders, which may become read-only
+
+    def add(self, info: tarfile.TarInfo) -> None:
+        is_first, self._is_first = self._is_first, False
+        path = self._target if is_first else self._path(info.name)
+        if is_first:
+            if not (info.isdir() or info.isreg()):
+                raise FileError(f"{info.name!r} is neither a file nor a folder")
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+        if info.issparse():
+            raise FileError(f"{info.name!r} was sent as a sparse file; unset TAR_OPTIONS in the Sandbox")
+        try:
+            self._create(path, info)
+        except FileExistsError:
+            self._replace(path, info)
+        if info.isdir():
+            self._folders[info.name] = path
+
+    def _replace(self, path: str, info: tarfile.TarInfo) -> None:
+        existing = stat.S_IFMT(os.lstat(path).st_mode)
+        if info.isdir():
+            if existing != stat.S_IFDIR:
+                raise FileError(f"cannot replace the file or link {path!r} with a folder")
+            if path != self._target:  # the user's own folder keeps its permissions
+                os.chmod(path, info.mode & _MODE | 0o700)
+                self._unfinished.append((path, info))
+        elif existing in {stat.S_IFREG, stat.S_IFLNK} or (existing == stat.S_IFIFO and info.isfifo()):
+            partial = os.path.join(os.path.dirname(path), f".sandberth-{secrets.token_hex(8)}")
+            self._create(partial, info)  # a broken transfer leaves the old file
+            os.replace(partial, path)
+        else:
+            raise FileError(f"cannot replace the folder or device {path!r} with a file")
+
+    def finish(self) -> None:
+        if self._is_first:
+            raise tarfile.ReadError("it is empty")
+        for path, info in reversed(self._unfinished):
+            _set_attributes(path, info)
+
+    def _path(self, name: str) -> str:
+        folder, _, last = name.rpartition("/")
+        if folder not in self._folders or last in {"", ".", ".."}:
+            raise FileError(f"the Sandbox sent {name!r}, which is outside the copied folder")
+        return f"{self._folders[folder]}/{last}"
+
+    def _create(self, path: str, info: tarfile.TarInfo) -> None:
+        if info.isdir():
+            os.mkdir(path, 0o700)
+            self._unfinished.append((path, info))
+        elif info.issym():
+            os.symlink(info.linkname, path)
+        elif info.islnk():
+            os.link(self._path(info.linkname), path, follow_symlinks=False)
+        elif info.isfifo():
+            os.mkfifo(path)
+            _set_attributes(path, info)
+        elif not info.isreg():
+            LOG.warning("%r is a device and was not copied", info.name)
+        else:
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            try:
+                self._source.copy(info.size, descriptor)
+                _set_attributes(descriptor, info)
+            except BaseException:
+                os.unlink(path)
+                raise
+            finally:
+                os.close(descriptor)
+
+
+def _set_attributes(path: str | int, info: tarfile.TarInfo) -> None:
+    os.chmod(path, info.mode & _MODE)
+    os.utime(path, (info.mtime, info.mtime))

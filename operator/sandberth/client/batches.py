@@ -1,0 +1,66 @@
+"""Runs many jobs with a limit on how many run at once, and shows their progress."""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sized
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from sandberth.client.tasks import cancel
+
+T = TypeVar("T")
+
+
+async def run_all(
+    job: Callable[[T], Awaitable[Any]], items: Iterable[T], *, limit: int, progress: bool, return_exceptions: bool
+) -> list[Any]:
+    """Return the results in the order of the items. The first error cancels the other jobs, unless it is returned."""
+    if not isinstance(limit, int) or limit < 1:
+        raise ValueError(f"limit must be a whole number of at least 1, not {limit!r}")
+    total = len(items) if isinstance(items, Sized) else None
+    numbered = enumerate(items)
+    results: dict[int, Any] = {}
+    failed = 0
+
+    async def work() -> None:
+        nonlocal failed
+        for index, item in numbered:
+            try:
+                results[index] = await job(item)
+            except Exception as error:
+                if not return_exceptions:
+                    error.add_note(f"This happened for item {index}.")
+                    raise
+                results[index] = error
+                failed += 1
+            show(len(results), failed)
+
+    with _progress_bar(total, is_shown=progress and sys.stderr.isatty()) as show:
+        workers = [asyncio.create_task(work()) for _ in range(min(limit, total or limit))]
+        try:
+            for worker in asyncio.as_completed(workers):  # `gather` would cancel them a second time, in their cleanup
+                await worker
+        finally:
+            await cancel(*workers)
+    return [results[index] for index in range(len(results))]
+
+
+@contextmanager
+def _progress_bar(total: int | None, *, is_shown: bool) -> Iterator[Callable[[int, int], None]]:
+    """Yield a function that takes the numbers of ended and of failed jobs."""
+    if not is_shown:
+        yield lambda _ended, _failed: None
+        return
+    from rich import console, progress  # noqa: PLC0415 - slow to import
+
+    with progress.Progress(
+        "Sandboxes",
+        progress.BarColumn(),
+        progress.MofNCompleteColumn(),
+        "{task.fields[failed]} failed",
+        progress.TimeRemainingColumn(elapsed_when_finished=True),
+        console=console.Console(stderr=True),
+        redirect_stdout=sys.stdout.isatty(),
+    ) as bar:
+        task = bar.add_task("", total=total, failed=0)
+        yield lambda ended, failed: bar.update(task, completed=ended, failed=failed)

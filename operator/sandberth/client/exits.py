@@ -1,0 +1,28 @@
+"""Reads from a Pod how a container's program ended. No I/O."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from sandberth.client.channels import start_error_code
+
+_NOT_STARTED = frozenset({"StartError", "ContainerCannotRun"})
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """How a program ended. `reason` and `message` come from the node, such as "OOMKilled"."""
+
+    code: int
+    reason: str
+    message: str
+
+
+def exit_of(pod: Mapping[str, Any], container: str) -> Exit | None:
+    """Return the exit, or None while there is none. A program that cannot start has code 127 or 126, as in a shell."""
+    for status in pod["status"].get("containerStatuses") or ():
+        if status["name"] == container and (ended := status["state"].get("terminated")):
+            reason, message = ended.get("reason", ""), ended.get("message", "")
+            code = start_error_code(message) if reason in _NOT_STARTED else None
+            return Exit(code or ended["exitCode"], reason, message)
+    return None

@@ -1,0 +1,55 @@
+"""Checks local paths and paths in a Sandbox, as people type them."""
+
+import os
+import posixpath
+import re
+from pathlib import Path
+
+from sandberth.client.errors import FileError, FileNotFound
+
+AnyPath = str | os.PathLike[str]
+_WINDOWS = re.compile(r"[A-Za-z]:[\\/].*|[^/]*\\[^/]*", re.DOTALL)
+
+
+def remote_path(path: AnyPath) -> str:
+    """Return a path that starts with /, ./ or ~/, so that no program reads it as an option."""
+    text = _text(path)
+    if _WINDOWS.fullmatch(text):
+        raise FileError(f"{text} is a Windows path; a path in a Sandbox has forward slashes, such as /tmp/data")
+    if re.search("[\ud800-\udfff]", text):
+        raise FileError(f"{text!r} is not UTF-8; copy the folder that contains it")
+    return "~/" if text == "~" else text if text.startswith(("/", "./", "~/")) else f"./{text}"
+
+
+def local_path(path: AnyPath) -> Path:
+    """Return the absolute path, with ~ and links resolved."""
+    text = _text(path)
+    if _WINDOWS.fullmatch(text) and not os.path.lexists(text):
+        raise FileError(f"{text} is a Windows path; use forward slashes, and under WSL /mnt/c/ for C:\\")
+    return Path(os.path.realpath(os.path.expanduser(text)))  # noqa: PTH111 - pathlib rejects names such as ~$a.docx
+
+
+def local_source(path: AnyPath) -> Path:
+    """Return `local_path` of an existing file or folder."""
+    found = local_path(path)
+    try:
+        found.stat()
+    except OSError as error:
+        kind = FileNotFound if isinstance(error, FileNotFoundError) else FileError
+        raise kind(f"{path} on this machine: {error.strerror}") from error
+    if not (found.is_file() or found.is_dir()):
+        raise FileError(f"{path} is neither a file nor a folder")
+    return found
+
+
+def copied_name(source: AnyPath) -> str:
+    """Return the name that a source gets inside a folder, or "." if only its contents are copied."""
+    name = posixpath.basename(os.fspath(source).rstrip("/"))
+    return "." if name in {"", "..", "~"} else name
+
+
+def _text(path: AnyPath) -> str:
+    text = os.fspath(path)
+    if not text or "\0" in text:
+        raise FileError(f"{text!r} is not a path")
+    return text

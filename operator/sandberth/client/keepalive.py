@@ -1,0 +1,96 @@
+"""Creates Sandboxes with a near shutdown time, and renews it for as long as the client lives.
+
+Times follow the API server's clock. A client with a slow clock would otherwise create Sandboxes that expire at once.
+"""
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from sandberth.client.errors import SandboxNotFound
+from sandberth.client.fields import timestamp
+from sandberth.client.requests import Requests
+from sandberth.client.tasks import Tasks
+from sandberth.core.errors import SandberthError
+from sandberth.kube.client import Client as Connection
+
+LOG = logging.getLogger(__name__)
+_RENEWALS = 3  # in each keep-alive time, so that one may fail
+_AT_ONCE = 16
+_RETRY_SECONDS = 1.0
+_CLOCK_SECONDS = 60.0  # between two comparisons of the clocks
+_NO_SKEW = timedelta(seconds=2)  # the server's time has whole seconds, and arrives late
+
+
+class KeepAlive:
+    """Keeps the Sandboxes of one client alive, in one event loop."""
+
+    def __init__(self, requests: Requests, tasks: Tasks, namespace: str) -> None:
+        self._requests = requests
+        self._tasks = tasks
+        self._namespace = namespace
+        self._slots = asyncio.Semaphore(_AT_ONCE)
+        self._check: asyncio.Task[None] | None = None
+        self._checked_at = 0.0
+        self._skew = timedelta()
+
+    async def create(self, body: dict[str, Any], period: timedelta) -> dict[str, Any]:
+        """Create the Sandbox and start its renewals. A shutdown time in `body` stays the latest end."""
+        name, lifetime = body["metadata"]["name"], body["spec"].get("lifetime", {})
+        latest = datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None
+
+        def rebuild() -> dict[str, Any]:
+            renewed = {"shutdownPolicy": "Delete"} | lifetime | self._lifetime(period, latest)
+            return body | {"spec": body["spec"] | {"lifetime": renewed}}
+
+        await self._checked()
+        created = await self._requests.create(body, rebuild)
+        uid = created["metadata"]["uid"]
+        self._tasks.start(name, uid, self._renew(name, uid, period, latest))
+        return created
+
+    def _lifetime(self, period: timedelta, latest: datetime | None) -> dict[str, str]:
+        end = datetime.now(UTC) + period
+        return {"shutdownTime": timestamp(min(end, latest or end) + self._skew)}
+
+    async def _renew(self, name: str, uid: str, period: timedelta, latest: datetime | None) -> None:
+        pause = interval = period.total_seconds() / _RENEWALS
+        while True:
+            await asyncio.sleep(pause)
+            try:
+                async with self._slots, asyncio.timeout(interval):
+                    await self._checked()
+                    spec = {"lifetime": self._lifetime(period, latest)}
+                    await self._requests.patch(self._namespace, name, uid, spec, needs_slot=False)
+                pause = interval
+            except SandboxNotFound:
+                return
+            except (SandberthError, TimeoutError) as error:
+                if pause == interval:
+                    LOG.warning("Sandbox %s could not be kept alive, retrying: %s", name, str(error) or "no response")
+                pause = _RETRY_SECONDS
+
+    async def _checked(self) -> None:
+        """Wait until a recent check has passed. Concurrent callers share one."""
+        if abs(time.time() - self._checked_at) < _CLOCK_SECONDS:  # a jump of the clock causes a check too
+            return
+        if self._check is None or self._check.done():
+            self._check = self._tasks.start("", "", self._check_permission_and_clock())
+        await asyncio.shield(self._check)
+
+    async def _check_permission_and_clock(self) -> None:
+        """Raise Forbidden now, rather than let a Sandbox expire while it is in use."""
+
+        async def skew(connection: Connection) -> timedelta:
+            sent = datetime.now(UTC)
+            theirs = await connection.server_time("/api") or sent
+            now = datetime.now(UTC)
+            return timedelta() if sent - _NO_SKEW < theirs < now + _NO_SKEW else theirs - now
+
+        with suppress(SandboxNotFound):
+            await self._requests.patch(self._namespace, "permission-check", "none", {}, needs_slot=False)
+        self._skew = await self._requests.send("get", "/api", self._namespace, skew, needs_slot=False)
+        self._checked_at = time.time()

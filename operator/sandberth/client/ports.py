@@ -1,0 +1,118 @@
+"""Forwards local TCP ports to a Sandbox, with one websocket through the API server for each connection.
+
+Each message starts with a channel: 0 for data and 1 for errors. The first message of each holds the port number.
+Source: k8s.io/cri-streaming, package portforward.
+"""
+
+import asyncio
+import logging
+from contextlib import AsyncExitStack, closing
+from typing import NamedTuple
+
+import aiohttp
+
+from sandberth.client.errors import PortError
+from sandberth.client.locating import Locator
+from sandberth.client.sockets import Sockets
+from sandberth.client.tasks import Tasks, cancel
+from sandberth.core.errors import SandberthError
+
+LOG = logging.getLogger(__name__)
+_DATA = b"\x00"
+_PIECE_BYTES = 65_536
+_LINGER_SECONDS = 2.0  # the protocol cannot close one direction, so a half-closed connection ends after this silence
+
+
+class Address(NamedTuple):
+    """A local TCP address: a pair for `socket`, and HOST:PORT as text."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def url(self) -> str:
+        """Return http://HOST:PORT."""
+        return f"http://{self}"
+
+
+class Ports:
+    """The forwarded ports of one Sandbox."""
+
+    def __init__(self, sockets: Sockets, locator: Locator, tasks: Tasks, uid: str) -> None:
+        self._sockets = sockets
+        self._locator = locator
+        self._tasks = tasks
+        self._uid = uid
+        self._servers: dict[tuple[int, Address], asyncio.Server] = {}
+
+    async def forward(self, port: int, local: Address) -> Address:
+        """Listen on `local` and return the bound address. A repeated call returns the same one."""
+        for number, lowest in ((port, 1), (local.port, 0)):
+            if not isinstance(number, int) or not lowest <= number <= 65_535:
+                raise PortError(f"{number!r} is not a port: give a number from {lowest} to 65535")
+        server = self._servers.get((port, local))
+        if server is None or not server.is_serving():
+            await self._locator.with_pod(lambda pod: self._sockets.check_access(pod, "portforward"))
+            server = self._servers[port, local] = await self._listen(port, local)
+        return Address(*server.sockets[0].getsockname()[:2])
+
+    async def _listen(self, port: int, local: Address) -> asyncio.Server:
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            self._tasks.start(self._sockets.name, self._uid, self._serve(port, reader, writer))
+
+        try:
+            server = await asyncio.start_server(accept, *local)
+        except (OSError, ValueError) as error:
+            raise PortError(f"cannot listen on {local}: {error}; choose another local port or address") from error
+        listening = self._tasks.start(self._sockets.name, self._uid, server.serve_forever())
+        listening.add_done_callback(lambda _: server.close())  # it may be cancelled before it starts
+        return server
+
+    async def _serve(self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        query = [("ports", str(port))]
+        with closing(writer):
+            try:
+                async with AsyncExitStack() as stack:
+                    socket = await self._locator.with_pod(
+                        lambda pod: self._sockets.open(stack, pod, "portforward", query)
+                    )
+                    sending = asyncio.create_task(_send(reader, socket))
+                    stack.push_async_callback(cancel, sending)
+                    await _receive(socket, writer, sending)
+            except SandberthError as error:
+                LOG.warning("A connection to port %d of Sandbox %s failed: %s", port, self._sockets.name, error)
+            except OSError as error:
+                LOG.debug("A local connection to port %d was closed: %s", port, error)
+
+
+async def _send(reader: asyncio.StreamReader, socket: aiohttp.ClientWebSocketResponse) -> None:
+    while data := await reader.read(_PIECE_BYTES):
+        await socket.send_bytes(_DATA + data)
+
+
+async def _receive(
+    socket: aiohttp.ClientWebSocketResponse, writer: asyncio.StreamWriter, sending: asyncio.Task[None]
+) -> None:
+    opened: set[bytes] = set()
+    while True:
+        is_half_closed = sending.done()
+        try:
+            message = await socket.receive(_LINGER_SECONDS)
+        except TimeoutError:
+            if is_half_closed:
+                return
+            continue
+        if message.type is not aiohttp.WSMsgType.BINARY:
+            return
+        channel, content = message.data[:1], message.data[1:]
+        if channel not in opened:
+            opened.add(channel)
+        elif channel == _DATA:
+            writer.write(content)
+            await writer.drain()
+        else:
+            text = content.decode("utf-8", "replace")
+            raise PortError("no program listens there" if "connection refused" in text else text)

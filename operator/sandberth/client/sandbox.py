@@ -1,0 +1,342 @@
+"""`AsyncSandbox`: the asyncio API of one Sandbox. `make reference` generates its blocking form."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import Any, Literal, Self, overload
+
+from sandberth.client.errors import SandboxFailed, SandboxNotFound, SandboxTimeout
+from sandberth.client.execution import MAX_OUTPUT_BYTES, AsyncProcess, ExecResult, Executor
+from sandberth.client.exits import Exit, exit_of
+from sandberth.client.fields import check_wait
+from sandberth.client.files import AsyncFiles
+from sandberth.client.following import Follower, Gone, Mailbox, ReadAgain
+from sandberth.client.locating import Locator
+from sandberth.client.logs import Logs
+from sandberth.client.ports import Address, Ports
+from sandberth.client.requests import Requests
+from sandberth.client.snapshot import Milestone, Snapshot
+from sandberth.client.sockets import Sockets
+from sandberth.client.tasks import Tasks
+from sandberth.kube.names import Phase
+from sandberth.kube.retries import backoff_seconds
+from sandberth.kube.sandbox import SandboxStatus
+
+START_SECONDS = 300.0
+EXEC_SECONDS = 60.0
+_LONG_AGO = "2000-01-01T00:00:00Z"  # on every clock
+
+
+@dataclass(slots=True)
+class _WaitLimits:
+    """The time limits of a wait, on the event loop's clock. None means unlimited."""
+
+    began_at: float
+    seconds: float | None
+    placed_within: float | None
+    unplaced_at: float  # when it last had a node, or the start of the wait
+
+    def deadline(self, *, is_placed: bool) -> tuple[float | None, float]:
+        """Return the next deadline and its limit in seconds."""
+        limits = [(self.began_at, self.seconds), (self.unplaced_at, None if is_placed else self.placed_within)]
+        due = [(since + limit, limit) for since, limit in limits if limit is not None]
+        return min(due, default=(None, 0.0))
+
+
+class AsyncSandbox:
+    """One Sandbox. Properties show the state last read by `wait`, `refresh` or the call that returned it."""
+
+    def __init__(self, requests: Requests, follower: Follower, snapshot: Snapshot, tasks: Tasks) -> None:
+        self._requests = requests
+        self._follower = follower
+        self._snapshot = snapshot
+        self._locator = Locator(requests, lambda: self._snapshot)
+        self._tasks = tasks
+        sockets = Sockets(requests, snapshot.namespace, snapshot.name)
+        self._executor = Executor(sockets, self._locator)
+        self._ports = Ports(sockets, self._locator, self._tasks, snapshot.uid)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.namespace}/{self.name} {self.phase}>"
+
+    @property
+    def name(self) -> str:
+        """The name of the Sandbox."""
+        return self._snapshot.name
+
+    @property
+    def namespace(self) -> str:
+        """The namespace."""
+        return self._snapshot.namespace
+
+    @property
+    def uid(self) -> str:
+        """The UID. Unlike the name, it is never reused."""
+        return self._snapshot.uid
+
+    @property
+    def manifest(self) -> dict[str, Any]:
+        """The complete object from the API server."""
+        return self._snapshot.manifest
+
+    @property
+    def status(self) -> SandboxStatus:
+        """The status: conditions, times and the placement decision."""
+        return self._snapshot.status
+
+    @property
+    def phase(self) -> Phase:
+        """The lifecycle phase."""
+        return self.status.phase or Phase.PENDING
+
+    @property
+    def node(self) -> str | None:
+        """The node that it is placed on, None while it has none."""
+        return self.status.node_name
+
+    @property
+    def pod_name(self) -> str | None:
+        """The name of its Pod, None while it has none. After a warm start it differs from `name`."""
+        return self._snapshot.pod_name
+
+    @property
+    def pod_ip(self) -> str | None:
+        """The address of its Pod, None while it has none."""
+        return self.status.pod_ip
+
+    @property
+    def files(self) -> AsyncFiles:
+        """Its files: `read`, `write`, `list`, `upload` and `download`."""
+        return AsyncFiles(self._executor, self.name, self._snapshot.container)
+
+    async def refresh(self) -> Self:
+        """Read the Sandbox again. Raises SandboxNotFound if it was deleted or replaced."""
+        self._snapshot = self._snapshot.updated(await self._requests.get(self.namespace, self.name))
+        return self
+
+    async def wait(
+        self,
+        until: Milestone = "ready",
+        *,
+        timeout: float | None = START_SECONDS,  # noqa: ASYNC109 - the timeout error includes the reason
+        placed_within: float | None = None,
+    ) -> Self:
+        """Wait until the Sandbox is placed, running, ready, or finished (Succeeded or Failed), and return it.
+
+        Raises SandboxFailed if it ends instead, even with exit code 0. Raises SandboxNotPlaced or SandboxNotReady, with
+        the reason, after `timeout` seconds, and SandboxNotPlaced after `placed_within` seconds without a node. Raises
+        InvalidSandbox if its spec cannot become a Pod, and SandboxNotFound.
+        """
+        check_wait(self.namespace, self.name, until, timeout=timeout, placed_within=placed_within)
+        until = until or "ready"
+        loop_time = asyncio.get_running_loop().time
+        limits = _WaitLimits(loop_time(), timeout, placed_within, unplaced_at=loop_time())
+        async with self._follower.subscribe(self.name) as mailbox:
+            while True:
+                was_placed = self._snapshot.is_placed()
+                deadline, seconds = limits.deadline(is_placed=was_placed)
+                try:
+                    async with asyncio.timeout_at(deadline):
+                        self._snapshot = await self._next_snapshot(mailbox)
+                except TimeoutError as error:
+                    late = self._snapshot.lateness(until, seconds)
+                    if self._follower.trouble is not None:
+                        late.add_note(f"The API server could not be watched meanwhile: {self._follower.trouble}")
+                    raise late from error
+                if was_placed:
+                    limits.unplaced_at = loop_time()
+                if self._snapshot.has_come_to(until):
+                    return self
+
+    async def wait_deleted(self, *, timeout: float | None = START_SECONDS) -> None:  # noqa: ASYNC109
+        """Wait until the Sandbox is deleted. Raises TimeoutError."""
+        async with asyncio.timeout(timeout), self._follower.subscribe(self.name) as mailbox:
+            try:
+                while True:
+                    await self._next_snapshot(mailbox)
+            except SandboxNotFound:
+                return
+
+    async def wait_exit(self, *, timeout: float | None = None) -> Exit:  # noqa: ASYNC109
+        """Wait until the program of a placed Sandbox ends, and return its exit code and the reason.
+
+        Raises TimeoutError, SandboxFailed if the program never ran, and SandboxNotFound if the Pod is deleted.
+        """
+        tries = 0
+        async with asyncio.timeout(timeout):
+            while True:  # the Pod shows the exit a second or two before its phase changes
+                pod = await self._locator.read_pod()
+                if ended := exit_of(pod, self._snapshot.container):
+                    return ended
+                if pod["status"].get("phase") == "Failed":
+                    raise SandboxFailed(
+                        self.namespace, self.name, f"failed: {pod['status'].get('message', 'see its conditions')}"
+                    )
+                tries += 1
+                await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=1.0))
+
+    async def suspend(self, *, timeout: float | None = START_SECONDS) -> Self:  # noqa: ASYNC109
+        """Delete the Pod and keep the Sandbox. Only files on persistent volumes survive.
+
+        Returns when the operator has confirmed it. Raises SandboxFailed if the Sandbox has ended, and SandboxTimeout.
+        """
+        await self._patch({"suspended": True})
+        try:
+            async with asyncio.timeout(timeout), self._follower.subscribe(self.name) as mailbox:
+                while not self._snapshot.is_suspended:
+                    self._snapshot.check_not_ended("suspended")
+                    self._snapshot = await self._next_snapshot(mailbox)
+        except TimeoutError as error:
+            text = f"is not suspended after {timeout:g} s; is the operator running?"
+            raise SandboxTimeout(self.namespace, self.name, text) from error
+        return self
+
+    async def resume(self, *, until: Milestone | None = "ready", timeout: float | None = START_SECONDS) -> Self:  # noqa: ASYNC109
+        """Start a suspended Sandbox again in a new Pod, and `wait` for it. `until=None` does not wait."""
+        await self._patch({"suspended": None})
+        self._snapshot.check_not_ended("resumed")
+        return self if until is None else await self.wait(until, timeout=timeout)
+
+    async def stop(self) -> None:
+        """End the Sandbox, by moving its shutdown time into the past. Its shutdown policy applies."""
+        await self._tasks.stop(self.name, self.uid)
+        await self._patch({"lifetime": {"shutdownTime": _LONG_AGO}})
+
+    async def _patch(self, spec: dict[str, Any]) -> None:
+        self._snapshot = Snapshot(await self._requests.patch(self.namespace, self.name, self.uid, spec))
+
+    async def delete(self) -> bool:
+        """Delete this Sandbox by UID and return whether it existed. Its Pod is deleted immediately."""
+        await self._tasks.stop(self.name, self.uid)
+        return await self._requests.delete(self.namespace, self.name, self.uid)
+
+    async def exec(
+        self,
+        command: Sequence[str],
+        *,
+        stdin: bytes | str | None = None,
+        env: Mapping[str, str] | None = None,
+        timeout: float | None = EXEC_SECONDS,  # noqa: ASYNC109 - the timeout also kills the command
+        check: bool = False,
+        container: str | None = None,
+        max_output_bytes: int = MAX_OUTPUT_BYTES,
+    ) -> ExecResult:
+        """Run a command in the Sandbox and return its exit code and output.
+
+        `stdin` is the complete input; the default is none. A command that cannot start has exit code 127 (not found) or
+        126, as in a shell. After `timeout` seconds, cancellation or more than `max_output_bytes` of output, the command
+        and its children are killed. This needs `env` and `sh` in the image; see `ExecTimeout.killed`.
+
+        Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, ExecInterrupted, SandboxNotRunning,
+        SandboxNotFound and Forbidden.
+        """
+        result = await self._executor.run(
+            command,
+            self._snapshot.container if container is None else container,
+            stdin=stdin,
+            env=env or {},
+            seconds=timeout,
+            max_output_bytes=max_output_bytes,
+        )
+        return result.check() if check else result
+
+    def process(
+        self,
+        command: Sequence[str],
+        *,
+        stdin: bool = False,
+        tty: bool = False,
+        env: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+        container: str | None = None,
+    ) -> AbstractAsyncContextManager[AsyncProcess]:
+        """Run a command during an `async with` block, with streaming input and output.
+
+        At most a few hundred KiB of output are buffered. Leaving the block kills a running command, as `exec` does.
+        `tty` gives the command a terminal, which has only stdout.
+        """
+        return self._executor.process(
+            command,
+            self._snapshot.container if container is None else container,
+            stdin=stdin,
+            env=env or {},
+            seconds=timeout,
+            tty=tty,
+        )
+
+    def attach(self, *, stdin: bool = False, tty: bool = False) -> AbstractAsyncContextManager[AsyncProcess]:
+        """Connect to the Sandbox's own program during an `async with` block. The options need the same fields.
+
+        Earlier output is only in the log. The program's exit code comes from `wait_exit`, not from the process.
+        """
+        return self._executor.attach(self._snapshot.container, stdin=stdin, tty=tty)
+
+    async def port(self, port: int, *, local_port: int = 0, host: str = "127.0.0.1") -> Address:
+        """Return a local address that leads to a TCP port of the Sandbox. `local_port=0` chooses a free port.
+
+        It works until this client deletes the Sandbox or closes. Raises PortError, SandboxNotFound and Forbidden.
+        """
+        return await self._ports.forward(port, Address(host, local_port))
+
+    @overload
+    def logs(
+        self,
+        *,
+        follow: Literal[False] = False,
+        tail: int | None = None,
+        timestamps: bool = False,
+        container: str | None = None,
+    ) -> Awaitable[str]: ...
+
+    @overload
+    def logs(
+        self, *, follow: Literal[True], tail: int | None = None, timestamps: bool = False, container: str | None = None
+    ) -> AsyncGenerator[str, None]: ...
+
+    def logs(
+        self, *, follow: bool = False, tail: int | None = None, timestamps: bool = False, container: str | None = None
+    ) -> Awaitable[str] | AsyncGenerator[str, None]:
+        """Return the container's log, or with `follow` an iterator over its lines until the container ends.
+
+        `tail` starts that many lines before the end. Raises SandboxNotRunning before the container has started.
+        Without `follow`, `await` the result.
+        """
+        name = self._snapshot.container if container is None else container
+        logs = Logs(self._requests, self._locator, self.namespace, self.name, name, tail=tail, timestamps=timestamps)
+        return logs.follow() if follow else logs.read()
+
+    def log_bytes(
+        self,
+        *,
+        follow: bool = False,
+        tail: int | None = None,
+        since_seconds: float | None = None,
+        timestamps: bool = False,
+        container: str | None = None,
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the log in pieces, without decoding it. The options are those of `logs`."""
+        name = self._snapshot.container if container is None else container
+        logs = Logs(
+            self._requests,
+            self._locator,
+            self.namespace,
+            self.name,
+            name,
+            tail=tail,
+            timestamps=timestamps,
+            since_seconds=since_seconds,
+        )
+        return logs.chunks(follow=follow)
+
+    async def _next_snapshot(self, mailbox: Mailbox) -> Snapshot:
+        """Return the next newer state. A lagging watch can also report an earlier Sandbox with the same name."""
+        while True:
+            update = await mailbox.next()
+            if isinstance(update, ReadAgain):
+                return self._snapshot.updated(await self._requests.get(self.namespace, self.name))
+            if isinstance(update, Gone):
+                if update.version > self._snapshot.version:
+                    raise SandboxNotFound(self.namespace, self.name, "was deleted", reason="NotFound")
+            elif Snapshot(update).version > self._snapshot.version:
+                return self._snapshot.updated(update)

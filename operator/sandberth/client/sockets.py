@@ -1,0 +1,72 @@
+"""Opens websockets to the Pod of a Sandbox: exec, attach and portforward."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from http import HTTPStatus
+
+import aiohttp
+
+from sandberth.client import channels
+from sandberth.client.errors import SandboxNotRunning, about_the_pod
+from sandberth.client.locating import Pod
+from sandberth.client.requests import Requests
+from sandberth.core.errors import SandberthError
+from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.retries import client_pause
+
+_BUSY_CODES = frozenset({429, 503})
+
+
+@dataclass(frozen=True, slots=True)
+class Sockets:
+    """Opens websockets for one Sandbox, and names it in errors."""
+
+    requests: Requests
+    namespace: str
+    name: str
+
+    async def open(
+        self,
+        stack: AsyncExitStack,
+        pod: Pod,
+        subresource: str,
+        query: Sequence[tuple[str, str]],
+        *,
+        heartbeat: float | None = None,
+    ) -> aiohttp.ClientWebSocketResponse:
+        """Open a websocket that closes with `stack`. Retry if the server is busy, but not after a lost response."""
+        path = f"{pod.path}/{subresource}"
+        connection = await self.requests.connection()
+        failures = 0
+        try:
+            async with asyncio.timeout(self.requests.timeout_seconds):
+                while True:
+                    try:
+                        return await stack.enter_async_context(
+                            connection.websocket(path, query, protocols=channels.PROTOCOLS, heartbeat_seconds=heartbeat)
+                        )
+                    except ApiError as error:
+                        if error.status not in _BUSY_CODES:
+                            raise self._rejection(error, subresource) from error
+                        failures += 1
+                        await asyncio.sleep(client_pause(error, failures))
+        except TimeoutError as error:
+            raise Unreachable("GET", path, error) from error
+
+    async def check_access(self, pod: Pod, subresource: str) -> None:
+        """Raise Forbidden or SandboxNotFound as `open` would, without reaching the Pod."""
+        connection = await self.requests.connection()
+        try:
+            await connection.get(f"{pod.path}/{subresource}")
+        except ApiError as error:  # a permitted request is rejected too, because it asks for no upgrade
+            if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+                raise self._rejection(error, subresource) from error
+
+    def _rejection(self, error: ApiError, subresource: str) -> SandberthError:
+        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:  # the node gives no reason
+            text = "has no running container, or its node does not respond"
+            return SandboxNotRunning(self.namespace, self.name, text, message=error.message)
+        translated = self.requests.translated(error, "create and get", f"pods/{subresource}", self.namespace, self.name)
+        return about_the_pod(translated, self.namespace, self.name)

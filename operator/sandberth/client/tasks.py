@@ -1,0 +1,40 @@
+"""Background tasks that end with their Sandbox or with the client: renewals and forwarded ports."""
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any
+
+
+class Tasks:
+    """The background tasks of one client."""
+
+    def __init__(self) -> None:
+        self._running: dict[str, dict[asyncio.Task[None], str]] = {}  # name of a Sandbox -> task -> its UID
+
+    def start(self, name: str, uid: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task for a Sandbox."""
+
+        def forget(task: asyncio.Task[None]) -> None:
+            del self._running[name][task]
+            if not self._running[name]:
+                del self._running[name]
+
+        task = asyncio.create_task(work)
+        self._running.setdefault(name, {})[task] = uid
+        task.add_done_callback(forget)
+        return task
+
+    async def stop(self, name: str, uid: str | None = None) -> None:
+        """End the tasks of a Sandbox. Without a UID, end those of every Sandbox that had the name."""
+        await cancel(*(task for task, owner in self._running.get(name, {}).items() if uid in {None, owner}))
+
+    async def stop_all(self) -> None:
+        """End all tasks."""
+        await cancel(*(task for tasks in self._running.values() for task in tasks))
+
+
+async def cancel(*tasks: asyncio.Task[Any]) -> None:
+    """Cancel tasks and wait for their cleanup. Their errors are dropped."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,10 @@
+"""Defaults that the Python client's `open` and `sandberth run` share."""
+
+from typing import Final
+
+CPU: Final = "1"
+MEMORY: Final = "512Mi"
+KEEP_ALIVE_SECONDS: Final = 120
+SHORTEST_KEEP_ALIVE_SECONDS: Final = 3
+# A container's first process ignores SIGTERM unless it sets a trap. The loop survives `pkill sleep`.
+IDLE: Final = ("sh", "-c", "trap 'exit 0' TERM; until [ $? = 127 ]; do sleep 86400 & wait $!; done")

@@ -1,0 +1,120 @@
+"""Keep-alive, `open` and `map` of the Python client, with the real API server and operator."""
+
+import re
+import subprocess
+import sys
+import threading
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from sandberth import Client, Forbidden, SandboxNotFound
+from sandberth.client import keepalive
+from sandberth.cluster.local import service_account_kubeconfig
+from tests.integration.bed import wait_for
+from tests.integration.boxes import plays
+from tests.integration.test_python_client import SMALL
+
+pytestmark = pytest.mark.integration
+SCRIPT = f"""
+import sys
+from sandberth import Client
+kubeconfig, namespace, count, seconds = sys.argv[1:]
+client = Client(kubeconfig=kubeconfig, namespace=namespace)
+kinds = [dict(annotations={plays(exit="0", exit_after="1s")}), dict(suspended=True), dict(node_selector=dict(a="b"))]
+for number in range(int(count)):
+    client.create(**{SMALL}, keep_alive=int(seconds), **(kinds.pop() if kinds else dict()))
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def shutdown_time(sandbox):
+    return datetime.fromisoformat(sandbox.manifest["spec"]["lifetime"]["shutdownTime"]).timestamp()
+
+
+@pytest.mark.parametrize(("count", "seconds"), [(10, 9), pytest.param(500, 30, marks=pytest.mark.soak)])
+def test_sandboxes_end_after_their_script_is_killed_and_not_earlier(cluster, client, objects, count, seconds):
+    argv = [sys.executable, "-c", SCRIPT, cluster.kubeconfig, client.namespace, str(count), str(seconds)]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script:
+        assert script.stdout.readline()
+        time.sleep(seconds + 2)
+        assert sorted(box.phase for box in client.list()) == [*["Pending"] * 2, *["Running"] * (count - 3), "Succeeded"]
+        script.kill()
+    killed, ends = time.time(), []
+
+    for change, box in client.watch():
+        if change == "DELETED":
+            assert shutdown_time(box) <= min(time.time(), killed + seconds)
+            ends.append(time.time() - killed)
+            if len(ends) == count:
+                break
+
+    wait_for(lambda: not objects.list("Pod", client.namespace), what="no Pod is left")
+    print(f"deleted {ends[0]:.1f} to {ends[-1]:.1f} s after the kill; no Pod after {time.time() - killed:.1f} s")
+
+
+def test_a_slow_clock_does_not_shorten_the_time_and_a_given_end_does(client, monkeypatch):
+    with client.open("busybox", shutdown_after=60) as box:
+        assert shutdown_time(box) <= time.time() + 60
+    client.close()
+
+    class Slow(datetime):
+        @classmethod
+        def now(cls, tz=UTC):
+            return datetime.now(tz) - timedelta(hours=1)
+
+    monkeypatch.setattr(keepalive, "datetime", Slow)
+    with client.open("busybox") as box:
+        assert 60 < shutdown_time(box) - time.time() <= 120
+
+
+def test_keep_alive_without_permission_creates_nothing(cluster, client, kubectl, home, tmp_path):
+    kubectl("create", "role", "r", "-n", home, "--verb=create,get,list,watch,delete", "--resource=sandboxes")
+    kubectl("create", "rolebinding", "r", "-n", home, "--role=r", f"--serviceaccount={home}:default")
+    kubeconfig = service_account_kubeconfig(cluster, home, "default", tmp_path / "config")
+
+    with (
+        Client(kubeconfig=kubeconfig, namespace=home) as limited,
+        pytest.raises(Forbidden, match="patch"),
+    ):
+        limited.create(**SMALL, keep_alive=60)
+
+    assert client.list() == []
+
+
+def test_a_change_never_reaches_a_later_sandbox_of_the_same_name(client):
+    first = client.create(name="box", **SMALL)
+    first.delete()
+    client.create(name="box", **SMALL)
+
+    with pytest.raises(SandboxNotFound, match="recreated"):
+        first.suspend()
+
+
+def test_map_keeps_the_limit_and_the_order_and_shows_progress(client, capsys, monkeypatch):
+    together, counts = threading.Barrier(3, timeout=60), []
+
+    def job(box, number):
+        together.wait()
+        counts.append(len(client.list()))
+        return box.manifest["spec"]["image"], 60 // number
+
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    error, *results = client.map(job, range(6), lambda number: f"image:{number}", limit=3, return_exceptions=True)
+
+    assert isinstance(error, ZeroDivisionError)
+    assert results == [(f"image:{number}", 60 // number) for number in range(1, 6)]
+    assert (max(counts), client.list()) == (3, [])
+    assert re.search(r"6/6\S* 1 failed", capsys.readouterr().err)
+
+
+def test_the_first_error_ends_map_and_leaves_nothing(client, capsys):
+    over = threading.Event()
+
+    with pytest.raises(ZeroDivisionError, match="item 0"):
+        client.map(lambda _, number: 1 / number and over.wait(), range(1000), "busybox", limit=4)
+
+    over.set()
+    assert (client.list(), capsys.readouterr().err) == ([], "")

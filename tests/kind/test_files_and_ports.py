@@ -1,0 +1,125 @@
+"""Files and ports of Sandboxes on real kubelets."""
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from sandberth import FileError, FileNotFound, OutputTooLarge, PortError
+from tests.kind.bed import IMAGE
+from tests.trees import NAMES, describe, make_tree
+
+ECHO = """
+import socketserver as s
+class Echo(s.StreamRequestHandler):
+    def handle(self): self.wfile.write(self.rfile.read(int(self.rfile.readline())))
+server = s.ThreadingTCPServer(("127.0.0.1", 8080), Echo)
+print(flush=True)
+server.serve_forever()
+"""
+
+
+@pytest.fixture
+def box(client):
+    with client.open(IMAGE) as box:
+        yield box
+
+
+def test_a_folder_is_copied_both_ways_without_changes(box, tmp_path):
+    source = make_tree(tmp_path / "мои files")
+
+    box.files.upload(source, "/tmp")
+    box.files.download("/tmp/мои files", tmp_path / "new/back")
+
+    assert describe(tmp_path / "new/back") == describe(source)
+    assert [each.name for each in box.files.list("/tmp/мои files/sub")] == sorted([*NAMES, "deep"])
+    listed = {each.name: each for each in box.files.list("/tmp/мои files")}
+    assert (listed["program"].mode, listed["absolute"].kind, listed["sub"].kind) == (0o755, "link", "folder")
+    assert (listed["large"].size, listed["large"].modified.timestamp()) == (3_012_000, 1e9)
+    assert box.files.list("/tmp/мои files/empty folder") == []
+
+
+def test_destinations_follow_the_rules_of_docker_cp(box, tmp_path):
+    (tmp_path / "d").mkdir()
+    (tmp_path / "d/f").write_text("x")
+    box.files.write("/tmp/d/f", "x")
+    rules = [("d/f", "1", "1"), ("d/f", "2/", "2/f"), ("d", "3", "3/f"), ("d/", "3", "3/d/f"), ("d/.", ".", "f")]
+
+    for source, destination, expected in rules:
+        box.files.upload(f"{tmp_path}/{source}", f"/tmp/{destination}")
+        box.files.download(f"/tmp/{source}", f"{tmp_path}/{destination}")
+        assert box.files.read(f"/tmp/{expected}") == (tmp_path / expected).read_text() == "x"
+    with pytest.raises(FileError, match="a folder cannot replace a file"):
+        box.files.upload(tmp_path / "d", "/tmp/1")
+    with pytest.raises(FileError, match="cannot replace the file"):
+        box.files.download("/tmp/d", tmp_path / "1")
+
+
+def test_single_files_keep_their_names_bytes_and_modes(box, tmp_path):
+    for name in NAMES[:-1]:
+        box.files.write(f"/tmp/new/{name}", f"{name}\r\n", mode=0o750)
+        box.files.download(f"/tmp/new/{name}", tmp_path)
+        assert (tmp_path / name).read_bytes().decode() == f"{name}\r\n"
+        assert (tmp_path / name).stat().st_mode & 0o777 == 0o750
+    box.files.write("/tmp/new/-rf", b"")
+    assert box.files.read_bytes("/tmp/new/-rf") == b""
+
+
+def test_file_errors_name_the_cause(box, tmp_path):
+    (tmp_path / "large").write_bytes(bytes(8_000_000))
+    files = box.files
+
+    for kind, cause, call in [
+        (FileNotFound, "/tmp/none: No such file", lambda: files.read("/tmp/none")),
+        (FileNotFound, "/tmp/none: No such file", lambda: files.download("/tmp/none", tmp_path / "none")),
+        (FileNotFound, "on this machine: No such file", lambda: files.upload(tmp_path / "none", "/tmp")),
+        (FileError, "Permission denied", lambda: files.upload(tmp_path / "large", "/etc")),
+        (FileError, "Permission denied", lambda: files.write("/etc/new", bytes(8_000_000))),
+        (FileError, "No space left", lambda: files.write("/dev/full", bytes(8_000_000))),
+        (FileError, "Is a directory", lambda: files.read("/tmp")),
+        (FileError, "not a folder", lambda: files.list("/bin/sh")),
+        (FileError, "use read_bytes", lambda: files.read("/bin/sh")),
+        (FileError, "Windows path", lambda: files.read("C:\\data")),
+        (FileError, "such as 0o755", lambda: files.write("/tmp/a", "", mode=755)),
+        (OutputTooLarge, "use download", lambda: files.read_bytes("/dev/zero", max_bytes=100_000)),
+    ]:
+        with pytest.raises(kind, match=cause):
+            call()
+
+
+def test_without_tar_copies_say_so_and_single_files_work(client, tmp_path):
+    with client.open(IMAGE, command=["/bin/sleep", "300"], env={"PATH": "/tmp"}) as box:
+        with pytest.raises(FileError, match="files need sh"):
+            box.files.upload(tmp_path, "/tmp")
+        box.exec(["/bin/ln", "-s", "/bin/sh", "/bin/cat", "/bin/mkdir", "/tmp"], check=True)
+
+        box.files.write("/tmp/a", "text")
+
+        assert box.files.read("/tmp/a") == "text"
+        with pytest.raises(FileError, match="the image has no tar"):
+            box.files.upload(tmp_path, "/tmp")
+        with pytest.raises(FileError, match="the image has no tar"):
+            box.files.download("/tmp/a", tmp_path)
+
+
+def test_a_port_carries_connections_until_the_sandbox_is_deleted(box, caplog):
+    address = box.port(8080)
+
+    def echo(data):
+        with socket.create_connection(address, timeout=60) as connection, connection.makefile("rb") as answer:
+            connection.sendall(b"%d\n%s" % (len(data), data))
+            return answer.read()
+
+    with socket.create_connection(address, timeout=60) as early:
+        assert early.recv(1) == b""
+    assert "no program listens there" in caplog.text
+    with box.process(["python3", "-c", ECHO]) as server, ThreadPoolExecutor(4) as threads:
+        next(iter(server))
+        sent = [bytes(range(number, 256)) * 5000 for number in range(4)]
+        assert list(threads.map(echo, sent)) == sent
+    assert box.port(8080) == address
+    with pytest.raises(PortError, match="already in use"):
+        box.port(80, local_port=address.port)
+    box.delete()
+    with pytest.raises(ConnectionRefusedError):
+        echo(b"")

@@ -1,0 +1,84 @@
+"""Archives keep a folder unchanged, and cannot write outside their target."""
+
+import io
+import tarfile
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from sandberth import FileError
+from sandberth.client.archives import pack, unpack
+from tests.trees import describe, make_tree
+
+FILE, FOLDER, LINK, HARD = tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE
+PATHS = st.sampled_from([".", "..", "./a", "./b", "./a/kept", "./a/..", "../kept", "./../kept", "ROOT", "ROOT/kept"])
+
+
+def archive(*entries):
+    content = b""
+    for kind, name, link in entries:
+        info = tarfile.TarInfo(name)
+        info.type, info.linkname, info.mode, info.size = kind, link, 0o6777, 512 * (kind == FILE)
+        content += info.tobuf(tarfile.GNU_FORMAT) + b"x" * info.size
+    return content + bytes(1024)
+
+
+def test_a_folder_is_unchanged_also_after_a_second_copy(tmp_path):
+    source = make_tree(tmp_path / "source")
+    packed, expected = b"".join(pack(source, ".")), describe(source)
+
+    unpack(io.BytesIO(packed), tmp_path / "copy")
+    assert describe(tmp_path / "copy") == expected
+    unpack(io.BytesIO(packed), tmp_path / "copy")
+    assert describe(tmp_path / "copy") | {".": expected["."]} == expected
+
+
+@given(st.lists(st.tuples(st.sampled_from([FILE, FOLDER, LINK, HARD]), PATHS, PATHS), max_size=5))
+@example([(LINK, "./a", ".."), (FILE, "./a/kept", "")])
+@example([(LINK, "./a", ".."), (FOLDER, "./a", ""), (FILE, "./a/kept", "")])
+@example([(FOLDER, "./a", ""), (LINK, "./a", ".."), (FILE, "./a/kept", "")])
+@example([(LINK, "./a", "../kept"), (HARD, "./b", "./a"), (FILE, "./a", "")])
+@example([(FOLDER, "./..", ""), (FILE, "./../kept", "")])
+def test_no_archive_changes_anything_outside_the_target(entries):
+    with tempfile.TemporaryDirectory() as folder:
+        root = Path(folder, "root")
+        (root / "target").mkdir(parents=True)
+        (root / "kept").write_text("mine")
+        before = describe(root)
+        entries = [(kind, *(path.replace("ROOT", str(root)) for path in paths)) for kind, *paths in entries]
+
+        with suppress(FileError, OSError):
+            unpack(io.BytesIO(archive((FOLDER, ".", ""), *entries)), root / "target")
+
+        del before["target"]
+        assert {name: facts for name, facts in describe(root).items() if not name.startswith("target")} == before
+
+
+def test_set_id_bits_are_dropped(tmp_path):
+    unpack(io.BytesIO(archive((FILE, "./any", ""))), tmp_path / "file")
+
+    assert (tmp_path / "file").stat().st_mode & 0o7777 == 0o777
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        archive((FILE, "a", ""))[:700],
+        archive((FILE, "a" * 2**21, "")),
+        archive((LINK, "a", "/")),
+        b"text" * 500,
+        bytes(1024),
+    ],
+    ids=["cut", "huge header", "link", "no archive", "empty"],
+)
+def test_a_bad_archive_leaves_the_old_file(tmp_path, content):
+    (tmp_path / "file").write_text("old")
+
+    with pytest.raises(FileError):
+        unpack(io.BytesIO(content), tmp_path / "file")
+
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
