@@ -1,11 +1,12 @@
 """Connection options and error messages for commands that query a cluster.
 
-Every such command takes its options from here and connects through `ask`.
+Every such command takes its options from here and connects through `ask` or `connected.with_client`.
 """
 
 import re
 import shlex
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
@@ -106,7 +107,6 @@ def ask(
     import asyncio  # noqa: PLC0415 - keeps --help quick
 
     from sandberth.kube.client import Client  # noqa: PLC0415
-    from sandberth.kube.errors import ApiError, Unreachable  # noqa: PLC0415
     from sandberth.kube.kubeconfig import cluster_access  # noqa: PLC0415
 
     access = cluster_access(kubeconfig, context=context)
@@ -115,8 +115,17 @@ def ask(
         async with Client(access, timeout_seconds=timeout_seconds) as client:
             return await question(client)
 
-    try:
+    with hints(access):
         return asyncio.run(asking())
+
+
+@contextmanager
+def hints(access: "ClusterAccess") -> Iterator[None]:
+    """Turn a failed or rejected request into NoAnswer."""
+    from sandberth.kube.errors import ApiError, Unreachable  # noqa: PLC0415
+
+    try:
+        yield
     except Unreachable as error:
         raise NoAnswer(unreachable(error, access)) from error
     except ApiError as error:
@@ -169,6 +178,8 @@ def _missing_right(user: str, verb: str, resource: str, group: str, namespace: s
 def _role(verb: str, resource: str, group: str, *, in_namespace: bool) -> str:
     """Return the ClusterRole that grants a permission: a built-in one if rbac-users.yaml extends it, else ours."""
     is_flags = resource == "configmaps" and in_namespace  # no command writes another
+    if resource.startswith("pods/"):
+        return "view" if resource == "pods/log" else "edit"
     if verb in {"get", "list", "watch"}:
         return "view" if is_flags or group == names.GROUP else _INSPECTOR
     if is_flags:

@@ -1,5 +1,8 @@
 """The `sandberth` command. Imports here must stay cheap, so that `--help` is fast."""
 
+import atexit
+import copy
+import gc
 import io
 import os
 import sys
@@ -9,6 +12,7 @@ import typer
 
 from sandberth import __version__
 from sandberth.cli import (
+    access,
     bench,
     cluster,
     completion,
@@ -17,8 +21,10 @@ from sandberth.cli import (
     doctor,
     explain,
     flags,
+    lifecycle,
     operator,
     reporter,
+    run,
     sandboxes,
     scores,
     simulate,
@@ -28,6 +34,7 @@ from sandberth.cli import (
     what_if,
 )
 from sandberth.cli.output import one_line
+from sandberth.cli.program import ProgramCommand
 from sandberth.core.errors import SandberthError
 
 # Typer bundles its own click and does not export the base class of usage errors.
@@ -41,6 +48,15 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
     rich_markup_mode="rich",
 )
+app.command("run", cls=ProgramCommand)(run.run_program)
+app.command("exec", cls=ProgramCommand)(access.exec_command)
+app.command("logs")(access.show_logs)
+app.command("cp")(access.copy_files)
+app.command("port-forward")(access.forward_ports)
+app.command("suspend")(lifecycle.suspend_sandboxes)
+app.command("resume")(lifecycle.resume_sandboxes)
+app.command("delete")(lifecycle.delete_sandboxes)
+_EVERYDAY = {command.name: command for command in app.registered_commands}
 app.command("operator")(operator.run_operator)
 app.command("reporter")(reporter.run_reporter)
 app.command("scores")(scores.serve_scores)
@@ -71,6 +87,17 @@ def options(
         raise typer.Exit
 
 
+def _app_for(arguments: list[str]) -> typer.Typer:
+    """Return the app. For an everyday command, save time: build no other command, and collect less garbage."""
+    if not arguments or arguments[0] not in _EVERYDAY:
+        return app
+    gc.set_threshold(500_000)  # imports make no garbage
+    atexit.register(gc.freeze)
+    only = copy.copy(app)
+    only.registered_commands, only.registered_groups = [_EVERYDAY[arguments[0]]], []
+    return only
+
+
 def main() -> None:
     """Run the command line: an error is one line on stderr, with exit code 2 for bad usage and 1 for a failure."""
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -78,7 +105,7 @@ def main() -> None:
     completion.enable_completion()
     name = completion.program_name(sys.argv[0])
     try:
-        code = app(prog_name=name, complete_var=completion.VARIABLE, standalone_mode=False)
+        code = _app_for(sys.argv[1:])(prog_name=name, complete_var=completion.VARIABLE, standalone_mode=False)
     except UsageError as error:
         command = error.ctx.command_path if error.ctx is not None else name
         message = error.format_message().rstrip(".")

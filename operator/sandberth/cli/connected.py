@@ -1,0 +1,79 @@
+"""Runs a command with the Python client: notes go to stderr, and a signal ends it after its cleanup."""
+
+import logging
+import signal
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from sandberth.cli.checking import checked_by
+from sandberth.cli.output import one_line
+from sandberth.cli.question import hints
+from sandberth.cli.reporter import duration_seconds
+from sandberth.cli.sandboxes import name_of
+
+if TYPE_CHECKING:
+    from sandberth.client import AsyncClient
+
+Name = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME", callback=lambda text: text and name_of([text]), help="The Sandbox: NAME or sandbox/NAME."
+    ),
+]
+Container = Annotated[str | None, typer.Option("--container", "-c", help="Container; default: as kubectl chooses.")]
+Timeout = Annotated[str, typer.Option(callback=checked_by(duration_seconds), help="How long to wait: 30s, 5m, 1h.")]
+
+
+class _Note(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return f"sandberth: {one_line(record.getMessage())}"
+
+
+def with_client(
+    kubeconfig: Path | None,
+    context: str | None,
+    namespace: str | None,
+    action: Callable[["AsyncClient"], Awaitable[int | None]],
+    *,
+    quiet: bool = False,
+) -> None:
+    """Run `action` and exit with its result, or with 128 plus the number of a signal.
+
+    A later Ctrl-C skips the cleanup.
+    """
+    import asyncio  # noqa: PLC0415 - keeps --help quick
+
+    import uvloop  # noqa: PLC0415
+
+    from sandberth.client import AsyncClient  # noqa: PLC0415
+    from sandberth.kube.kubeconfig import cluster_access  # noqa: PLC0415
+
+    access = cluster_access(kubeconfig, context=context)
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Note())
+    logging.basicConfig(handlers=[handler])
+    logging.getLogger("sandberth.shell").setLevel(logging.WARNING if quiet else logging.INFO)
+    received: list[int] = []
+
+    def interrupt(number: int, task: "asyncio.Future[int | None]") -> None:
+        if not received:  # `timeout` and closed terminals send their signal twice
+            received.append(number)
+            task.cancel()
+            task.get_loop().call_later(1, signal.signal, signal.SIGINT, signal.SIG_DFL)
+
+    async def connected() -> int | None:
+        async with AsyncClient(access=access, namespace=namespace) as client:
+            task = asyncio.ensure_future(action(client))
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
+                    task.get_loop().add_signal_handler(number, interrupt, number, task)
+            try:
+                return await task
+            except asyncio.CancelledError:
+                return 128 + received[0]
+
+    with hints(access):
+        raise typer.Exit(uvloop.run(connected()) or 0)

@@ -1,0 +1,43 @@
+"""What `run` and `exec` share: options about the program, and where its own arguments begin."""
+
+import os
+import re
+from typing import Annotated, Any
+
+import typer
+from typer.core import TyperCommand
+
+Stdin = Annotated[bool, typer.Option("--interactive", "--stdin", "-i", help="Send standard input to the program.")]
+Tty = Annotated[bool, typer.Option("--tty", "-t", help="Give the program a terminal.")]
+Env = Annotated[
+    list[str] | None,
+    typer.Option("--env", "-e", metavar="NAME=VALUE", help="A variable; NAME alone passes yours. Repeatable."),
+]
+
+
+class ProgramCommand(TyperCommand):
+    """Accepts docker's `OPTIONS NAME COMMAND` and kubectl's `NAME OPTIONS -- COMMAND`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Read options after the name only if one, or `--`, follows it directly."""
+        if any(re.search("[\ud800-\udfff]", word) for word in args):
+            raise typer.BadParameter("an argument is not UTF-8 text, which Kubernetes requires", ctx)
+        ctx.allow_interspersed_args = False
+        command = self.make_parser(ctx).parse_args(args[:])[0].get("command")
+        ctx.allow_interspersed_args = not command or command[0].startswith("-")
+        return super().parse_args(ctx, args)
+
+
+def usable_tty(*, stdin: bool, tty: bool) -> bool:
+    """Return whether the program gets a terminal. Piped input cannot go through one unchanged."""
+    if tty and stdin and not os.isatty(0):
+        typer.echo("sandberth: the input is not a terminal, so --tty is ignored", err=True)
+        return False
+    return tty
+
+
+def workdir_of(text: str | None) -> str | None:
+    """Return the folder unchanged. Raises BadParameter unless it is absolute."""
+    if text is not None and not text.startswith("/"):
+        raise typer.BadParameter(f"{text} is not an absolute path in the Sandbox, such as /tmp/work")
+    return text

@@ -1,0 +1,1 @@
+"""Connects Sandboxes to this process's input, output and terminal, for `sandberth run` and its companions."""

@@ -1,0 +1,125 @@
+"""The steps of `sandberth run`: create, wait, copy, run and clean up."""
+
+import logging
+import posixpath
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from sandberth.client import AsyncClient, AsyncSandbox, Exit, SandberthError, SandboxFields
+from sandberth.client.filepaths import local_source, remote_path
+from sandberth.kube.defaults import IDLE
+from sandberth.shell import programs, streams
+from sandberth.shell.waiting import wait_for_start
+
+LOG = logging.getLogger(__name__)
+_KILLED = 137
+_START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - in the Sandbox, where every user can write it
+_AFTER_START_FILE = (
+    "sh",
+    "-c",
+    f"trap 'exit 0' TERM; until [ -e {_START_FILE} ]; do sleep 0.2; done; exec \"$@\"",
+    "sh",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The options of `sandberth run`. `fields` has those that go into the Sandbox unchanged."""
+
+    name: str | None
+    fields: SandboxFields
+    command: Sequence[str]
+    replaces_entrypoint: bool
+    env: Mapping[str, str]
+    copies: Sequence[tuple[str, str]]
+    workdir: str | None
+    by_exec: bool
+    stdin: bool
+    tty: bool
+    keep: bool
+    detach: bool
+    start_seconds: float
+
+
+async def run(client: AsyncClient, options: Run) -> int:
+    """Return the program's exit code, or 0 after a detached start."""
+    for source, destination in options.copies:
+        local_source(source)
+        remote_path(destination)
+    fields = _fields(options)
+    stays = options.keep or options.detach
+    async with client.sandbox(name=options.name, prefix="run", until=None, keep=stays, **fields) as sandbox:
+        LOG.info("%s: cpu %s, memory %s", sandbox.name, fields["cpu"], fields["memory"])
+        try:
+            ended = await _prepare(sandbox, options)
+            return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
+        except BaseException:
+            if stays:
+                with suppress(SandberthError):  # the first error says more
+                    await (sandbox.stop() if options.keep else sandbox.delete())
+            raise
+
+
+def _fields(options: Run) -> SandboxFields:
+    fields = options.fields.copy()
+    if options.env:
+        fields["env"] = {name: _literal(value) for name, value in options.env.items()}
+    if options.by_exec and not (options.detach and options.command):
+        fields["command"] = IDLE
+        return fields
+    words = [_literal(word) for word in programs.in_folder(options.command, options.workdir)]
+    if options.by_exec:  # nobody stays connected, so the container itself runs the command
+        fields["command"] = [*_AFTER_START_FILE, *words]
+    elif options.replaces_entrypoint:
+        fields["command"] = words
+    elif words:
+        fields["args"] = words
+    if options.stdin or options.tty:
+        fields["stdin"], fields["tty"] = options.stdin, options.tty
+    return fields
+
+
+def _literal(text: str) -> str:
+    """Keep Kubernetes from replacing $(NAME) and $$."""
+    return text.replace("$", "$$") if "$$" in text or "$(" in text else text
+
+
+async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
+    """Wait for the start and copy the files. Return the exit of a program that has already ended."""
+    ended = await wait_for_start(sandbox, options.start_seconds)
+    if ended and options.by_exec:
+        raise SandberthError(f"--exec and --copy need sh and sleep in the image: {ended.message or ended.reason}")
+    if options.workdir:
+        await sandbox.exec(["mkdir", "-p", options.workdir], check=True)
+    for source, destination in options.copies:
+        base = "" if destination.startswith("~") else options.workdir or ""
+        await sandbox.files.upload(source, posixpath.join(base, destination))
+    return ended
+
+
+async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int:
+    if options.by_exec and options.command:
+        started = await sandbox.exec(["sh", "-c", f": >{_START_FILE}"])
+        if started.exit_code != _KILLED:  # a short program ends the container, and this command with it
+            started.check()
+    await streams.write(f"{sandbox.name}\n".encode())
+    if ended and ended.message:  # the runtime could not start it
+        LOG.warning("%s: %s", ended.reason, ended.message)
+        return ended.code
+    return 0
+
+
+async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
+    if options.by_exec:
+        command = programs.in_folder(options.command, options.workdir)
+        code = await programs.run_command(sandbox, command, stdin=options.stdin, tty=options.tty)
+        if options.keep:
+            LOG.info("%s keeps running until you delete it", sandbox.name)
+        return code
+    ended = await programs.follow_program(sandbox, stdin=options.stdin, tty=options.tty)
+    if ended.reason == "OOMKilled":
+        LOG.warning("the program needed more than %s of memory; raise --memory", options.fields["memory"])
+    elif ended.message:
+        LOG.warning("%s: %s", ended.reason, ended.message)
+    return ended.code

@@ -1,0 +1,95 @@
+"""Copies standard input, output and the terminal's size to and from a program in a Sandbox.
+
+Threads read and write, so a full pipe or a pager never stops keep-alive.
+"""
+
+import asyncio
+import os
+import select
+import signal
+import termios
+import tty
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+
+from sandberth.client import AsyncProcess, SandberthError
+from sandberth.client.background import in_thread
+from sandberth.client.tasks import cancel
+
+STDIN, STDOUT, STDERR = 0, 1, 2
+_PIECE_BYTES = 2**18
+
+
+async def write(data: bytes, descriptor: int = STDOUT) -> None:
+    """Write all the data. Raises BrokenPipeError if the reader has gone, else SandberthError."""
+    try:
+        await in_thread(_write, memoryview(data), descriptor)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise SandberthError(f"cannot write the output: {error.strerror}") from error
+
+
+async def write_all(chunks: AsyncGenerator[bytes, None]) -> None:
+    """Write chunks to standard output as they arrive."""
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            await write(chunk)
+
+
+async def write_output(process: AsyncProcess) -> int:
+    """Write a program's output and error output, and return its exit code."""
+    async for chunk in process:
+        await write(chunk.data, STDOUT if chunk.stream == "stdout" else STDERR)
+    return await process.wait()
+
+
+@asynccontextmanager
+async def sending_input(process: AsyncProcess, *, stdin: bool, terminal: bool) -> AsyncIterator[None]:
+    """Send standard input and the terminal's size during the block. With both, keys such as Ctrl-C are input too."""
+    async with AsyncExitStack() as stack:
+        if stdin and terminal:
+            stack.callback(_restore, termios.tcgetattr(STDIN))
+            tty.setraw(STDIN, termios.TCSADRAIN)  # keeps what was typed ahead
+        if terminal:
+            stack.push_async_callback(cancel, asyncio.create_task(_send_sizes(process)))
+        if stdin:
+            stack.push_async_callback(cancel, asyncio.create_task(_send_input(process)))
+        yield
+
+
+async def _send_input(process: AsyncProcess) -> None:
+    with suppress(OSError):  # unreadable input, as under nohup, is empty
+        while data := await in_thread(_read):
+            await process.write(data)
+    await process.close_stdin()
+
+
+async def _send_sizes(process: AsyncProcess) -> None:
+    changed = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGWINCH, changed.set)
+    while True:
+        await process.resize(*os.get_terminal_size(STDOUT if os.isatty(STDOUT) else STDIN))
+        await changed.wait()
+        changed.clear()
+
+
+def _restore(settings: list[int | list[bytes | int]]) -> None:
+    with suppress(termios.error):  # the terminal may be closed
+        termios.tcsetattr(STDIN, termios.TCSADRAIN, settings)
+
+
+def _read() -> bytes:
+    while True:
+        try:
+            return os.read(STDIN, _PIECE_BYTES)
+        except BlockingIOError:  # the parent process made the stream non-blocking
+            select.select([STDIN], [], [])
+
+
+def _write(data: memoryview, descriptor: int) -> None:
+    while data:
+        try:
+            data = data[os.write(descriptor, data) :]
+        except BlockingIOError:
+            select.select([], [descriptor], [])

@@ -1,0 +1,52 @@
+"""Waits for a Sandbox to start, and says why it takes long."""
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+
+from sandberth.client import AsyncSandbox, Exit, SandboxError, SandboxFailed, SandboxNotReady
+from sandberth.client.tasks import cancel
+from sandberth.kube.names import ReadyReason, SandboxCondition
+
+LOG = logging.getLogger(__name__)
+_LOOK_SECONDS = 0.05
+_SILENT_SECONDS = 2.0  # a usual start needs no comment
+
+
+async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
+    """Wait until the program runs. Return its exit if it ended before anyone saw it run.
+
+    Raises the errors of `AsyncSandbox.wait`, and does not wait for an image that cannot be pulled.
+    """
+    waiting = asyncio.create_task(sandbox.wait("running", timeout=seconds))
+    said, began = None, time.monotonic()
+    try:
+        while not (await asyncio.wait([waiting], timeout=_LOOK_SECONDS))[0]:
+            reason, message = _obstacle(sandbox)
+            if reason == ReadyReason.IMAGE_PULL_FAILED and "QPS exceeded" not in message:  # the kubelet's rate limit
+                text = f"cannot pull its image; check the name, and that the nodes can reach it: {message}"
+                raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
+            if reason == ReadyReason.CONTAINER_ENDED:
+                with suppress(TimeoutError):  # it may be another container
+                    return await sandbox.wait_exit(timeout=_SILENT_SECONDS)
+            if reason != said and time.monotonic() - began > _SILENT_SECONDS:
+                LOG.info("waiting: %s%s", reason, message and f": {message}")
+                said = reason
+        await waiting
+    except SandboxFailed as failure:
+        try:
+            return await sandbox.wait_exit()
+        except SandboxError:
+            raise failure from None
+    finally:
+        await cancel(waiting)
+    return None
+
+
+def _obstacle(sandbox: AsyncSandbox) -> tuple[str, str]:
+    for kind in (SandboxCondition.PLACED, SandboxCondition.READY):
+        condition = sandbox.status.condition(kind)
+        if condition is not None and condition.status != "True":
+            return condition.reason, condition.message
+    return "no status from the operator yet", ""

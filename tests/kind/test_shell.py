@@ -1,0 +1,155 @@
+"""`sandberth run` and its companions on real kubelets, as a shell starts them."""
+
+import os
+import pty
+import select
+import signal
+import subprocess
+import sys
+import termios
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+
+import pytest
+
+from tests.kind.bed import GREETING, IMAGE, SLEEPING
+from tests.kind.test_pools import ready_pod
+from tests.kind.test_scheduler_path import a_claim, local_class, with_claim  # noqa: F401
+
+PLAIN = ("--entrypoint", "", IMAGE)  # the image's entrypoint is `sandberth`
+
+
+@pytest.fixture
+def start(bed, namespace):
+    def start(command, *arguments, **streams):
+        argv = [sys.executable, "-m", "sandberth", command, "--kubeconfig", bed.cluster.kubeconfig, "-n", namespace]
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | streams
+        process = stack.enter_context(subprocess.Popen([*argv, *arguments], **streams))
+        stack.callback(process.kill)
+        return process
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.fixture
+def sandberth(start):
+    def run(*arguments, stdin=b"", code=0):
+        process = start(*arguments)
+        output, errors = process.communicate(stdin, timeout=120)
+        assert process.returncode == code, (output, errors)
+        return output, errors.decode()
+
+    return run
+
+
+def test_run_gives_output_and_exit_code_and_leaves_nothing(sandberth, client):
+    script = 'cat; printf "%s|" $$ "$A" "$0"; exit 3'
+
+    output, errors = sandberth(
+        "run", "-ie", "A=$$ ü", "-m", "64m", *PLAIN, "sh", "-c", script, "$(A)", stdin=b"in\n", code=3
+    )
+
+    assert output.decode() == "in\n1|$$ ü|$(A)|"
+    assert "cpu 1, memory 64Mi" in errors
+    assert sandberth("run", IMAGE, "-q", "--", "--version")[0].startswith(b"sandberth ")
+    assert client.list() == []
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "cause"),
+    [
+        ((*PLAIN, "nonesuch"), 127, "not found"),
+        (("-d", *PLAIN, "/etc/passwd"), 126, "permission denied"),
+        (("--cpu", "900", "--start-timeout", "10s", IMAGE), 125, "waiting: NoEligibleNode"),
+        (("Not/An:Image:",), 125, "cannot pull its image"),
+        (("--copy", "C:\\data", IMAGE, "ls"), 125, "Windows path"),
+    ],
+)
+def test_run_names_what_failed_with_dockers_exit_code(sandberth, arguments, code, cause):
+    assert cause in sandberth("run", *arguments, code=code)[1]
+
+
+def test_run_copies_first_and_then_keeps_streams_apart(sandberth, tmp_path):
+    (tmp_path / "my job.sh").write_text("cat; pwd >&2; exit 4")
+    job = ("--copy", tmp_path / "my job.sh", "-w", "/tmp/work", IMAGE, "sh", "my job.sh")
+    data = (bytes(range(256)) + b"\r\n") * 4000
+
+    assert sandberth("run", "-qi", *job, stdin=data, code=4) == (data, "/tmp/work\n")
+    assert sandberth("run", "-d", "--name", "job", *job)[0] == b"job\n"
+    assert sandberth("logs", "-f", "job")[0] == b"/tmp/work\n"
+
+
+@pytest.mark.parametrize(("number", "keep"), [(signal.SIGINT, False), (signal.SIGTERM, True)])
+def test_a_signal_stops_the_sandbox(bed, namespace, start, client, *, number, keep):
+    process = start("run", *["--keep"] * keep, *PLAIN, *GREETING)
+    assert process.stdout.readline() == b"hello\n"
+
+    process.send_signal(number)
+
+    assert process.wait(60) == 128 + number
+    assert len(client.list()) == keep
+    bed.wait(lambda: not bed.list("Pod", namespace), "the Pod is gone", namespace=namespace)
+
+
+@pytest.mark.parametrize("how", [(), ("--exec",)])
+def test_a_terminal_passes_keys_and_its_size_and_is_restored(start, how):
+    ours, theirs = pty.openpty()
+    termios.tcsetwinsize(theirs, (30, 100))
+    before, seen = termios.tcgetattr(theirs), bytearray()
+    script = "trap 'exit 5' INT; echo first; read word; echo got $word; while :; do stty size; sleep 0.2; done"
+
+    def expect(text):
+        while text not in seen:
+            assert select.select([ours], [], [], 90)[0], seen
+            seen.extend(os.read(ours, 4096))
+
+    process = start("run", "-it", *how, *PLAIN, "sh", "-c", script, stdin=theirs, stdout=theirs, stderr=theirs)
+    expect(b"first\r\n")
+    os.write(ours, b"it\r")
+    expect(b"got it")
+    expect(b"30 100")
+    termios.tcsetwinsize(theirs, (40, 90))
+    process.send_signal(signal.SIGWINCH)
+    expect(b"40 90")
+    os.write(ours, b"\x03")
+
+    assert process.wait(60) == 5
+    assert (seen.count(b"first"), termios.tcgetattr(theirs)) == (1, before)
+
+
+def test_commands_find_a_pod_with_another_name(bed, namespace, client, sandberth, start, *, tmp_path):
+    pod = ready_pod(bed, namespace, "OnClaim", image=IMAGE)
+    server = ("sh", "-c", f"python3 -um http.server -b 127.0.0.1 -d /tmp & {SLEEPING[2]}")
+    (tmp_path / "page").write_text("hello")
+
+    sandberth("run", "-d", "--name", "box", "--cpu", "0.1", "-m", "48 MiB", *PLAIN, *server)
+
+    assert client.get("box").pod_name == pod["metadata"]["name"] != "box"
+    sandberth("cp", tmp_path / "page", "box:/tmp")
+    sandberth("cp", f"{namespace}/box:/tmp/page", tmp_path / "back")
+    assert (tmp_path / "back").read_text() == "hello"
+    assert sandberth("exec", "sandbox/box", "-w", "/tmp", "--", "sh", "-c", "cat page; exit 9", code=9)[0] == b"hello"
+    assert b"Serving HTTP" in start("logs", "-f", "box").stdout.readline()
+    forward = start("port-forward", "box", ":8000")
+    with closing(HTTPConnection(forward.stdout.readline().split()[2].decode(), timeout=60)) as connection:
+        connection.request("GET", "/page")
+        assert connection.getresponse().read() == b"hello"
+    sandberth("delete", "box")
+    assert forward.wait(60) == 1
+    assert "does not exist" in sandberth("exec", "box", "true", code=1)[1]
+
+
+def test_a_file_on_a_volume_survives_suspend_and_resume(bed, namespace, client, sandberth, local_class):  # noqa: F811
+    bed.apply([a_claim("work", local_class), with_claim("box", "work", recovery="Never")], namespace)
+    box = client.get("box").wait()
+    box.files.write("/data/note", "kept")
+
+    assert sandberth("suspend", "none", "box", code=1)[0] == b"sandbox.sandberth.dev/box suspended\n"
+    bed.wait(lambda: not bed.list("Pod", namespace), "the Pod is gone", namespace=namespace)
+    assert "is suspended" in sandberth("exec", "box", "true", code=1)[1]
+    sandberth("resume", "box")
+
+    assert box.files.read("/data/note") == "kept"
+    assert box.suspend().resume().files.read("/data/note") == "kept"
+    box.delete()

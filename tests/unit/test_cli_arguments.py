@@ -1,0 +1,125 @@
+"""Sizes, paths, ports and commands as people type them."""
+
+import os
+from contextlib import suppress
+
+import pytest
+import typer
+from hypothesis import given
+from hypothesis import strategies as st
+from typer.testing import CliRunner
+
+from sandberth import FileError
+from sandberth.cli import run
+from sandberth.cli.arguments import copy_of, cpu_of, memory_of, ports_of, remote_of, variables_of
+from sandberth.cli.root import app
+from sandberth.client.filepaths import local_path, remote_path
+from sandberth.shell import running
+from sandberth.shell.programs import joined
+
+ACCEPTED = {
+    cpu_of: {"2": "2", " 0.5 ": "500m", ".25": "250m", "1500m": "1500m"},
+    memory_of: {
+        "512m": "512Mi",
+        "512M": "512M",
+        "2 GB": "2Gi",
+        "1.5gib": "1.5Gi",
+        "2\xa0Gi": "2Gi",
+        "67108864": "64Mi",
+    },
+    ports_of: {"80": (80, 80), "8000:80": (8000, 80), ":80": (0, 80)},
+    remote_of: {
+        "box:/a b:c": (None, "box", "/a b:c"),
+        "sandbox/box:": (None, "box", "."),
+        "lab/box:файл": ("lab", "box", "файл"),
+        "c:/tmp": (None, "c", "/tmp"),
+        **dict.fromkeys(["./a:b", "/a:b", "C:\\a", "c:\\a", "C:/a", "plain"]),
+    },
+    copy_of: {
+        "a b": ("a b", "."),
+        "d:/tmp": ("d", "/tmp"),
+        "a:b:/tmp": ("a:b", "/tmp"),
+        "C:\\a": ("C:\\a", "."),
+        "C:/a:/tmp": ("C:/a", "/tmp"),
+        "src:C:\\a": ("src", "C:\\a"),
+    },
+    remote_path: {"-rf": "./-rf", "~": "~/", "/a\\b": "/a\\b"},
+}
+REJECTED = {
+    cpu_of: {"0,5": "0.5", "0": "positive", "2G": "CPUs", "": "CPUs"},
+    memory_of: {"512": "with its unit", "1,5G": "1.5Gi", "lots": "512Mi", "-1Gi": "at least"},
+    ports_of: {"0": "65535", "70000": "65535", "http": "numbers"},
+    remote_path: {"C:\\a": "Windows", "\\tmp\\a": "Windows", "": "not a path", "\udce9": "UTF-8"},
+    local_path: {"C:/Users": "/mnt/c/", ".\\data": "forward slashes", "a\0": "not a path"},
+}
+
+
+def cases(table):
+    return [
+        pytest.param(parse, *case, id=f"{parse.__name__} {case[0]!a}")
+        for parse in table
+        for case in table[parse].items()
+    ]
+
+
+@pytest.mark.parametrize(("parse", "text", "expected"), cases(ACCEPTED))
+def test_usual_spellings_work(parse, text, expected):
+    assert parse(text) == expected
+
+
+@pytest.mark.parametrize(("parse", "text", "cause"), cases(REJECTED))
+def test_errors_name_the_cause(parse, text, cause):
+    with pytest.raises((typer.BadParameter, FileError), match=cause):
+        parse(text)
+
+
+@given(st.text() | st.text("019.:/\\ -eCmMgGiB~"))
+def test_no_text_crashes_a_parser(text):
+    for parse in ACCEPTED | REJECTED:
+        with suppress(typer.BadParameter, FileError):
+            parse(text)
+
+
+def test_a_variable_without_a_value_comes_from_the_environment():
+    assert variables_of(["A=b=c", "B=", "C", "D"], {"B": "no", "C": "mine"}) == {"A": "b=c", "B": "", "C": "mine"}
+
+
+@pytest.mark.parametrize(
+    ("line", "command", "keep"),
+    [
+        ("--keep image sh -c x", "sh -c x", True),
+        ("image --keep -- sh -c x", "sh -c x", True),
+        ("image --keep", "", True),
+        ("image git log --keep -- file", "git log --keep -- file", False),
+        ("image -- --keep --help", "--keep --help", False),
+    ],
+)
+def test_options_of_the_program_stay_with_it(monkeypatch, line, command, keep):
+    seen = []
+    monkeypatch.setattr(running, "run", lambda _, options: seen.append((" ".join(options.command), options.keep)))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+
+    assert seen == [(command, keep)]
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("run --copy a image", "need a command"),
+        ("run -d --keep-alive 1m image", "would delete"),
+        ("run --keep-alive 1s image", "at least 3s"),
+        ("exec -w work box ls", "absolute"),
+        ("cp a b", "exactly one"),
+        ("cp a:x b:y", "exactly one"),
+    ],
+)
+def test_wrong_usage_is_rejected_before_any_request(line, cause):
+    with pytest.raises(typer.BadParameter, match=cause):
+        app([line.split()[0], "--kubeconfig", os.devnull, *line.split()[1:]], standalone_mode=False)
+
+
+@pytest.mark.parametrize(("logged", "attached"), [(b"a\nb\n", b"b\n$ "), (b"a\n", b"b\n$ "), (b"", b"a\nb\n$ ")])
+def test_output_in_both_the_log_and_the_terminal_appears_once(logged, attached):
+    assert joined(logged, attached) == b"a\nb\n$ "
