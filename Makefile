@@ -17,13 +17,15 @@ POOL ?=
 OPTIONS ?=
 AT_ONCE ?= 50
 IMAGE ?= sandberth:dev
-FILES_AT_ONCE := -n 3 --dist loadfile --no-loadscope-reorder  # one control plane each; they mostly wait, so two cores suffice
+FILES_AT_ONCE ?= 4
+# Each worker has its own control plane. They often wait, and with fewer garbage collections two cores suffice.
+PARALLEL_PYTEST = GOGC=300 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist loadfile --no-loadscope-reorder
 
 # Tests start hundreds of Python processes. Without cached bytecode each would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus kubespawner image programs test test-unit test-integration test-newest soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-scheduler bench-gate bench-requests bench-decisions scale constraints clean
+.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus kubespawner image programs test test-unit test-integration test-newest soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-copy bench-scheduler bench-gate bench-requests bench-decisions scale constraints clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -102,12 +104,12 @@ test-programs: ## build and install the programs that integration tests need
 	@$(MAKE) --no-print-directory programs chromium prometheus
 	$(BIN)/python -m sandberth.cluster.programs helm
 
-test-integration: test-programs ## tests against a real API server, three files at once
-	$(BIN)/pytest -q $(FILES_AT_ONCE) -m "not soak" tests/integration
+test-integration: test-programs ## tests against a real API server (FILES_AT_ONCE=4)
+	$(PARALLEL_PYTEST) -m "not soak" tests/integration
 
 test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)
 	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.cluster.programs kube-apiserver
-	SANDBERTH_BUILD=kube-apiserver $(BIN)/pytest -q $(FILES_AT_ONCE) -m "versions and not soak" tests/integration
+	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
 soak: test-programs ## tests that take minutes each: silent connections, long leases, storms of faults, kills
 	$(BIN)/pytest -q -m soak tests/integration
@@ -171,6 +173,9 @@ bench-warm: programs ## compare warm and cold starts on 10 simulated nodes: buil
 
 bench-warm-kind: venv ## time to a program's first output, warm and cold, on the cluster of make kind (OPTIONS=--help)
 	$(BIN)/python -m tests.bench.warm_starts $(if $(POOL),--pool $(POOL)) $(OPTIONS)
+
+bench-copy: venv ## compare sandberth cp with kubectl cp, on the cluster of make kind (OPTIONS=--help)
+	$(BIN)/python -m tests.bench.copies $(OPTIONS)
 
 # 30 Pods for each node can even out a background of up to 30 times their size. A Pod without requests counts as 100m.
 PAIRS ?= 5

@@ -1,5 +1,6 @@
 """The programs of one cluster as they run: started in order, watched while they start, stopped in reverse."""
 
+import os
 import random
 import shutil
 import time
@@ -115,6 +116,8 @@ class RunningPrograms:
 
     def _start(self, name: str) -> None:
         environment = {"HOME": str(self._folder.directory), "PATH": "/usr/bin:/bin"}
+        if "GOGC" in os.environ:  # trades memory for CPU time
+            environment["GOGC"] = os.environ["GOGC"]
         flags = arguments(name, self._folder, self.state.ports, audit=self.state.options.audit)
         program = Path(self.state.programs_directory) / name
         if is_packaged(program):
