@@ -34,23 +34,26 @@ def shutdown_time(sandbox):
     return datetime.fromisoformat(sandbox.manifest["spec"]["lifetime"]["shutdownTime"]).timestamp()
 
 
-@pytest.mark.parametrize(("count", "seconds"), [(10, 9), pytest.param(500, 30, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(("count", "seconds"), [(10, 15), pytest.param(500, 30, marks=pytest.mark.soak)])
 def test_sandboxes_end_after_their_script_is_killed_and_not_earlier(cluster, client, objects, count, seconds):
     argv = [sys.executable, "-c", SCRIPT, cluster.kubeconfig, client.namespace, str(count), str(seconds)]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script:
         assert script.stdout.readline()
         time.sleep(seconds + 2)
         assert sorted(box.phase for box in client.list()) == [*["Pending"] * 2, *["Running"] * (count - 3), "Succeeded"]
+        changes = client.watch()
+        next(changes)
         script.kill()
     killed, ends = time.time(), []
 
-    for change, box in client.watch():
+    for change, box in changes:
         if change == "DELETED":
             assert shutdown_time(box) <= min(time.time(), killed + seconds)
             ends.append(time.time() - killed)
             if len(ends) == count:
                 break
 
+    changes.close()
     wait_for(lambda: not objects.list("Pod", client.namespace), what="no Pod is left")
     print(f"deleted {ends[0]:.1f} to {ends[-1]:.1f} s after the kill; no Pod after {time.time() - killed:.1f} s")
 
@@ -68,6 +71,9 @@ def test_a_slow_clock_does_not_shorten_the_time_and_a_given_end_does(client, mon
     monkeypatch.setattr(keepalive, "datetime", Slow)
     with client.open("busybox") as box:
         assert 60 < shutdown_time(box) - time.time() <= 120
+    end = datetime.now(UTC) + timedelta(seconds=60)
+    with client.open("busybox", image=None, shutdown_time=end) as box:
+        assert shutdown_time(box) == end.timestamp()
 
 
 def test_keep_alive_without_permission_creates_nothing(cluster, client, kubectl, home, tmp_path):

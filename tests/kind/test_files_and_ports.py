@@ -49,6 +49,9 @@ def test_destinations_follow_the_rules_of_docker_cp(box, tmp_path):
         box.files.upload(f"{tmp_path}/{source}", f"/tmp/{destination}")
         box.files.download(f"/tmp/{source}", f"{tmp_path}/{destination}")
         assert box.files.read(f"/tmp/{expected}") == (tmp_path / expected).read_text() == "x"
+    box.exec(["ln", "-s", "/dev/shm", "/tmp/2/d"], check=True)
+    box.files.upload(tmp_path / "d", "/tmp/2")
+    assert box.files.read("/dev/shm/f") == "x", "a link to a folder stays"
     with pytest.raises(FileError, match="a folder cannot replace a file"):
         box.files.upload(tmp_path / "d", "/tmp/1")
     with pytest.raises(FileError, match="cannot replace the file"):

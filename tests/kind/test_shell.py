@@ -92,6 +92,22 @@ def test_a_signal_stops_the_sandbox(bed, namespace, start, client, *, number, ke
     bed.wait(lambda: not bed.list("Pod", namespace), "the Pod is gone", namespace=namespace)
 
 
+def test_a_closed_pipe_leaves_a_kept_sandbox_and_its_files(start, client):
+    process = start("run", "--keep", "--exec", "--name", "box", IMAGE, "sh", "-c", "echo kept >/tmp/f; yes")
+
+    process.stdout.close()
+
+    assert process.wait(120) == 1
+    assert "shutdownTime" not in client.get("box").manifest["spec"].get("lifetime", {})
+    assert client.get("box").files.read("/tmp/f") == "kept\n"
+
+
+def test_resume_fails_if_the_program_cannot_start(client, sandberth):
+    client.create(name="box", image=IMAGE, command=["nonesuch"], cpu=1, memory="64Mi", suspended=True)
+
+    assert "exit code 127" in sandberth("resume", "box", code=1)[1]
+
+
 @pytest.mark.parametrize("how", [(), ("--exec",)])
 def test_a_terminal_passes_keys_and_its_size_and_is_restored(start, how):
     ours, theirs = pty.openpty()

@@ -50,7 +50,7 @@ REJECTED = {
     memory_of: {"512": "with its unit", "1,5G": "1.5Gi", "lots": "512Mi", "-1Gi": "at least"},
     ports_of: {"0": "65535", "70000": "65535", "http": "numbers"},
     remote_path: {"C:\\a": "Windows", "\\tmp\\a": "Windows", "": "not a path", "\udce9": "UTF-8"},
-    local_path: {"C:/Users": "/mnt/c/", ".\\data": "forward slashes", "a\0": "not a path"},
+    local_path: {"/dev/stdout": "stream", "C:/Users": "/mnt/c/", ".\\data": "forward slashes", "a\0": "not a path"},
 }
 
 

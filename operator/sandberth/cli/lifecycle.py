@@ -48,10 +48,15 @@ def resume_sandboxes(
 
     Example: sandberth resume box
     """
+    from sandberth.client import SandboxFailed  # noqa: PLC0415
     from sandberth.shell.waiting import wait_for_start  # noqa: PLC0415 - keeps --help quick
 
     async def resume(sandbox: "AsyncSandbox") -> None:
-        await wait_for_start(await sandbox.resume(until=None), duration_seconds(timeout))
+        ended = await wait_for_start(await sandbox.resume(until=None), duration_seconds(timeout))
+        if ended and ended.code:
+            raise SandboxFailed(
+                sandbox.namespace, sandbox.name, f"ended with exit code {ended.code}: {ended.message or ended.reason}"
+            )
 
     with_client(kubeconfig, context, namespace, lambda client: _change_all(client, sandboxes, resume, "resumed"))
 

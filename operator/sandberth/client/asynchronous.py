@@ -114,7 +114,7 @@ class AsyncClient:
         At most `limit` Sandboxes exist at once. `image` may be a function of the item. A terminal shows a progress bar.
         The first error deletes all Sandboxes and is raised. With `return_exceptions` an error is its item's result.
         """
-        image = fields.pop("image", image)
+        image = fields.pop("image", None) or image
 
         async def job(item: T) -> Any:
             async with self.open(image(item) if callable(image) else image, timeout=timeout, **fields) as sandbox:
@@ -202,7 +202,7 @@ class AsyncClient:
         body = sandbox_body(self.namespace, name or a_name(prefix or DEFAULT_PREFIX), fields, now=datetime.now(UTC))
         if period := keep_alive_of(fields):
             self._keep_alive = self._keep_alive or KeepAlive(self._requests, self._tasks, self.namespace)
-            return self._of(await self._keep_alive.create(body, period))
+            return self._of(await self._keep_alive.create(body, period, is_relative=not fields.get("shutdown_time")))
         return self._of(await self._requests.create(body))
 
     async def get(self, name: str) -> AsyncSandbox:

@@ -20,7 +20,7 @@ async def run_all(
     total = len(items) if isinstance(items, Sized) else None
     numbered = enumerate(items)
     results: dict[int, Any] = {}
-    failed = 0
+    failed, is_over = 0, False
 
     async def work() -> None:
         nonlocal failed
@@ -34,6 +34,8 @@ async def run_all(
                 results[index] = error
                 failed += 1
             show(len(results), failed)
+            if is_over:  # an error in the job's cleanup can hide the cancellation
+                return
 
     with _progress_bar(total, is_shown=progress and sys.stderr.isatty()) as show:
         workers = [asyncio.create_task(work()) for _ in range(min(limit, total or limit))]
@@ -41,6 +43,7 @@ async def run_all(
             for worker in asyncio.as_completed(workers):  # `gather` would cancel them a second time, in their cleanup
                 await worker
         finally:
+            is_over = True
             await cancel(*workers)
     return [results[index] for index in range(len(results))]
 

@@ -151,7 +151,7 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
 
 def idle_fields(image: str | None, fields: SandboxFields, *, keep: bool) -> SandboxFields:
     """Return the fields with the defaults of `open`: a program that waits for commands, a size and keep-alive."""
-    given = {key: value for key, value in ({"image": image} | dict(fields)).items() if value is not None}
+    given = {key: value for key, value in (("image", image), *fields.items()) if value is not None}
     added: dict[str, Any] = {"recovery": "Never"}  # an empty replacement would look like lost files
     if not keep and "keep_alive" not in fields:
         added["keep_alive"] = defaults.KEEP_ALIVE_SECONDS

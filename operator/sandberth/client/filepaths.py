@@ -8,6 +8,7 @@ from pathlib import Path
 from sandberth.client.errors import FileError, FileNotFound
 
 AnyPath = str | os.PathLike[str]
+_OPEN_FILE = re.compile(r"/dev/(std|fd/)|/proc/\w+/fd/")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/].*|[^/]*\\[^/]*", re.DOTALL)
 
 
@@ -26,6 +27,8 @@ def local_path(path: AnyPath) -> Path:
     text = _text(path)
     if _WINDOWS.fullmatch(text) and not os.path.lexists(text):
         raise FileError(f"{text} is a Windows path; use forward slashes, and under WSL /mnt/c/ for C:\\")
+    if _OPEN_FILE.match(text):  # it resolves to the file that the shell redirects to
+        raise FileError(f"{text} is a stream; use `sandberth exec -i NAME -- cat` for pipes")
     return Path(os.path.realpath(os.path.expanduser(text)))  # noqa: PTH111 - pathlib rejects names such as ~$a.docx
 
 

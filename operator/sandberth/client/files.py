@@ -42,11 +42,13 @@ store() { cat >&3; }; printf .; receive store"""
 _DOWNLOAD = """exists; if [ -d "$path" ]; then cd "$path" && exec tar -cf - .
 else cd "${path%/*}/" && exec tar -chf - "./${path##*/}"; fi"""
 # It answers "d" if the destination is a folder. $2 is set if the source is one.
-_UPLOAD = """case $path in */|*/.) mkdir -p "$path" || exit;; esac
+# Without the option, GNU tar would replace a link such as /bin with a folder.
+_UPLOAD = """links=--keep-directory-symlink; tar $links --version >/dev/null 2>&1 || links=
+case $path in */|*/.) mkdir -p "$path" || exit;; esac
 if [ -d "$path" ]; then cd "$path" && printf d
 elif [ -e "$path" ] && [ -n "$2" ]; then fail "a folder cannot replace a file"
 else mkdir -p "${path%/*}/" && cd "${path%/*}/" && printf .
-fi && receive tar -xpof -"""
+fi && receive tar $links -xpof -"""
 _ENTRY = re.compile(rb"([0-9a-f]{1,4}) (\d{1,19}) (-?\d{1,10})\d* \./([^/]+)/\n")
 Kind = Literal["file", "folder", "link", "other"]
 _KINDS: dict[int, Kind] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}

@@ -20,7 +20,7 @@ from sandberth.kube.client import Client as Connection
 LOG = logging.getLogger(__name__)
 _RENEWALS = 3  # in each keep-alive time, so that one may fail
 _AT_ONCE = 16
-_RETRY_SECONDS = 1.0
+_RETRY_SECONDS = 0.5
 _CLOCK_SECONDS = 60.0  # between two comparisons of the clocks
 _NO_SKEW = timedelta(seconds=2)  # the server's time has whole seconds, and arrives late
 
@@ -37,8 +37,11 @@ class KeepAlive:
         self._checked_at = 0.0
         self._skew = timedelta()
 
-    async def create(self, body: dict[str, Any], period: timedelta) -> dict[str, Any]:
-        """Create the Sandbox and start its renewals. A shutdown time in `body` stays the latest end."""
+    async def create(self, body: dict[str, Any], period: timedelta, *, is_relative: bool) -> dict[str, Any]:
+        """Create the Sandbox and start its renewals. A shutdown time in `body` stays the latest end.
+
+        `is_relative` says that this time was computed from the local clock.
+        """
         name, lifetime = body["metadata"]["name"], body["spec"].get("lifetime", {})
         latest = datetime.fromisoformat(lifetime["shutdownTime"]) if "shutdownTime" in lifetime else None
 
@@ -47,14 +50,16 @@ class KeepAlive:
             return body | {"spec": body["spec"] | {"lifetime": renewed}}
 
         await self._checked()
+        if latest and is_relative:
+            latest += self._skew
         created = await self._requests.create(body, rebuild)
         uid = created["metadata"]["uid"]
         self._tasks.start(name, uid, self._renew(name, uid, period, latest))
         return created
 
     def _lifetime(self, period: timedelta, latest: datetime | None) -> dict[str, str]:
-        end = datetime.now(UTC) + period
-        return {"shutdownTime": timestamp(min(end, latest or end) + self._skew)}
+        end = datetime.now(UTC) + self._skew + period
+        return {"shutdownTime": timestamp(min(end, latest or end))}
 
     async def _renew(self, name: str, uid: str, period: timedelta, latest: datetime | None) -> None:
         pause = interval = period.total_seconds() / _RENEWALS

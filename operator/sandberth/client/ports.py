@@ -6,6 +6,7 @@ Source: k8s.io/cri-streaming, package portforward.
 
 import asyncio
 import logging
+import math
 from contextlib import AsyncExitStack, closing
 from typing import NamedTuple
 
@@ -67,8 +68,9 @@ class Ports:
             server = await asyncio.start_server(accept, *local)
         except (OSError, ValueError) as error:
             raise PortError(f"cannot listen on {local}: {error}; choose another local port or address") from error
-        listening = self._tasks.start(self._sockets.name, self._uid, server.serve_forever())
-        listening.add_done_callback(lambda _: server.close())  # it may be cancelled before it starts
+        # `serve_forever` would not end while a local program has unread data.
+        listening = self._tasks.start(self._sockets.name, self._uid, asyncio.sleep(math.inf))
+        listening.add_done_callback(lambda _: server.close())
         return server
 
     async def _serve(self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -82,6 +84,9 @@ class Ports:
                     sending = asyncio.create_task(_send(reader, socket))
                     stack.push_async_callback(cancel, sending)
                     await _receive(socket, writer, sending)
+            except asyncio.CancelledError:
+                writer.transport.abort()
+                raise
             except SandberthError as error:
                 LOG.warning("A connection to port %d of Sandbox %s failed: %s", port, self._sockets.name, error)
             except OSError as error:

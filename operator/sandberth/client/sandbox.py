@@ -182,9 +182,10 @@ class AsyncSandbox:
         Returns when the operator has confirmed it. Raises SandboxFailed if the Sandbox has ended, and SandboxTimeout.
         """
         await self._patch({"suspended": True})
+        asked = self.manifest["metadata"]["generation"]  # the status may still show an earlier suspension
         try:
             async with asyncio.timeout(timeout), self._follower.subscribe(self.name) as mailbox:
-                while not self._snapshot.is_suspended:
+                while not self._snapshot.is_suspended or (self.status.observed_generation or 0) < asked:
                     self._snapshot.check_not_ended("suspended")
                     self._snapshot = await self._next_snapshot(mailbox)
         except TimeoutError as error:

@@ -6,13 +6,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from sandberth.client import AsyncClient, AsyncSandbox, Exit, SandberthError, SandboxFields
+from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthError, SandboxFields
 from sandberth.client.filepaths import local_source, remote_path
 from sandberth.kube.defaults import IDLE
 from sandberth.shell import programs, streams
 from sandberth.shell.waiting import wait_for_start
 
 LOG = logging.getLogger(__name__)
+_NOT_STARTED = (Phase.PENDING, Phase.STARTING)
 _KILLED = 137
 _START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - in the Sandbox, where every user can write it
 _AFTER_START_FILE = (
@@ -54,8 +55,10 @@ async def run(client: AsyncClient, options: Run) -> int:
         try:
             ended = await _prepare(sandbox, options)
             return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
-        except BaseException:
-            if stays:
+        except BaseException as error:
+            # A kept Sandbox that runs may hold results, so only a signal stops it.
+            is_spared = options.keep and isinstance(error, Exception) and sandbox.phase not in _NOT_STARTED
+            if stays and not is_spared:
                 with suppress(SandberthError):  # the first error says more
                     await (sandbox.stop() if options.keep else sandbox.delete())
             raise
