@@ -35,7 +35,7 @@ def blocking_client(folder: Path = TARGET.parent) -> str:
     """Return the source of the blocking client for the asynchronous client in `folder`."""
     imports: set[str] = set()  # all names of these modules; ruff removes the unused ones
     classes = {}
-    for module in ("asynchronous", "sandbox", "execution", "files"):
+    for module in ("asynchronous", "sandbox", "process", "files"):
         for node in ast.parse((folder / f"{module}.py").read_text()).body:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 imports.add(ast.unparse(node))

@@ -120,9 +120,13 @@ def test_a_port_carries_connections_until_the_sandbox_is_deleted(box, caplog):
         next(iter(server))
         sent = [bytes(range(number, 256)) * 5000 for number in range(4)]
         assert list(threads.map(echo, sent)) == sent
+        unread = socket.create_connection(address, timeout=60)
+        unread.sendall(b"20000000\n" + bytes(20_000_000))
+        unread.recv(1)
     assert box.port(8080) == address
     with pytest.raises(PortError, match="already in use"):
         box.port(80, local_port=address.port)
-    box.delete()
+    with unread:
+        box.delete()
     with pytest.raises(ConnectionRefusedError):
         echo(b"")

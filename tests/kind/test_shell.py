@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import termios
+import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
@@ -90,6 +91,30 @@ def test_a_signal_stops_the_sandbox(bed, namespace, start, client, *, number, ke
     assert process.wait(60) == 128 + number
     assert len(client.list()) == keep
     bed.wait(lambda: not bed.list("Pod", namespace), "the Pod is gone", namespace=namespace)
+
+
+def test_exec_loses_nothing_to_a_slow_reader_and_ends_despite_unread_input(client, start, sandberth):
+    with client.open(IMAGE, name="box"):
+        processes = [
+            start("exec", *how, "box", "sh", "-c", "head -c 40000000 /dev/zero; exit 3") for how in ([], ["-i"])
+        ]
+        counts = [0, 0]
+        for _ in range(4):  # the command ends during one of the pauses
+            counts = [count + len(each.stdout.read(10_000_000)) for count, each in zip(counts, processes, strict=True)]
+            time.sleep(6)
+
+        assert counts == [40_000_000] * 2
+        assert [(each.stdout.read(), each.wait(60)) for each in processes] == [(b"", 3)] * 2
+        assert sandberth("exec", "-i", "box", "sh", "-c", "sleep 1; head -c 1", stdin=bytes(50_000_000))[0] == b"\0"
+
+
+def test_a_deleted_sandbox_is_not_taken_for_the_programs_exit(start, client):
+    process = start("run", "--exec", "--name", "box", IMAGE, *GREETING)
+    process.stdout.readline()
+
+    client.delete("box")
+
+    assert process.wait(90) == 125
 
 
 def test_a_closed_pipe_leaves_a_kept_sandbox_and_its_files(start, client):

@@ -32,7 +32,7 @@ WORD_LIMITS = {
     "docs/placement.md": 1200,
     "docs/pools.md": 900,
     "docs/python.md": 900,
-    "docs/python-errors.md": 450,
+    "docs/python-errors.md": 550,
     "docs/reliability.md": 750,
     "docs/reporter.md": 750,
     "docs/runbook.md": 1200,

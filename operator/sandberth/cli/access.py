@@ -130,7 +130,7 @@ def forward_ports(
 ) -> None:
     """Forward local TCP ports to a Sandbox, until Ctrl-C or the Sandbox's end.
 
-    Example: sandberth port-forward box 8000:80
+    Example: sandberth port-forward box 9000:8080
     """
     import asyncio  # noqa: PLC0415
 

@@ -26,11 +26,12 @@ from sandberth.client.errors import (
     SandboxNotRunning,
     SandboxTimeout,
 )
-from sandberth.client.execution import AsyncProcess, Chunk, ExecResult
+from sandberth.client.execution import ExecResult
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
 from sandberth.client.files import AsyncFiles, FileInfo
 from sandberth.client.ports import Address
+from sandberth.client.process import AsyncProcess, Chunk
 from sandberth.client.sandbox import AsyncSandbox
 from sandberth.client.snapshot import Milestone
 from sandberth.core.errors import SandberthError

@@ -16,10 +16,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-)
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Literal, Self, Unpack, cast, overload
@@ -34,12 +31,7 @@ from sandberth.client.asynchronous import (
 from sandberth.client.background import BackgroundLoop, enter_context, in_thread, iterate
 from sandberth.client.batches import T
 from sandberth.client.changes import Change
-from sandberth.client.execution import (
-    MAX_OUTPUT_BYTES,
-    AsyncProcess,
-    Chunk,
-    ExecResult,
-)
+from sandberth.client.execution import MAX_OUTPUT_BYTES, ExecResult
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
 from sandberth.client.filepaths import AnyPath
@@ -48,6 +40,7 @@ from sandberth.client.files import (
     FileInfos,
 )
 from sandberth.client.ports import Address
+from sandberth.client.process import AsyncProcess, Chunk
 from sandberth.client.sandbox import EXEC_SECONDS, START_SECONDS, AsyncSandbox
 from sandberth.client.snapshot import Milestone
 from sandberth.kube.kubeconfig import ClusterAccess
@@ -395,6 +388,7 @@ class Sandbox:
         *,
         stdin: bool = False,
         tty: bool = False,
+        lossless: bool = False,
         env: Mapping[str, str] | None = None,
         timeout: float | None = None,
         container: str | None = None,
@@ -403,11 +397,16 @@ class Sandbox:
 
         At most a few hundred KiB of output are buffered. Leaving the block kills a running command, as `exec` does.
         `tty` gives the command a terminal, which has only stdout.
+
+        Kubernetes can drop the end of a large output if you read slowly. `lossless` prevents that with a shell around
+        the command. It has no effect with `tty`, or unless the image has `sh`, `env`, `cat` and `sleep`.
         """
         return cast(
             "AbstractContextManager[Process]",
             self._blocking(
-                self._async.process(command, stdin=stdin, tty=tty, env=env, timeout=timeout, container=container)
+                self._async.process(
+                    command, stdin=stdin, tty=tty, lossless=lossless, env=env, timeout=timeout, container=container
+                )
             ),
         )
 

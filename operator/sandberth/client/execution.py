@@ -4,21 +4,20 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
-from typing import Literal, Self
+from typing import Self
 
 import aiohttp
 
-from sandberth.client import channels, marking
-from sandberth.client.channels import Channel, NotStarted
+from sandberth.client import channels, holding, marking
 from sandberth.client.errors import (
     CommandFailed,
     ExecError,
-    ExecInterrupted,
     ExecTimeout,
     OutputTooLarge,
     SandboxNotRunning,
 )
 from sandberth.client.locating import Locator, Pod
+from sandberth.client.process import AsyncProcess, HeldProcess, NoEnvProgram
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
@@ -26,16 +25,7 @@ from sandberth.core.errors import SandberthError
 MAX_OUTPUT_BYTES = 64 * 2**20
 _HEARTBEAT_SECONDS = 60.0
 _KILL_SECONDS = 10.0
-_ENV_SPELLINGS = ('"env"', "`env`", "'env'")  # runc, crun, youki
 _LAUNCHER_WITHOUT_ENV = b'exec: "env": '
-
-
-@dataclass(frozen=True, slots=True)
-class Chunk:
-    """Some bytes that a command printed; a chunk may end inside a line or a character."""
-
-    stream: Literal["stdout", "stderr"]
-    data: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,115 +52,6 @@ class ExecResult:
         if self.exit_code != 0:
             raise CommandFailed(self.command, self.exit_code, self.stdout, self.stderr)
         return self
-
-
-class _NoEnvProgram(ExecError):  # noqa: N818 - named for the state
-    pass
-
-
-class AsyncProcess:
-    """A running command. Iterate over it for chunks of output, then read `exit_code`.
-
-    Output is read only as fast as you iterate. A command that prints faster blocks.
-    """
-
-    def __init__(
-        self,
-        socket: aiohttp.ClientWebSocketResponse,
-        command: tuple[str, ...],
-        *,
-        seconds: float | None,
-        is_marked: bool,
-    ) -> None:
-        self.command = command
-        self.exit_code: int | None = None
-        self._socket = socket
-        self._seconds = seconds
-        self._deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
-        self._is_marked = is_marked
-        self._is_over = False
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Chunk:
-        while not self._is_over:
-            try:
-                async with asyncio.timeout_at(self._deadline):
-                    message = await self._socket.receive()
-            except TimeoutError as error:
-                raise ExecTimeout(self.command, self._seconds or 0.0, killed=False) from error
-            chunk = self._taken(message)
-            if chunk is not None:
-                return chunk
-        raise StopAsyncIteration
-
-    async def wait(self) -> int:
-        """Wait for the command to end and return its exit code. Unread output is discarded."""
-        async for _ in self:
-            pass
-        if self.exit_code is None:
-            raise ExecInterrupted(f"the exit code of {self.command[0]} is unknown")
-        return self.exit_code
-
-    async def write(self, data: bytes | str) -> None:
-        """Send input without waiting for it to be read. The command must have been started with `stdin=True`."""
-        content = data.encode() if isinstance(data, str) else data
-        try:
-            async with asyncio.timeout_at(self._deadline):
-                for message in channels.input_messages(content):
-                    await self._send(message)
-        except TimeoutError as error:
-            raise ExecTimeout(self.command, self._seconds or 0.0, killed=False) from error
-
-    @property
-    def can_close_stdin(self) -> bool:
-        """Whether the API server can tell the command that its input has ended."""
-        return self._socket.protocol == channels.V5
-
-    async def close_stdin(self) -> None:
-        """Close the command's input."""
-        if not self.can_close_stdin:
-            raise ExecError(
-                f"the API server speaks {self._socket.protocol} only, which cannot end the input of a command; "
-                f"{channels.V5} comes with Kubernetes 1.30"
-            )
-        await self._send(channels.end_of_input())
-
-    async def resize(self, columns: int, rows: int) -> None:
-        """Set the size of the command's terminal. The command must have been started with `tty=True`."""
-        await self._send(channels.resize(columns, rows))
-
-    async def _send(self, message: bytes) -> None:
-        try:
-            await self._socket.send_bytes(message)
-        except (aiohttp.ClientError, OSError) as error:
-            raise ExecInterrupted(f"{self.command[0]} takes no more input: {error}") from error
-
-    def _taken(self, message: aiohttp.WSMessage) -> Chunk | None:
-        if message.type is not aiohttp.WSMsgType.BINARY:
-            self._is_over = True
-            raise ExecInterrupted(f"the connection broke before {self.command[0]} returned an exit code")
-        channel, content = message.data[0], message.data[1:]
-        if channel == Channel.STDOUT and content:
-            return Chunk("stdout", content)
-        if channel == Channel.STDERR and content:
-            return Chunk("stderr", content)
-        if channel == Channel.ERROR and content:
-            self._is_over = True
-            try:
-                self.exit_code = channels.exit_code_of(content)
-            except NotStarted as error:
-                if self._is_marked and any(spelling in str(error) for spelling in _ENV_SPELLINGS):
-                    raise _NoEnvProgram(str(error)) from error
-                self.exit_code = error.exit_code
-                return Chunk("stderr", f"{error}\n".encode())
-        return None
-
-    @property
-    def is_over(self) -> bool:
-        """Whether the command or its connection has ended."""
-        return self._is_over
 
 
 class Executor:
@@ -200,7 +81,7 @@ class Executor:
             )
             try:
                 result = await _collected(process, content, max_output_bytes)
-            except _NoEnvProgram:
+            except NoEnvProgram:
                 self._has_env[container] = False
                 continue
             # The command itself could print the launcher's message, and must not run twice.
@@ -219,19 +100,28 @@ class Executor:
         env: Mapping[str, str],
         seconds: float | None,
         tty: bool = False,
+        lossless: bool = False,
     ) -> AsyncIterator[AsyncProcess]:
         """Yield a running command. Leaving the block kills it if it still runs."""
-        await self._probe_env(container)
-        async with self._process(command, container, env=env, seconds=seconds, stdin=stdin, tty=tty) as process:
+        hold = None
+        if lossless and not tty and marking.can_be_marked(_words(command)) and await self._can_hold(container):
+            hold = holding.Hold(marking.new_mark(), stdin=stdin)
+            command, env = ["sh", "-c", hold.script(holding.RUN_COMMAND)], holding.command_variable(command, env)
+        else:
+            await self._probe_env(container)
+        async with self._process(
+            command, container, env=env, seconds=seconds, stdin=stdin, tty=tty, hold=hold
+        ) as process:
             yield process
 
     def script(
         self, text: str, arguments: Sequence[str], container: str, *, stdin: bool
     ) -> AbstractAsyncContextManager[AsyncProcess]:
-        """Like `process`, for a shell script. The shell sets the mark, which saves the probe for `env`."""
+        """Like `process`, for a shell script. It needs no probe for `env`. Without input it is lossless."""
         mark = marking.new_mark()
-        command = marking.marked_script(text, arguments, mark)
-        return self._process(command, container, env={}, seconds=None, stdin=stdin, mark=mark)
+        hold = None if stdin else holding.Hold(mark, stdin=False)
+        command = marking.marked_script(hold.script(text) if hold else text, arguments, mark)
+        return self._process(command, container, env={}, seconds=None, stdin=stdin, mark=mark, hold=hold)
 
     @asynccontextmanager
     async def attach(self, container: str, *, stdin: bool, tty: bool) -> AsyncIterator[AsyncProcess]:
@@ -241,12 +131,19 @@ class Executor:
             socket = await self._locator.with_pod(lambda pod: self._sockets.open(stack, pod, "attach", query))
             yield AsyncProcess(socket, ("the program",), seconds=None, is_marked=False)
 
+    async def _can_hold(self, container: str) -> bool:
+        return await self._succeeds(holding.PROBE, container) and self._uses_env(holding.PROBE, container)
+
+    async def _succeeds(self, command: Sequence[str], container: str) -> bool:
+        result = await self.run(command, container, stdin=None, env={}, seconds=None, max_output_bytes=MAX_OUTPUT_BYTES)
+        return result.exit_code == 0
+
     async def _probe_env(self, container: str) -> bool:
         if container not in self._has_env:
             async with self._process(["env"], container, env={}, seconds=_KILL_SECONDS, stdin=False) as probe:
                 try:
                     self._has_env[container] = await probe.wait() == 0
-                except _NoEnvProgram:
+                except NoEnvProgram:
                     self._has_env[container] = False
         return self._has_env[container]
 
@@ -265,6 +162,7 @@ class Executor:
         tty: bool = False,
         heartbeat: float | None = None,
         mark: str | None = None,
+        hold: holding.Hold | None = None,
     ) -> AsyncIterator[AsyncProcess]:
         words = _words(command)
         has_env = mark is None and self._uses_env(words, container)
@@ -279,16 +177,26 @@ class Executor:
         async def connect(pod: Pod) -> aiohttp.ClientWebSocketResponse:
             nonlocal target
             target = pod
-            query = channels.query_of(pod.command(argv, container), container, stdin=stdin, tty=tty)
+            query = channels.query_of(pod.command(argv, container), container, stdin=stdin or bool(hold), tty=tty)
             return await self._sockets.open(stack, pod, "exec", query, heartbeat=heartbeat)
 
         async with AsyncExitStack() as stack:
             process: AsyncProcess | None = None
             try:
                 socket = await self._locator.with_pod(connect)
-                process = AsyncProcess(socket, words, seconds=seconds, is_marked=has_env)
+                process = (
+                    HeldProcess(
+                        socket,
+                        words,
+                        hold,
+                        lambda pid: self._succeeds(["sh", "-c", f"kill -9 {pid}"], container),
+                        seconds=seconds,
+                    )
+                    if hold
+                    else AsyncProcess(socket, words, seconds=seconds, is_marked=has_env)
+                )
                 yield process
-            except _NoEnvProgram:
+            except NoEnvProgram:
                 raise
             except ExecTimeout as error:
                 killed = mark is not None and await self._kill(target, mark, container)

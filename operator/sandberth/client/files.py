@@ -17,8 +17,9 @@ from sandberth.client import archives
 from sandberth.client.background import in_thread
 from sandberth.client.channels import NOT_FOUND_EXIT_CODE
 from sandberth.client.errors import FileError, FileNotFound, OutputTooLarge
-from sandberth.client.execution import MAX_OUTPUT_BYTES, AsyncProcess, Executor
+from sandberth.client.execution import MAX_OUTPUT_BYTES, Executor
 from sandberth.client.filepaths import AnyPath, copied_name, local_path, local_source, remote_path
+from sandberth.client.process import AsyncProcess
 from sandberth.client.tasks import cancel
 
 _ERROR_BYTES = 1_000
@@ -193,7 +194,7 @@ class _Script:
         ours.setblocking(False)
 
         def unpack() -> None:
-            with theirs, theirs.makefile("rb", buffering=2**18) as stream:
+            with theirs, open(theirs.fileno(), "rb", buffering=2**18, closefd=False) as stream:
                 archives.unpack(stream, target)
 
         unpacking = asyncio.create_task(in_thread(unpack))

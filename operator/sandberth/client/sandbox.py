@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, Self, overload
 
 from sandberth.client.errors import SandboxFailed, SandboxNotFound, SandboxTimeout
-from sandberth.client.execution import MAX_OUTPUT_BYTES, AsyncProcess, ExecResult, Executor
+from sandberth.client.execution import MAX_OUTPUT_BYTES, ExecResult, Executor
 from sandberth.client.exits import Exit, exit_of
 from sandberth.client.fields import check_wait
 from sandberth.client.files import AsyncFiles
@@ -15,6 +15,7 @@ from sandberth.client.following import Follower, Gone, Mailbox, ReadAgain
 from sandberth.client.locating import Locator
 from sandberth.client.logs import Logs
 from sandberth.client.ports import Address, Ports
+from sandberth.client.process import AsyncProcess
 from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Milestone, Snapshot
 from sandberth.client.sockets import Sockets
@@ -248,6 +249,7 @@ class AsyncSandbox:
         *,
         stdin: bool = False,
         tty: bool = False,
+        lossless: bool = False,
         env: Mapping[str, str] | None = None,
         timeout: float | None = None,
         container: str | None = None,
@@ -256,6 +258,9 @@ class AsyncSandbox:
 
         At most a few hundred KiB of output are buffered. Leaving the block kills a running command, as `exec` does.
         `tty` gives the command a terminal, which has only stdout.
+
+        Kubernetes can drop the end of a large output if you read slowly. `lossless` prevents that with a shell around
+        the command. It has no effect with `tty`, or unless the image has `sh`, `env`, `cat` and `sleep`.
         """
         return self._executor.process(
             command,
@@ -264,6 +269,7 @@ class AsyncSandbox:
             env=env or {},
             seconds=timeout,
             tty=tty,
+            lossless=lossless,
         )
 
     def attach(self, *, stdin: bool = False, tty: bool = False) -> AbstractAsyncContextManager[AsyncProcess]:

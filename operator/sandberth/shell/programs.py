@@ -17,9 +17,10 @@ _RETRY_SECONDS = 1.0
 _OVERLAP_SECONDS = 0.1  # for attached output that is already in the log to arrive
 
 
-def in_folder(command: Sequence[str], folder: str | None) -> Sequence[str]:
+def in_folder(command: Sequence[str], folder: str | None, *, create: bool = False) -> Sequence[str]:
     """Return a command that runs this one in a working folder."""
-    return ["sh", "-c", 'cd "$0" || exit 126; exec "$@"', folder, *command] if folder else command
+    script = 'mkdir -p "$0" && ' * create + 'cd "$0" || exit 126; exec "$@"'
+    return ["sh", "-c", script, folder, *command] if folder else command
 
 
 async def run_command(
@@ -33,7 +34,7 @@ async def run_command(
 ) -> int:
     """Run a command by exec and return its exit code."""
     async with (
-        sandbox.process(command, stdin=stdin, tty=tty, env=env, container=container) as process,
+        sandbox.process(command, stdin=stdin, tty=tty, lossless=True, env=env, container=container) as process,
         streams.sending_input(process, stdin=stdin, terminal=tty),
     ):
         return await streams.write_output(process)

@@ -14,6 +14,7 @@ from sandberth.shell.waiting import wait_for_start
 
 LOG = logging.getLogger(__name__)
 _NOT_STARTED = (Phase.PENDING, Phase.STARTING)
+_STATUS_SECONDS = 3.0  # for the end of a container to show in its Pod
 _KILLED = 137
 _START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - in the Sandbox, where every user can write it
 _AFTER_START_FILE = (
@@ -42,6 +43,11 @@ class Run:
     detach: bool
     start_seconds: float
 
+    @property
+    def sleeps(self) -> bool:
+        """Whether the container sleeps instead of running the command. A detached command has nobody to exec it."""
+        return self.by_exec and not (self.detach and self.command)
+
 
 async def run(client: AsyncClient, options: Run) -> int:
     """Return the program's exit code, or 0 after a detached start."""
@@ -68,13 +74,13 @@ def _fields(options: Run) -> SandboxFields:
     fields = options.fields.copy()
     if options.env:
         fields["env"] = {name: _literal(value) for name, value in options.env.items()}
-    if options.by_exec and not (options.detach and options.command):
+    if options.sleeps:
         fields["command"] = IDLE
         return fields
-    words = [_literal(word) for word in programs.in_folder(options.command, options.workdir)]
-    if options.by_exec:  # nobody stays connected, so the container itself runs the command
+    words = [_literal(word) for word in programs.in_folder(options.command, options.workdir, create=True)]
+    if options.copies:
         fields["command"] = [*_AFTER_START_FILE, *words]
-    elif options.replaces_entrypoint:
+    elif options.by_exec or options.replaces_entrypoint:
         fields["command"] = words
     elif words:
         fields["args"] = words
@@ -91,10 +97,8 @@ def _literal(text: str) -> str:
 async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
     """Wait for the start and copy the files. Return the exit of a program that has already ended."""
     ended = await wait_for_start(sandbox, options.start_seconds)
-    if ended and options.by_exec:
+    if ended and (options.sleeps or options.copies):
         raise SandberthError(f"--exec and --copy need sh and sleep in the image: {ended.message or ended.reason}")
-    if options.workdir:
-        await sandbox.exec(["mkdir", "-p", options.workdir], check=True)
     for source, destination in options.copies:
         base = "" if destination.startswith("~") else options.workdir or ""
         await sandbox.files.upload(source, posixpath.join(base, destination))
@@ -102,27 +106,36 @@ async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
 
 
 async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int:
-    if options.by_exec and options.command:
+    if options.copies and options.command:
         started = await sandbox.exec(["sh", "-c", f": >{_START_FILE}"])
         if started.exit_code != _KILLED:  # a short program ends the container, and this command with it
             started.check()
     await streams.write(f"{sandbox.name}\n".encode())
     if ended and ended.message:  # the runtime could not start it
-        LOG.warning("%s: %s", ended.reason, ended.message)
+        _explain(ended, options)
         return ended.code
     return 0
 
 
 async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
     if options.by_exec:
-        command = programs.in_folder(options.command, options.workdir)
+        command = programs.in_folder(options.command, options.workdir, create=True)
         code = await programs.run_command(sandbox, command, stdin=options.stdin, tty=options.tty)
+        if code == _KILLED:
+            with suppress(TimeoutError):
+                _explain(await sandbox.wait_exit(timeout=_STATUS_SECONDS), options)  # raises if the Pod was deleted
+                return code
+            LOG.warning("the program was killed; if it needs more than %s, raise --memory", options.fields["memory"])
         if options.keep:
             LOG.info("%s keeps running until you delete it", sandbox.name)
         return code
     ended = await programs.follow_program(sandbox, stdin=options.stdin, tty=options.tty)
+    _explain(ended, options)
+    return ended.code
+
+
+def _explain(ended: Exit, options: Run) -> None:
     if ended.reason == "OOMKilled":
         LOG.warning("the program needed more than %s of memory; raise --memory", options.fields["memory"])
     elif ended.message:
         LOG.warning("%s: %s", ended.reason, ended.message)
-    return ended.code

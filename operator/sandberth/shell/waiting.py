@@ -17,7 +17,7 @@ _SILENT_SECONDS = 2.0  # a usual start needs no comment
 async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
     """Wait until the program runs. Return its exit if it ended before anyone saw it run.
 
-    Raises the errors of `AsyncSandbox.wait`, and does not wait for an image that cannot be pulled.
+    Raises the errors of `AsyncSandbox.wait`, and does not wait for an image that cannot be pulled or has no command.
     """
     waiting = asyncio.create_task(sandbox.wait("running", timeout=seconds))
     said, began = None, time.monotonic()
@@ -26,6 +26,9 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
             reason, message = _obstacle(sandbox)
             if reason == ReadyReason.IMAGE_PULL_FAILED and "QPS exceeded" not in message:  # the kubelet's rate limit
                 text = f"cannot pull its image; check the name, and that the nodes can reach it: {message}"
+                raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
+            if "no command specified" in message:
+                text = "has no command, and neither has its image; add one after the image"
                 raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
             if reason == ReadyReason.CONTAINER_ENDED:
                 with suppress(TimeoutError):  # it may be another container

@@ -1,0 +1,53 @@
+"""Holds a command's connection open until the client has read all output. No I/O.
+
+A node closes the connection when the command ends. Output that then waits some seconds for a slow reader or network is
+lost, and the API server reports success. So a shell prints a token after the command, and waits for the client.
+"""
+
+import shlex
+from collections.abc import Mapping, Sequence
+
+_COMMAND = "SANDBERTH_COMMAND"  # in a variable, so that `pkill -f` does not find the shell
+_START = b"\x1e"  # rare in text, so a prompt is not held back as a possible token
+_PID_DIGITS = 10
+PROBE = ("sh", "-c", "command -v cat && command -v sleep")
+RUN_COMMAND = f'eval "unset {_COMMAND}; exec ${_COMMAND}"'
+
+
+def command_variable(command: Sequence[str], env: Mapping[str, str]) -> dict[str, str]:
+    """Return the variable that RUN_COMMAND runs."""
+    return {_COMMAND: shlex.join(["env", *(f"{name}={value}" for name, value in env.items()), *command])}
+
+
+class Hold:
+    """The token of one command.
+
+    The shell waits until its input is closed. If the command uses the input, the shell also waits for a process, whose
+    ID follows the token, to be killed.
+    """
+
+    def __init__(self, mark: str, *, stdin: bool) -> None:
+        self.pid: int | None = None  # None before the token has arrived, 0 if there is nothing to kill
+        self._mark = mark
+        self._stdin = stdin
+        self._held_back = b""
+
+    def script(self, text: str) -> str:
+        """Return a shell script that runs `text`, prints the token, waits and exits with the code of `text`."""
+        token = f"printf '\\036{self._mark}%0{_PID_DIGITS}d'"
+        source = "" if self._stdin else "</dev/null"
+        wait = f"sleep 86400 & {token} $!; cat >/dev/null; wait" if self._stdin else f"{token} 0; read line"
+        return f"exec 9>&2 2>/dev/null; (exec 2>&9 9>&- {source}\n{text}\n); code=$?; {wait}; exit $code"
+
+    def without_token(self, data: bytes) -> bytes:
+        """Return the next output. An end that may be the start of the token is held back."""
+        token, data = _START + self._mark.encode(), self._held_back + data
+        before, found, after = data.partition(token)
+        if found and len(after) >= _PID_DIGITS and after[:_PID_DIGITS].isdigit():
+            self.pid, self._held_back = int(after[:_PID_DIGITS]), b""
+            return before + after[_PID_DIGITS:]
+        start = data.rfind(_START, -len(token) - _PID_DIGITS)
+        if start < 0 or not token.startswith(data[start : start + len(token)]):
+            start = len(data)
+        self._held_back = data[start:]
+        return data[:start]
