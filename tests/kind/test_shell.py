@@ -62,7 +62,7 @@ def test_run_gives_output_and_exit_code_and_leaves_nothing(sandberth, client):
     [
         ((*PLAIN, "nonesuch"), 127, "not found"),
         (("-d", *PLAIN, "/etc/passwd"), 126, "permission denied"),
-        (("--cpu", "900", "--start-timeout", "10s", IMAGE), 125, "waiting: NoEligibleNode"),
+        (("--cpu", "900", "--start-timeout", "20s", IMAGE), 125, "waiting: NoEligibleNode"),
         (("Not/An:Image:",), 125, "cannot pull its image"),
         (("--copy", "C:\\data", IMAGE, "ls"), 125, "Windows path"),
     ],
@@ -83,12 +83,17 @@ def test_run_copies_first_and_then_keeps_streams_apart(sandberth, tmp_path):
 
 @pytest.mark.parametrize(("number", "keep"), [(signal.SIGINT, False), (signal.SIGTERM, True)])
 def test_a_signal_stops_the_sandbox(bed, namespace, start, client, *, number, keep):
-    process = start("run", *["--keep"] * keep, *PLAIN, *GREETING)
+    script = "trap 'echo interrupted' INT; trap 'sleep 2; exit' TERM; echo hello; while :; do sleep 9 & wait $!; done"
+    process = start("run", *["--keep"] * keep, "--name", "box", *PLAIN, "sh", "-c", script)
     assert process.stdout.readline() == b"hello\n"
+    log = client.get("box").logs(follow=True)
+    next(log)
 
     process.send_signal(number)
 
     assert process.wait(60) == 128 + number
+    assert next(log) == "interrupted"
+    log.close()
     assert len(client.list()) == keep
     bed.wait(lambda: not bed.list("Pod", namespace), "the Pod is gone", namespace=namespace)
 

@@ -14,7 +14,7 @@ _EXIT_SECONDS = 15.0  # from the end of the log until the Pod shows the exit
 _ROTATION_BYTES = 10 * 2**20  # the kubelet's default
 _LINE_PREFIX_BYTES = 40  # time and stream, in the node's file
 _RETRY_SECONDS = 1.0
-_OVERLAP_SECONDS = 0.1  # for attached output that is already in the log to arrive
+_LISTEN_SECONDS = 0.2
 
 
 def in_folder(command: Sequence[str], folder: str | None, *, create: bool = False) -> Sequence[str]:
@@ -84,20 +84,27 @@ async def _show_log(sandbox: AsyncSandbox, tail: int | None) -> None:
 
 async def _show_terminal(sandbox: AsyncSandbox, process: AsyncProcess, *, stdin: bool) -> Exit:
     """Show the log so far, then the attached output. The log has only whole lines, so it lacks a prompt."""
+    attached = await _listen(process)  # the API server answers before it has attached
     logged = b"".join([chunk async for chunk in sandbox.log_bytes()]).replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
-    attached = bytearray()
-    with suppress(TimeoutError, ExecError):
-        async with asyncio.timeout(_OVERLAP_SECONDS):
-            async for chunk in process:
-                attached += chunk.data
+    attached += await _listen(process)  # what is in the log may still be on its way
     if process.is_over:
         return await _follow_log(sandbox)
     if stdin:
         LOG.info("if you see no prompt, press Enter")
     async with streams.sending_input(process, stdin=stdin, terminal=True):
-        await streams.write(joined(logged, bytes(attached)))
+        await streams.write(joined(logged, attached))
         await streams.write_output(process)
     return await sandbox.wait_exit()
+
+
+async def _listen(process: AsyncProcess) -> bytes:
+    """Return the output of the next moment."""
+    output = bytearray()
+    with suppress(TimeoutError, ExecError):
+        async with asyncio.timeout(_LISTEN_SECONDS):
+            async for chunk in process:
+                output += chunk.data
+    return bytes(output)
 
 
 def joined(earlier: bytes, later: bytes) -> bytes:

@@ -1,5 +1,6 @@
 """The steps of `sandberth run`: create, wait, copy, run and clean up."""
 
+import asyncio
 import logging
 import posixpath
 from collections.abc import Mapping, Sequence
@@ -15,6 +16,7 @@ from sandberth.shell.waiting import wait_for_start
 LOG = logging.getLogger(__name__)
 _NOT_STARTED = (Phase.PENDING, Phase.STARTING)
 _STATUS_SECONDS = 3.0  # for the end of a container to show in its Pod
+_SIGNAL_SECONDS = 5.0
 _KILLED = 137
 _START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - in the Sandbox, where every user can write it
 _AFTER_START_FILE = (
@@ -129,7 +131,13 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
         if options.keep:
             LOG.info("%s keeps running until you delete it", sandbox.name)
         return code
-    ended = await programs.follow_program(sandbox, stdin=options.stdin, tty=options.tty)
+    try:
+        ended = await programs.follow_program(sandbox, stdin=options.stdin, tty=options.tty)
+    except asyncio.CancelledError:
+        # As a container's first process, a program such as Python ignores the SIGTERM of the delete, but not SIGINT.
+        with suppress(SandberthError, TimeoutError):
+            await asyncio.wait_for(sandbox.exec(["sh", "-c", "kill -INT 1"]), _SIGNAL_SECONDS)
+        raise
     _explain(ended, options)
     return ended.code
 
