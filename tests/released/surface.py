@@ -8,6 +8,7 @@ recorded beside this file, in place of the one before, from the commit that is r
 With PYTHONPATH=FOLDER/operator the same command tells of the checkout in FOLDER.
 """
 
+import asyncio
 import json
 import re
 from collections import Counter
@@ -22,12 +23,19 @@ from typer.main import get_command
 import sandberth
 from sandberth.cli.completion import VARIABLE
 from sandberth.cli.root import app
+from sandberth.control.gauges import Gauges
+from sandberth.control.leaderelection.leadership import Leadership
+from sandberth.control.manager import Operator
 from sandberth.control.nodes.events import ZOMBIES
 from sandberth.control.nodes.metrics import NODE_METRICS
+from sandberth.control.scores.process import Extender
+from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.constraints import Rejection
 from sandberth.flags import Flags, read
 from sandberth.kube import names
+from sandberth.kube.client import Client
+from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.reporter.probes import exposition
 from tests.released.outputs import output_lines
 from tests.released.python_client import python_lines
@@ -173,16 +181,30 @@ def flag_lines():
                 yield f"flag {key}={value}", {}
 
 
+async def _families():
+    """Return what the operator and the scores service collect, also at a scrape, each with its labels."""
+    access = ClusterAccess("http://unused.invalid")
+    async with Client(access) as client:
+        operator = Operator(Settings(), access, client, leadership=Leadership(elected=False), lease_client=client)
+        collectors = [
+            *Metrics().registry._collector_to_names,
+            *Extender(Settings(), ScoreSettings(), client)._registry._collector_to_names,
+        ]
+        collectors += [each for each in operator.state.metrics.registry._collector_to_names if isinstance(each, Gauges)]
+        return [
+            (family, getattr(each, "_labelnames", sorted({key for sample in family.samples for key in sample.labels})))
+            for each in collectors
+            for family in each.collect()
+        ]
+
+
 def metric_lines():
     """Yield the metrics, and the series that are there from the start."""
-    metrics = Metrics()
-    for metric in metrics.registry._collector_to_names:
-        labels = getattr(metric, "_labelnames", ())
-        for family in metric.collect():
-            name = family.name + {"counter": "_total", "info": "_info"}.get(family.type, "")
-            yield f"metric {name}", {"kind": family.type, "labels": labels}
-            if family.type != "info":
-                yield from _series(name, family)
+    for family, labels in {family.name: (family, labels) for family, labels in asyncio.run(_families())}.values():
+        name = family.name + {"counter": "_total", "info": "_info"}.get(family.type, "")
+        yield f"metric {name}", {"kind": family.type, "labels": labels}
+        if family.type != "info":
+            yield from _series(name, family)
     for metric in NODE_METRICS:
         yield f"metric {metric.name}", {"kind": "gauge", "labels": ["node"]}
     for family in text_string_to_metric_families(exposition(written=0, failed=0, pods=0)):

@@ -3,7 +3,8 @@
 import pytest
 
 from tests.released.comparison import breaks
-from tests.released.surface import recorded, surface
+from tests.released.surface import metric_lines, recorded, surface
+from tests.unit.test_metrics import documented
 
 # What was changed on purpose, as the first test words it -> why. Only defaults, and what no program can compare.
 CORRECTIONS = {}
@@ -16,6 +17,10 @@ def found():
 
 def test_nothing_of_the_release_is_gone_or_narrower(found):
     assert [each.text for each in found if not (each.may_be_corrected and each.text in CORRECTIONS)] == []
+
+
+def test_the_surface_has_every_documented_metric():
+    assert documented().keys() <= {line.split()[1] for line, _ in metric_lines()}
 
 
 def test_every_correction_is_of_something_that_did_change(found):
