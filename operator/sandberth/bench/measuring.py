@@ -6,8 +6,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import uvloop
-
 from sandberth.bench import results
 from sandberth.bench.localcluster import ClusterPlan, kubeconfig_of, programs_of_cluster, raised
 from sandberth.bench.parameters import Parameters
@@ -17,6 +15,7 @@ from sandberth.bench.statistics import rounded
 from sandberth.bench.summary import Run, failures, summarize
 from sandberth.cluster.display import Display
 from sandberth.cluster.interrupts import endings, leave_terminal
+from sandberth.kube import eventloop
 from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
 
 
@@ -75,7 +74,7 @@ def _run(
         return await run_benchmark(access, parameters, display, show, pids, clean=clean)
 
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=eventloop.Loop) as runner:
             return runner.run(main())
     except asyncio.CancelledError as error:
         raise KeyboardInterrupt from error

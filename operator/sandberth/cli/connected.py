@@ -46,9 +46,8 @@ def with_client(
     """
     import asyncio  # noqa: PLC0415 - keeps --help quick
 
-    import uvloop  # noqa: PLC0415
-
     from sandberth.client import AsyncClient  # noqa: PLC0415
+    from sandberth.kube import eventloop  # noqa: PLC0415
     from sandberth.kube.kubeconfig import cluster_access  # noqa: PLC0415
 
     access = cluster_access(kubeconfig, context=context)
@@ -76,4 +75,4 @@ def with_client(
                 return 128 + received[0]
 
     with hints(access):
-        raise typer.Exit(uvloop.run(connected()) or 0)
+        raise typer.Exit(eventloop.run(connected()) or 0)

@@ -10,8 +10,6 @@ import signal
 import sys
 import time
 
-import uvloop
-
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
@@ -20,6 +18,7 @@ from sandberth.control.telemetry.logfilter import RepeatFilter
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.trim import give_back
 from sandberth.core.errors import SandberthError
+from sandberth.kube import eventloop
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import cluster_access
 
@@ -72,7 +71,7 @@ def run_process(settings: Settings, *, json_logs: bool = False) -> None:
     sys.setrecursionlimit(_RECURSION_LIMIT)
     set_up_logging(json_logs=json_logs)
     tune_garbage_collector()
-    sys.exit(uvloop.run(_run(settings)))
+    sys.exit(eventloop.run(_run(settings)))
 
 
 async def _run(settings: Settings) -> int:

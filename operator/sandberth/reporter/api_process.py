@@ -5,8 +5,7 @@ import sys
 from pathlib import Path
 from typing import NoReturn
 
-import uvloop
-
+from sandberth.kube import eventloop
 from sandberth.kube.client import Client
 from sandberth.kube.credentials import load_in_child
 from sandberth.kube.kubeconfig import cluster_access
@@ -19,7 +18,7 @@ def run_process(settings: ReporterSettings, *, kubeconfig: Path | None, host: st
     """Report until SIGTERM or SIGINT, then exit with code 0."""
     set_up_logging()
     logging.getLogger("aiohttp").setLevel(logging.WARNING)
-    sys.exit(uvloop.run(_run(settings, kubeconfig, host, port)))
+    sys.exit(eventloop.run(_run(settings, kubeconfig, host, port)))
 
 
 async def _run(settings: ReporterSettings, kubeconfig: Path | None, host: str, port: int) -> int:

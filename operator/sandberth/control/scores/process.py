@@ -5,7 +5,6 @@ import logging
 from contextlib import AsyncExitStack
 from typing import Any
 
-import uvloop
 from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
 
 from sandberth.control.cache.access import BLIND_SECONDS
@@ -23,7 +22,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
 from sandberth.control.telemetry.server import Server
 from sandberth.core.errors import SandberthError
-from sandberth.kube import names
+from sandberth.kube import eventloop, names
 from sandberth.kube.client import Client, decoded
 from sandberth.kube.informer import Informer
 from sandberth.kube.kubeconfig import cluster_access
@@ -119,4 +118,4 @@ def run_scores(settings: Settings, scoring: ScoreSettings, *, json_logs: bool = 
 
     set_up_logging(json_logs=json_logs)
     tune_garbage_collector()
-    uvloop.run(run())
+    eventloop.run(run())

@@ -1,0 +1,29 @@
+"""A failed connection closes its descriptor once."""
+
+import asyncio
+import os
+import socket
+import ssl
+import struct
+
+import pytest
+
+from sandberth.kube import eventloop
+
+
+def test_a_reset_connection_leaves_no_descriptor_to_close_again():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        ours = socket.create_connection(server.getsockname())
+        with server.accept()[0] as theirs:
+            theirs.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    descriptor, tls = ours.fileno(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+    async def connect():
+        await asyncio.get_running_loop().create_connection(asyncio.Protocol, sock=ours, ssl=tls, server_hostname="a")
+
+    with pytest.raises(ConnectionError):
+        eventloop.run(connect())
+
+    assert ours.detach() == -1
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)
