@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.cli.checking import checked_by
+from sandberth.cli.connected import Timeout
 from sandberth.cli.goals import Goal, Verdict, verdict
 from sandberth.cli.output import printable
 from sandberth.cli.question import Context, Kubeconfig, Namespace, NoAnswer, ask
@@ -25,7 +25,7 @@ def wait_for_sandboxes(
     ],
     *,
     goal: Annotated[Goal, typer.Option("--for", help="What to wait for.")] = Goal.READY,
-    timeout: Annotated[str, typer.Option(callback=checked_by(duration_seconds), help="Timeout: 30s, 5m, 1h.")] = "5m",
+    timeout: Timeout = "5m",
     namespace: Namespace = None,
     kubeconfig: Kubeconfig = None,
     context: Context = None,

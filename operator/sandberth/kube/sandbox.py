@@ -207,8 +207,7 @@ class SandboxSpec(ApiModel):
         return hashlib.sha256(self._workload().encode()).hexdigest()[:16]
 
     def _workload(self) -> str:
-        unset = (field for field in ("stdin", "tty") if not getattr(self, field))
-        return self.model_dump_json(exclude={"lifetime", "suspended", *unset})
+        return self.model_dump_json(exclude={"lifetime", "suspended"})
 
     def _has_shorthand(self) -> bool:
         return bool(
