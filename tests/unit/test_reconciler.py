@@ -139,7 +139,10 @@ async def test_one_let_into_the_quota_has_the_next_of_its_namespace_tried(bench:
     await bench.step(first)
     await bench.step(second)
 
-    bench.reconciler.placer.quota.retry_first("team")
+    bench.reconciler.placer.quota.pod_ended("team")
+    await bench.reconciler.reconcile(first)
+    assert bench.api.verbs().count("create") == 2, "Kubernetes still recounts the quota"
+    bench.now_s += 0.25
     await bench.step(second)
     assert bench.api.verbs().count("create") == 2, "it is not its turn"
     await bench.step(first)
@@ -156,7 +159,7 @@ async def test_a_sandbox_that_is_deleted_while_over_the_quota_takes_no_turn_with
     await bench.step(first)
     await bench.step(second)
 
-    bench.reconciler.placer.quota.retry_first("team")
+    bench.reconciler.placer.quota.pod_ended("team")
     bench.delete("first")
     await bench.step(first)
     await bench.step(second)

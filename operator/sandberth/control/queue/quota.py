@@ -5,12 +5,16 @@ A change that could help retries the first one. When it is admitted or removed, 
 
 from collections.abc import Callable, Iterator
 
+# Kubernetes recounts a quota after a Pod ends. It rejects a Pod that arrives before that, and can miss one that
+# arrives meanwhile, so that the namespace exceeds its quota.
+_RECOUNT_SECONDS = 0.25
+
 
 class QuotaQueues:
-    """One queue for each namespace. `try_now` retries a Sandbox at once."""
+    """One queue for each namespace. `retry` takes a Sandbox's UID and a delay in seconds."""
 
-    def __init__(self, try_now: Callable[[str], None]) -> None:
-        self._try_now = try_now
+    def __init__(self, retry: Callable[[str, float], None]) -> None:
+        self._retry = retry
         # Namespace -> UIDs in retry order -> message and time of the rejection.
         self._queues: dict[str, dict[str, tuple[str, float]]] = {}
 
@@ -28,11 +32,11 @@ class QuotaQueues:
         queue.pop(uid, None)
         queue[uid] = message, now_s
 
-    def retry_first(self, namespace: str) -> None:
-        """Retry the first Sandbox, after a Pod of this namespace ended or was admitted."""
+    def pod_ended(self, namespace: str) -> None:
+        """Retry the first Sandbox, after giving Kubernetes time to recount the quota."""
         queue = self._queues.get(namespace)
         if queue:
-            self._try_now(next(iter(queue)))
+            self._retry(next(iter(queue)), _RECOUNT_SECONDS)
 
     def left(self, namespace: str, uid: str) -> None:
         """Remove a Sandbox that was admitted or rejected for another reason, and retry the next."""
@@ -41,7 +45,7 @@ class QuotaQueues:
             return
         del queue[uid]
         if queue:
-            self.retry_first(namespace)
+            self._retry(next(iter(queue)), 0.0)
         else:
             del self._queues[namespace]
 

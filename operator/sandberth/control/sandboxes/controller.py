@@ -138,7 +138,7 @@ class SandboxController:
             self._name_is_free(pod)
         if (new is None or new.terminal) and (old is None or not old.terminal):
             self._wake_waiting()
-            self.placer.quota.retry_first(pod.namespace)
+            self.placer.quota.pod_ended(pod.namespace)
         elif self._frees(old, new):
             self._wake_waiting()
 

@@ -70,12 +70,12 @@ class Placer:
         """Try the Sandboxes without a node again."""
         self.waiting.wake_soon()
 
-    def cause_is_gone(self, uid: str, reason: PlacedReason) -> None:
-        """Retry now: the cause of the last rejection is gone."""
+    def cause_is_gone(self, uid: str, reason: PlacedReason, after_seconds: float = 0.0) -> None:
+        """Shorten the backoff: the cause of the last rejection is gone."""
         memory = self._memories.get(uid)
         if memory is not None and memory.rejected_reason == reason and memory.retry_at_s:
-            memory.retry_at_s = 0.0
-            self._queue.add(uid)
+            memory.retry_at_s = min(memory.retry_at_s, self._state.now_s() + after_seconds)
+            self._queue.add_after(uid, after_seconds)
 
     def waits_no_more(self, work: Work) -> None:
         """Remove a Sandbox from the wait queues, because it has a Pod or needs none."""
@@ -263,12 +263,12 @@ class Placer:
             self._queue.add_after(work.uid, left)
         return left > 0
 
-    def _try_within_quota(self, uid: str) -> None:
-        # The server updates the quota's usage shortly afterwards, so reset the backoff.
+    def _try_within_quota(self, uid: str, after_seconds: float) -> None:
+        # The recount may take longer, so the backoff starts again.
         memory = self._memories.get(uid)
         if memory is not None:
             memory.rejections = 0
-        self.cause_is_gone(uid, PlacedReason.QUOTA_EXCEEDED)
+        self.cause_is_gone(uid, PlacedReason.QUOTA_EXCEEDED, after_seconds)
 
     def _excluded(self, work: Work) -> frozenset[str]:
         """Return the nodes that rejected this Sandbox and must not be tried yet."""
