@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from sandberth.control.cache.accounting import report_of
+from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.streams import Streams, cached_sandbox
 from sandberth.kube.nodecapacity import Report
+from tests.unit.fake_api import Bench
 
 AMOUNTS = {"cpu": "1", "memory": "1Gi"}
 
@@ -66,6 +68,27 @@ def test_what_is_wrong_is_told_once_until_it_changes(caplog: pytest.LogCaptureFi
 
     assert len(caplog.records) == 2
     assert streams.unreadable == {"NodeCapacity": 3}
+
+
+@pytest.mark.parametrize(
+    ("outcome", "fault"),
+    [("outdated", {"epoch": 0}), ("other-node", {"nodeUID": "other"}), ("unreadable", {"sandboxes": ["?"]})],
+)
+async def test_a_rejected_report_counts_once_however_often_its_object_changes(outcome, fault):
+    state = Bench().state
+    EventHandlers(state).connect()
+    uid = state.fleet.by_name("node-a").facts.uid
+    first, corrected = a_report(nodeUID=uid), a_report(nodeUID=uid, sequence=3)
+    wrong = corrected | fault
+
+    for version, report in enumerate([first, wrong | {"sequence": 2}, wrong, wrong, wrong, corrected], 1):
+        body = a_capacity(version, status={"report": report})
+        body["metadata"]["ownerReferences"] = [{"apiVersion": "v1", "kind": "Node", "name": "node-a", "uid": uid}]
+        state.streams.observe_capacity(body)
+
+    (family,) = state.metrics.reports.collect()
+    counts = {s.labels["outcome"]: s.value for s in family.samples if s.name.endswith("_total") and s.value}
+    assert counts == {"taken": 2, outcome: 2}
 
 
 def test_a_node_that_cannot_be_read_counts_as_it_was_before(caplog: pytest.LogCaptureFixture) -> None:

@@ -66,6 +66,8 @@ class EventHandlers:
         self._state = state
         self._seen_s = seen_s or (lambda _: state.now_s())
         self._subscribers: list[Subscriber] = []
+        # Node UID -> NodeCapacity UID and its rejected report, which every later event of that object repeats.
+        self._rejected: dict[str, tuple[str, ReportModel]] = {}
 
     def connect(self) -> None:
         """Follow the streams. Call it before anything else subscribes to them."""
@@ -94,6 +96,7 @@ class EventHandlers:
         if new is None:
             if old is not None:
                 fleet.forget_node(old.metadata.uid)
+                self._rejected.pop(old.metadata.uid, None)
                 for subscriber in self._subscribers:
                     subscriber.node_deleted(old)
             return
@@ -126,26 +129,34 @@ class EventHandlers:
             subscriber.capacity_changed(CapacityChange(node, settings_changed, view_is_due, has_new_report))
 
     def _report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> None:
-        last, reports = node.account.report, self._state.metrics.reports
-        if last is not None and (last.history, last.version) == (capacity.uid, report.version):
+        uid, last = node.facts.uid, node.account.report
+        is_applied = last is not None and (last.history, last.version) == (capacity.uid, report.version)
+        if is_applied or self._rejected.get(uid) == (capacity.uid, report):
             return
+        outcome = self._apply_report(capacity, report, node)
+        self._state.metrics.reports.labels(outcome).inc()
+        if outcome == "taken":
+            self._rejected.pop(uid, None)
+        else:
+            self._rejected[uid] = capacity.uid, report
+
+    def _apply_report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> str:
+        """Return the outcome, as `sandberth_reports_total` labels it."""
         if report.node_uid != node.facts.uid:
-            reports.labels("other-node").inc()
-            return
+            return "other-node"
         zombies = node.account.zombies
         try:
             taken = self._state.fleet.accept_report(report_of(capacity.uid, report), self._seen_s(report))
         except ValueError as error:
             LOG.warning("The report of NodeCapacity %s cannot be read: %s; keeping the last one", capacity.name, error)
-            reports.labels("unreadable").inc()
-            return
-        reports.labels("taken" if taken else "outdated").inc()
+            return "unreadable"
         if node.account.zombies > zombies:
             LOG.warning(
                 "Node %s still runs %d sandboxes whose Pods are gone, as after a force-delete.",
                 capacity.name,
                 node.account.zombies,
             )
+        return "taken" if taken else "outdated"
 
     # --- Pods and their Sandboxes ---
 
