@@ -27,6 +27,23 @@ _NUMBERS = itertools.count(1)
 Kubectl = Callable[..., subprocess.CompletedProcess[str]]
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Add the namespace's objects and the end of the operator's log to a failure, before fixtures remove them."""
+    report = yield
+    if report.when == "call" and report.failed:
+        fixtures = item.funcargs
+        if "home" in fixtures and "cluster" in fixtures:
+            bed = fixtures["cluster"]
+            command = [bed.kubectl, "--kubeconfig", bed.kubeconfig, "--request-timeout=5s", "-n", fixtures["home"]]
+            for kind in (names.SANDBOXES, "pods"):
+                table = subprocess.run([*command, "get", kind, "-o=wide"], capture_output=True, text=True, check=False)
+                report.sections.append((kind, "\n".join((table.stdout or table.stderr).splitlines()[:8])))
+        if isinstance(program := fixtures.get("operator"), OperatorProgram):
+            report.sections.append(("operator", program.log.read_text()[-1500:]))
+    return report
+
+
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[LocalCluster]:
     """A bed of ten nodes (192 CPU, 512Gi, 500 Pods each) with everything but the programs installed."""
