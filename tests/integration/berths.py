@@ -4,8 +4,10 @@ import itertools
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
+
+from kubernetes.dynamic.exceptions import NotFoundError
 
 from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
@@ -74,9 +76,19 @@ class Berths:
             return [future.result() for future in [threads.submit(self.add_node, **size) for _ in range(count)]]
 
     def make_anew(self, name: str, *, cpu: str = "4", memory: str = "16Gi") -> None:
-        """Delete a node, and add another one under its name."""
+        """Delete a node, and add another one under its name.
+
+        kwok ignores a Pod's events while it sees no Lease for the node, and the old Lease is deleted with the old Node.
+        So each Pod gets another event when the new Lease exists.
+        """
         self._objects.delete("Node", name)
         self._cluster.add_node(name, cpu=cpu, memory=memory, pods=110, labels=self.selector)
+        uid = self.node(name)["metadata"]["uid"]
+        wait_for(lambda: uid in str(self._objects.get("Lease", name, "kube-node-lease")), 60, "the new Node's Lease")
+        touch = {"metadata": {"annotations": {LABEL: uid}}}
+        for pod in self._objects.list("Pod", self.namespace, field_selector=f"spec.nodeName={name}"):
+            with suppress(NotFoundError):
+                self._objects.patch("Pod", pod["metadata"]["name"], touch, self.namespace)
 
     def node(self, name: str) -> Object:
         node = self._objects.get("Node", name)

@@ -158,9 +158,7 @@ def test_absurd_amounts_on_a_node_and_a_foreign_pod_are_counted_as_they_are(
     assert operator.probe("livez") == 200
 
 
-def test_a_node_made_anew_under_its_name_is_another_node(
-    berths: Berths, cluster: LocalCluster, objects: Objects
-) -> None:
+def test_a_node_made_anew_under_its_name_is_another_node(berths: Berths) -> None:
     node = berths.add_node(cpu="1")
     old = berths.node(node)["metadata"]["uid"]
     boxes = [f"box-{number}" for number in range(4)]
@@ -170,8 +168,7 @@ def test_a_node_made_anew_under_its_name_is_another_node(
     berths.apply("waits")
     berths.refused("waits", text="1 OvercommitLimit")
 
-    objects.delete("Node", node)
-    cluster.add_node(node, cpu="1", memory="16Gi", labels=berths.selector)
+    berths.make_anew(node, cpu="1")
 
     assert berths.running("waits", seconds=40)["nodeName"] == node
     assert berths.node(node)["metadata"]["uid"] != old

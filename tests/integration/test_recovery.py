@@ -229,14 +229,13 @@ def test_a_sandbox_whose_node_is_deleted_is_lost_and_runs_elsewhere_once_its_pod
 
 
 def test_a_node_that_comes_back_under_its_name_does_not_keep_the_pods_of_the_old_one(
-    boxes: Boxes, berths: Berths, cluster: LocalCluster, objects: Objects
+    boxes: Boxes, berths: Berths, objects: Objects
 ) -> None:
     (node,) = berths.add_nodes(1)
     berths.apply("box")
     pod = ready_pod(boxes)
 
-    objects.delete("Node", node)
-    cluster.add_node(node, cpu="4", memory="16Gi", pods=110, labels=berths.selector)
+    berths.make_anew(node)
 
     new = boxes.has_new_pod(uid_of(pod), seconds=40)
     assert new["metadata"]["annotations"][names.NODE_UID_ANNOTATION] == uid_of(objects.get("Node", node))
