@@ -58,6 +58,15 @@ def test_sandboxes_end_after_their_script_is_killed_and_not_earlier(cluster, cli
     print(f"deleted {ends[0]:.1f} to {ends[-1]:.1f} s after the kill; no Pod after {time.time() - killed:.1f} s")
 
 
+def test_kubectl_sees_that_a_renewed_sandbox_has_finished(client, kubectl, home):
+    client.create(name="box", **SMALL, annotations=plays(exit="0")).wait("finished")
+    renewal = '{"spec": {"lifetime": {"shutdownTime": "2999-01-01T00:00:00Z"}}}'
+
+    kubectl("patch", "sandbox/box", "-n", home, "--type=merge", "-p", renewal)
+
+    kubectl("wait", "sandbox/box", "-n", home, "--for=condition=Finished", "--timeout=20s")
+
+
 def test_a_slow_clock_does_not_shorten_the_time_and_a_given_end_does(client, monkeypatch):
     with client.open("busybox", shutdown_after=60) as box:
         assert shutdown_time(box) <= time.time() + 60

@@ -102,16 +102,16 @@ class Lifetime:
         await self._writer.write_finished(work, phase, reason, message, pod=pod)
 
     async def after_end(self, work: Work, pod: PodFacts | None) -> None:
-        """Delete a finished Sandbox's Pod if it still runs, and the Sandbox after its TTL."""
+        """Delete a finished Sandbox's Pod if it still runs, and the Sandbox after its TTL. Acknowledge edits."""
         self._placer.waits_no_more(work)
         if pod is not None and not pod.terminal:
             await self._remover.remove(work, pod)
         ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, self._seconds_since_end(work)
-        if ttl is None:
-            return
-        left = ttl - age
-        if left > 0:
-            self._queue.add_after(work.uid, left)
+        if ttl is None or age < ttl:
+            if ttl is not None:
+                self._queue.add_after(work.uid, ttl - age)
+            if work.status.observed_generation != work.sandbox.generation:
+                await self._writer.write(work, statuses.with_generation(work.status, work.sandbox.generation))
         elif not await self._reader.is_current(work):
             self._queue.add(work.uid)
         else:

@@ -51,6 +51,13 @@ def with_condition(
     return status.model_copy(update={"conditions": tuple(conditions)})
 
 
+def with_generation(status: SandboxStatus, generation: int) -> SandboxStatus:
+    """Return the same status for a later spec. `kubectl wait` ignores conditions of an older generation."""
+    update = {"observed_generation": generation}
+    conditions = tuple(item.model_copy(update=update) if item.type in _ORDER else item for item in status.conditions)
+    return status.model_copy(update={**update, "conditions": conditions})
+
+
 def shortened(message: str) -> str:
     """Return a message that fits into a condition."""
     return message if len(message) <= _MESSAGE_LIMIT else message[: _MESSAGE_LIMIT - 1] + "…"
