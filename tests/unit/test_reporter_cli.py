@@ -6,7 +6,7 @@ import sys
 import pytest
 import typer
 
-from sandberth.cli.reporter import duration_seconds
+from sandberth.cli.durations import duration_seconds
 
 PROGRAM = (
     "import sys; from sandberth.cli.root import main\n"
@@ -23,13 +23,24 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize(
-    ("text", "seconds"), [("20s", 20), ("500ms", 0.5), ("1m", 60), ("1h", 3600), ("7", 7), ("0.5", 0.5), (" 2s ", 2)]
+    ("text", "seconds"),
+    [
+        ("20s", 20),
+        ("500ms", 0.5),
+        ("1m", 60),
+        ("1h", 3600),
+        ("7", 7),
+        ("0.5", 0.5),
+        (" 2s ", 2),
+        ("1h30m", 5400),
+        ("1m0.5s", 60.5),
+    ],
 )
 def test_durations(text: str, seconds: float) -> None:
     assert duration_seconds(text) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "s", "-1s", "1 s", "20x", "nan", "99ms", "0", "25h", "٣s"])
+@pytest.mark.parametrize("text", ["", "s", "-1s", "1 s", "20x", "nan", "99ms", "0", "25h", "1h30", "23h61m", "٣s"])
 def test_what_is_no_interval_is_refused(text: str) -> None:
     with pytest.raises(typer.BadParameter):
         duration_seconds(text)

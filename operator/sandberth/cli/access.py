@@ -9,9 +9,9 @@ import typer
 from sandberth.cli.arguments import ports_of, remote_of, variables_of
 from sandberth.cli.checking import checked_by
 from sandberth.cli.connected import Container, Name, with_client
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.program import Env, Stdin, Tty, usable_tty, workdir_of
 from sandberth.cli.question import Context, Kubeconfig, Namespace
-from sandberth.cli.reporter import duration_seconds
 from sandberth.core.errors import SandberthError
 
 if TYPE_CHECKING:
@@ -51,6 +51,10 @@ def exec_command(
     with_client(kubeconfig, context, namespace, action)
 
 
+def _since_seconds(text: str) -> float:
+    return duration_seconds(text, most_hours=365 * 24)
+
+
 def show_logs(
     name: Name,
     *,
@@ -59,7 +63,7 @@ def show_logs(
     since: Annotated[
         str | None,
         typer.Option(
-            callback=lambda text: text and checked_by(duration_seconds)(text), help="Only newer lines: 30s, 5m, 1h."
+            callback=lambda text: text and checked_by(_since_seconds)(text), help="Only newer lines: 30s, 5m, 1h."
         ),
     ] = None,
     timestamps: Annotated[bool, typer.Option("--timestamps", help="Start each line with its time.")] = False,
@@ -74,7 +78,7 @@ def show_logs(
     """
     from sandberth.shell.streams import write_all  # noqa: PLC0415
 
-    lines, seconds = None if tail < 0 else tail, duration_seconds(since) if since else None
+    lines, seconds = None if tail < 0 else tail, _since_seconds(since) if since else None
 
     async def action(client: "AsyncClient") -> None:
         sandbox = await client.get(name)

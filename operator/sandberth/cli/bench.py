@@ -12,11 +12,11 @@ import typer
 from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Arrivals, Parameters
 from sandberth.bench.readiness import parse_readiness
 from sandberth.cli.checking import checked_by
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.flags import checked
 from sandberth.cli.labels import labels_of
 from sandberth.cli.outcome import interruptible, one_line_errors, this_command
 from sandberth.cli.output import TableOrJson
-from sandberth.cli.reporter import duration_seconds
 from sandberth.cli.results import make_folder, picture_line
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.sim.distributions import parse_times

@@ -14,9 +14,9 @@ import typer
 
 from sandberth.cli import kindcluster
 from sandberth.cli.checking import checked_by
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.outcome import command_folder, interruptible, one_line_errors, this_command
 from sandberth.cli.output import TableOrJson
-from sandberth.cli.reporter import duration_seconds
 from sandberth.reporter.settings import UsageSource
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from sandberth.cli.checking import checked_by
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.output import one_line
 from sandberth.cli.question import hints
-from sandberth.cli.reporter import duration_seconds
 from sandberth.cli.sandboxes import name_of
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from sandberth.cli.checking import checked_by
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.outcome import interruptible, one_line_errors, this_command
-from sandberth.cli.reporter import duration_seconds
 from sandberth.cli.results import make_folder, picture_line
 from sandberth.demo.parameters import SETTINGS, Parameters
 

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from sandberth.cli.connected import Timeout, with_client
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.output import one_line
 from sandberth.cli.question import Context, Kubeconfig, Namespace
-from sandberth.cli.reporter import duration_seconds
 from sandberth.cli.sandboxes import QUALIFIED, name_of
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from sandberth.cli.checking import checked_by
-from sandberth.cli.reporter import duration_seconds
+from sandberth.cli.durations import duration_seconds
 from sandberth.kube import names
 
 _SHORTEST_LEASE_SECONDS = 3

@@ -1,6 +1,5 @@
 """`sandberth reporter`: the process that reports what nodes hold."""
 
-import re
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -8,6 +7,7 @@ from typing import Annotated
 import typer
 
 from sandberth.cli.checking import checked_by
+from sandberth.cli.durations import duration_seconds
 from sandberth.core.resources import Resources
 from sandberth.reporter.settings import KubeletSettings, Phase, ReporterSettings, UsageSource
 
@@ -20,22 +20,6 @@ class Source(StrEnum):
 
 
 _KUBELET = "With --source kubelet"
-_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "": 1.0}
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h|)")
-
-
-def duration_seconds(text: str) -> float:
-    """Return the seconds of a duration: 20s, 500ms, 1m, 1h, or plain seconds.
-
-    Raises typer.BadParameter if it is invalid or outside the range that reports allow: 100 ms to 24 hours.
-    """
-    match = _DURATION.fullmatch(text.strip())
-    if match is None:
-        raise typer.BadParameter(f"{text!r} is not a duration such as 20s, 500ms or 1m")
-    seconds = float(match[1]) * _UNITS[match[2]]
-    if not 0.1 <= seconds <= 86_400:
-        raise typer.BadParameter(f"{text} is not between 100ms and 24h")
-    return seconds
 
 
 def run_reporter(

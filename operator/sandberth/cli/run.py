@@ -8,11 +8,11 @@ import typer
 from sandberth.cli.arguments import copy_of, cpu_of, memory_of, variables_of
 from sandberth.cli.checking import checked_by
 from sandberth.cli.connected import Timeout, with_client
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.labels import labels_of
 from sandberth.cli.output import one_line
 from sandberth.cli.program import Env, Stdin, Tty, usable_tty, workdir_of
 from sandberth.cli.question import Context, Kubeconfig, Namespace
-from sandberth.cli.reporter import duration_seconds
 from sandberth.core.errors import SandberthError
 from sandberth.kube import defaults
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth.cli.connected import Timeout
+from sandberth.cli.durations import duration_seconds
 from sandberth.cli.goals import Goal, Verdict, verdict
 from sandberth.cli.output import printable
 from sandberth.cli.question import Context, Kubeconfig, Namespace, NoAnswer, ask
-from sandberth.cli.reporter import duration_seconds
 from sandberth.cli.sandboxes import QUALIFIED, name_of, state_text
 from sandberth.kube.names import Phase
 
