@@ -25,7 +25,7 @@ from sandberth.client.background import BackgroundLoop
 
 async def work():
     try:
-        os.kill(os.getpid(), signal.SIGINT)
+        {interrupt}
         await asyncio.sleep(600)
     finally:
         await asyncio.sleep(0)
@@ -133,9 +133,15 @@ def test_closing_ends_the_calls_of_other_threads_and_lets_them_tidy_up() -> None
     assert sorted(seen) == ["closed", "tidied up", "told"]
 
 
-def test_ctrl_c_waits_for_what_has_to_be_tidied_up() -> None:
+@pytest.mark.parametrize(
+    "interrupt",
+    ["os.kill(os.getpid(), signal.SIGINT)", "await asyncio.sleep(0.1); signal.raise_signal(signal.SIGINT)"],
+    ids=["to the process", "to the loop's thread"],
+)
+def test_ctrl_c_waits_for_what_has_to_be_tidied_up(interrupt: str) -> None:
+    program = INTERRUPTED.format(interrupt=interrupt)
     done = subprocess.run(
-        [sys.executable, "-c", INTERRUPTED], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
     )
 
     assert done.stdout == "tidied up\ninterrupted\n", done.stderr

@@ -5,13 +5,14 @@ import os
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 S = TypeVar("S")
 
 _CLEANUP_SECONDS = 30.0
+_SIGNAL_SECONDS = 0.25
 _CALL = "sandberth-call"  # name of the tasks that have a waiting caller
 
 
@@ -80,7 +81,7 @@ class BackgroundLoop:
                 else:  # closed in the meantime
                     coroutine.close()
                     outcome.cancel()
-            return outcome.result()
+            return _result(outcome)
         except CancelledError as error:
             raise RuntimeError("the Client was closed by another thread") from error
         except BaseException:
@@ -171,6 +172,14 @@ def _settle(outcome: "Future[T]", task: "asyncio.Task[T]") -> None:
         outcome.set_exception(error)
     else:
         outcome.set_result(task.result())
+
+
+def _result(outcome: "Future[T]") -> T:
+    """Wait for a result. A signal that comes just before a wait, or to another thread, is handled only after it."""
+    while threading.current_thread() is threading.main_thread() and not outcome.done():
+        with suppress(TimeoutError):
+            outcome.exception(_SIGNAL_SECONDS)
+    return outcome.result()
 
 
 def _wait(outcome: "Future[Any]") -> None:
