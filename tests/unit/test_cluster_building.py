@@ -1,3 +1,4 @@
+import os
 import shutil
 import sys
 from collections.abc import Callable
@@ -106,6 +107,15 @@ def test_programs_are_built_once_and_then_taken_from_the_cache(builds: Path) -> 
     assert all(path.name == name and path.read_text() == "program\n" for name, path in first.items())
     assert first["kubectl"].parent == first["kube-scheduler"].parent != first["etcd"].parent
     assert builds.read_text().count("built") == 3
+
+
+def test_a_build_stays_in_the_callers_session_and_can_be_killed_as_a_group(builds: Path) -> None:
+    rewrite(builds.with_name("path") / "go", lambda script: script.replace('echo "built"', "cat /proc/$$/stat"))
+
+    ensure_built(["kwok"], QuietProgress())
+
+    pid, _name, _state, _parent, group, session, *_ = builds.read_text().split()
+    assert (group, int(session)) == (pid, os.getsid(0))
 
 
 def test_a_failed_build_leaves_its_log_and_no_program(builds: Path, monkeypatch: pytest.MonkeyPatch) -> None:

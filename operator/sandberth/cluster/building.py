@@ -148,8 +148,15 @@ def _build(go: Path, name: str, directory: Path, progress: Progress) -> None:
 
 def _run_to_end(argv: list[str], directory: Path, output: int) -> int:
     """Run a command and return its exit code. An interrupt also stops its compilers."""
+    # In a session of its own, Linux would give the build a full share of CPU time, whatever the caller's `nice` says.
     process = subprocess.Popen(
-        argv, cwd=directory, env=go_environment(), stdout=output, stderr=output, start_new_session=True
+        argv,
+        cwd=directory,
+        env=go_environment(),
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=output,
+        process_group=0,
     )
     try:
         return process.wait()
