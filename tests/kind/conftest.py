@@ -43,6 +43,22 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items[:] = others
 
 
+def pytest_terminal_summary(terminalreporter, exitstatus):
+    """After a failure, show whether the control plane restarted and why. Its logs go with the cluster."""
+    cluster = KindCluster.find(NAME)
+    if exitstatus != pytest.ExitCode.TESTS_FAILED or cluster is None:
+        return
+    terminalreporter.section("control plane")
+    for command in (
+        "get pods --selector=tier=control-plane",
+        "get events --field-selector=type=Warning,reason=Unhealthy",
+        f"logs kube-apiserver-{cluster.control_plane} --previous --tail=40",
+    ):
+        options = ("--namespace=kube-system", "--request-timeout=20s")
+        done = KindBed(cluster).kubectl(*command.split(), *options, check=False)
+        terminalreporter.line(done.stdout or done.stderr)
+
+
 @pytest.fixture(scope="session")
 def bed(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> KindBed:
     """Two workers, with Sandberth as it is in this checkout."""
