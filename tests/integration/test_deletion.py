@@ -87,6 +87,18 @@ def test_a_name_used_again_at_once_waits_for_the_old_pod_and_adopts_nothing(boxe
     assert (boxes.pod() or {})["metadata"]["uid"] != old_pod["metadata"]["uid"]
 
 
+def test_a_sandbox_says_that_the_pod_with_its_name_is_terminating(boxes, objects):
+    objects.create(a_foreign_pod(boxes.namespace))
+    objects.patch("Pod", "box", {"metadata": {"finalizers": [FOREIGN_FINALIZER]}}, boxes.namespace)
+    objects.delete("Pod", "box", boxes.namespace)
+
+    boxes.apply()
+    taken = boxes.has_reason("Placed", "PodNameTaken")
+    objects.patch("Pod", "box", {"metadata": {"finalizers": None}}, boxes.namespace)
+
+    assert "is still terminating" in taken["message"]
+
+
 def test_a_name_used_again_twenty_times_in_a_row_ends_with_the_last_ones_pod(boxes: Boxes) -> None:
     for _ in range(20):
         uid = boxes.apply()

@@ -88,7 +88,8 @@ class Binder:
             raise Unanswered(error) from error
         if pod.controller_uid != uid:
             self._release(attempts, attempt)
-            raise NameTaken(f"the name belongs to a Pod that is not this Sandbox's (UID {pod.uid})") from error
+            which = "is still terminating" if pod.deleting else "is not this Sandbox's"
+            raise NameTaken(f"the name belongs to a Pod that {which} (UID {pod.uid})") from error
         return self._adopted(attempts, attempt, pod)
 
     def seen(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
