@@ -132,6 +132,15 @@ def test_a_closed_pipe_leaves_a_kept_sandbox_and_its_files(start, client):
     assert client.get("box").files.read("/tmp/f") == "kept\n"
 
 
+def test_commands_say_that_a_sandbox_has_ended(client, sandberth, tmp_path):
+    client.create(name="box", image=IMAGE, command=["sh", "-c", "exit 4"], cpu=0.1, memory="64Mi").wait("finished")
+
+    for command in (("exec", "box", "true"), ("cp", "box:/etc/passwd", tmp_path), ("suspend", "box")):
+        errors = sandberth(*command, code=1)[1]
+        assert "has ended" in errors
+        assert "exit code 4" in errors
+
+
 def test_resume_fails_if_the_program_cannot_start(client, sandberth):
     client.create(name="box", image=IMAGE, command=["nonesuch"], cpu=1, memory="64Mi", suspended=True)
 

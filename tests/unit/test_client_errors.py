@@ -19,12 +19,14 @@ def test_every_field_is_named_once_with_all_that_is_wrong() -> None:
         ("spec.resources.cpu", 'Invalid value: "lots": cpu must be a quantity'),
         ("spec.resources.cpu", 'Invalid value: "lots": cpu must be a quantity'),
         ("spec.resources.cpu", "Too long"),
+        ("spec.resources.memory", 'Invalid value: "": memory must be a quantity'),
         ("spec", "Invalid value: exactly one of image and podTemplate must be set"),
         ("<nil>", "some rules were not checked"),
     )
 
     assert fields_of(error) == {
         "spec.resources.cpu": 'Invalid value: "lots": cpu must be a quantity, Too long',
+        "spec.resources.memory": "memory must be a quantity",
         "spec": "exactly one of image and podTemplate must be set",
     }
 

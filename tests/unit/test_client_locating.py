@@ -89,6 +89,14 @@ async def test_waiting_ends_with_the_sandbox(server, sandbox, later, text):
     assert used(server) == []
 
 
+async def test_a_missing_pod_is_explained_by_the_end_of_the_sandbox(server, client):
+    server.answer(a_sandbox(phase="Running")).answer(status(404, "NotFound"), status=404)
+    server.answer(a_sandbox(phase="Succeeded"))
+
+    with pytest.raises(SandboxNotFound, match=r"has no Pod: it has ended \(Succeeded\)"):
+        await (await client.get("box")).logs()
+
+
 async def test_waiting_ends_after_the_request_timeout(server):
     for _ in range(20):
         server.answer(warm()).answer(a_pod("pool"))

@@ -35,7 +35,8 @@ _DENIAL = re.compile(
     r"(?:ValidatingAdmissionPolicy .*? denied request|admission webhook .*? denied the request): (.*)", re.DOTALL
 )
 _FIELD = re.compile(r"((?:spec|metadata)[\w.\[\]]*): (.*)", re.DOTALL)
-_INVALID_VALUE = re.compile(r"^Invalid value: (?!\")")  # a rule over several fields has no single value
+# A rule over several fields shows no value. A rule on a quantity shows "", whatever was given.
+_INVALID_VALUE = re.compile(r'^Invalid value: (?:"": |(?!"))')
 _SHOWN_OUTPUT = 2_000
 
 

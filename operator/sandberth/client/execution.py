@@ -210,7 +210,7 @@ class Executor:
                 if mark is not None and may_run:
                     await asyncio.shield(self._kill(target, mark, container))
                 if isinstance(error, ExecError) and "container not found" in str(error):
-                    text = f"has no running container: {error}"
+                    text = f"has no running container: {self._locator.ending or error}"
                     raise SandboxNotRunning(
                         self._sockets.namespace, self._sockets.name, text, message=str(error)
                     ) from error

@@ -55,11 +55,19 @@ class Locator:
         pod = await self._find(await self._read() if snapshot.status.phase in _UNPLACED else snapshot)
         try:
             return await request(pod)
-        except SandboxNotFound:
-            current = await self._find(await self._read())
+        except SandboxNotFound as error:
+            snapshot = await self._read()
+            current = await self._find(snapshot)
+            if current == pod and snapshot.ending:
+                raise _ended(snapshot, error.message) from error
             if current == pod:
                 raise
         return await request(current)
+
+    @property
+    def ending(self) -> str:
+        """How the Sandbox had ended when the user last read it, or ""."""
+        return self._last_read().ending
 
     async def read_pod(self) -> dict[str, Any]:
         """Return the Pod object. Raises SandboxNotFound if it is gone or being deleted."""
@@ -84,7 +92,7 @@ class Locator:
             if snapshot.is_warm and (pod := await self._owned_pod(snapshot)):
                 return pod
             if snapshot.status.phase not in {*_NOT_STARTED, Phase.RUNNING}:
-                raise SandboxNotFound(namespace, name, "has ended and has no Pod", reason="NotFound")
+                raise _ended(snapshot)
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
             tries += 1
@@ -117,3 +125,8 @@ class Locator:
             raise
         owners = body["metadata"].get("ownerReferences") or ()
         return body if any(owner["uid"] == snapshot.uid for owner in owners) else None
+
+
+def _ended(snapshot: Snapshot, message: str = "") -> SandboxNotFound:
+    text = f"has no Pod: {snapshot.ending or 'it is being deleted'}"
+    return SandboxNotFound(snapshot.namespace, snapshot.name, text, reason="NotFound", message=message)

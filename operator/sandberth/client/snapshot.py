@@ -78,6 +78,12 @@ class Snapshot:
         return bool(self.manifest.get("spec", {}).get("suspended")) and self.status.is_suspended
 
     @property
+    def ending(self) -> str:
+        """Return how the Sandbox has ended, as a cause for errors, or "" if it has not."""
+        phase = self.status.phase
+        return f"it has ended ({_joined(*self._outcome())})" if phase is not None and phase.is_terminal else ""
+
+    @property
     def container(self) -> str:
         """Return the container that kubectl would choose: the one that the annotation names, else the first."""
         template = (self.manifest.get("spec") or {}).get("podTemplate")
@@ -109,7 +115,8 @@ class Snapshot:
             was_placed = status.phase is names.Phase.SUCCEEDED and (status.node_name is not None or self.is_placed())
             if milestone == "finished" or (milestone == "placed" and was_placed):
                 return True
-            raise self._failure(milestone)
+            has_failed = status.phase is names.Phase.FAILED
+            raise self._failure("failed" if has_failed else f"has ended, so it will not be {milestone}")
         placed = status.condition(names.SandboxCondition.PLACED)
         if placed is not None and placed.reason == names.PlacedReason.INVALID_POD and self._is_current(placed):
             raise InvalidSandbox(self.namespace, self.name, {"": placed.message})
@@ -121,8 +128,8 @@ class Snapshot:
 
     def check_not_ended(self, wanted: str) -> None:
         """Raise SandboxFailed if the Sandbox has ended, and so will never be in the `wanted` state."""
-        if self.status.phase is not None and self.status.phase.is_terminal:
-            raise self._failure(wanted)
+        if self.ending:
+            raise self._failure(f"has ended, so it will not be {wanted}")
 
     def is_placed(self) -> bool:
         """Return whether it has a node."""
@@ -146,10 +153,12 @@ class Snapshot:
         kind = SandboxTimeout if milestone == "finished" else SandboxNotReady
         return kind(self.namespace, self.name, text, reason=reason, message=message)
 
-    def _failure(self, milestone: str) -> SandboxFailed:
+    def _outcome(self) -> tuple[str, str]:
         finished = self.status.condition(names.SandboxCondition.FINISHED)
-        reason, message = (finished.reason, finished.message) if finished is not None else (str(self.status.phase), "")
-        what = "failed" if self.status.phase is names.Phase.FAILED else f"has ended, so it will not be {milestone}"
+        return (finished.reason, finished.message) if finished is not None else (str(self.status.phase), "")
+
+    def _failure(self, what: str) -> SandboxFailed:
+        reason, message = self._outcome()
         return SandboxFailed(
             self.namespace, self.name, f"{what}: {_joined(reason, message)}", reason=reason, message=message
         )

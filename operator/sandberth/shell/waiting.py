@@ -33,7 +33,7 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
             if reason == ReadyReason.CONTAINER_ENDED:
                 with suppress(TimeoutError):  # it may be another container
                     return await sandbox.wait_exit(timeout=_SILENT_SECONDS)
-            if reason != said and time.monotonic() - began > _SILENT_SECONDS:
+            if reason and reason != said and time.monotonic() - began > _SILENT_SECONDS:
                 LOG.info("waiting: %s%s", reason, message and f": {message}")
                 said = reason
         await waiting
@@ -52,4 +52,4 @@ def _obstacle(sandbox: AsyncSandbox) -> tuple[str, str]:
         condition = sandbox.status.condition(kind)
         if condition is not None and condition.status != "True":
             return condition.reason, condition.message
-    return "no status from the operator yet", ""
+    return "" if sandbox.status.conditions else "no status from the operator yet", ""

@@ -1,0 +1,26 @@
+"""What `sandberth run` says while it waits."""
+
+import asyncio
+import logging
+from types import SimpleNamespace
+
+import pytest
+
+from sandberth.client.snapshot import Snapshot
+from sandberth.shell import waiting
+from tests.unit.test_client_requests import a_sandbox
+
+
+@pytest.mark.parametrize(("ready", "said"), [(False, ["waiting: no status from the operator yet"]), (True, [])])
+async def test_only_a_sandbox_without_a_status_is_said_to_have_none(caplog, monkeypatch, ready, said):
+    monkeypatch.setattr(waiting, "_SILENT_SECONDS", 0)
+    caplog.set_level(logging.INFO, waiting.LOG.name)
+    status = Snapshot(a_sandbox(ready=ready)).status
+
+    async def wait(*_, **__):
+        await asyncio.sleep(0.2)
+        await asyncio.sleep(0.2)  # the caller looks once even if this process was stalled
+
+    await waiting.wait_for_start(SimpleNamespace(status=status, wait=wait), 60)
+
+    assert caplog.messages == said
