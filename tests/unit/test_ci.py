@@ -31,8 +31,7 @@ def test_the_tests_on_real_kubelets_run_where_docker_answers(tmp_path: Path) -> 
 
     assert (done.returncode, done.stderr) == (0, "")
     ran = done.stdout.split()
-    assert ran[:4] == ["test-programs", "check", "docker", "test-kind-up"]
-    assert sorted(ran[4:6]) == ["test", "test-kind"]
+    assert ran[:6] == ["test-programs", "check", "test", "docker", "test-kind-up", "test-kind"]
     assert ran[6:] == ["test-kind-down", "test-newest", "bench-gate"]
 
 
@@ -53,11 +52,11 @@ def test_what_fails_ends_it(tmp_path: Path, failing: str) -> None:
 
 
 @pytest.mark.parametrize("failing", ["test", "test-kind"])
-def test_tests_that_run_side_by_side_are_both_told_of(tmp_path: Path, failing: str) -> None:
+def test_both_suites_run_even_if_one_fails(tmp_path: Path, failing: str) -> None:
     done = run_ci(tmp_path, docker="exit 0", make=f'echo "$1"; test "$1" != {failing}')
 
     assert done.returncode != 0
-    assert {"test", "test-kind"} < set(done.stdout.split())
+    assert {"test", "test-kind", "test-kind-down"} < set(done.stdout.split())
     assert "bench-gate" not in done.stdout
 
 
