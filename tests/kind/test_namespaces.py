@@ -75,8 +75,9 @@ def test_workers_fill_evenly_to_four_times_their_cpu_and_no_kubelet_refuses_a_po
     assert len({pod["metadata"]["uid"] for pod in pods.versions}) == phases(bed, namespace)["Running"], "one Pod each"
     for node, count in nodes_of(bed, namespace).items():
         if node:
-            assert room[node] - count * MILLICORES < MILLICORES, "room was left where a Sandbox would have fitted"
-            assert count * MILLICORES >= 3.5 * allocatable(bed, node).cpu_millicores
+            # The room varies: kube-scheduler may put CoreDNS and both operators on one worker.
+            assert count == room[node] // MILLICORES, "not as many as fit into four times the free CPU"
+            assert count * MILLICORES > (OVERCOMMIT - 1) * allocatable(bed, node).cpu_millicores
             assert described(bed, node).cpu_millicores <= allocatable(bed, node).cpu_millicores
     for box in bed.list(names.SANDBOX_KIND, namespace):
         if box["status"]["phase"] == names.Phase.PENDING:
