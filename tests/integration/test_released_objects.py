@@ -6,12 +6,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
-import yaml
 
 from sandberth.cluster import services
 from sandberth.cluster.kubectl import run_kubectl
+from sandberth.kube import names
 from tests.integration.bed import AuditLog, Objects, operator_program, wait_for
-from tests.integration.pools import Pool
+from tests.integration.boxes import Boxes
+from tests.integration.pools import Pool, settled_pod
 from tests.released import objects as released
 
 pytestmark = pytest.mark.integration
@@ -39,7 +40,7 @@ class Bed:
 
     def is_served_as_it_is(self, program, boxes):
         """Start an operator; fail where it writes to what is there, or cannot read it."""
-        since, before = self.audit.position(), self.versions(boxes)
+        since, before = self.audit.position(), self.versions()
 
         program.restart()
         self.new += 1
@@ -50,17 +51,14 @@ class Bed:
 
         own = {"sandberth-operator", released.OTHER_NODE, *(f"new-{number + 1}" for number in range(self.new))}
         assert [write for write in self.audit.writes(since) if write.name not in own] == []
-        assert before.items() <= self.versions(boxes).items()
+        assert before.items() <= self.versions().items()
         assert "cannot be read" not in program.log.read_text()
 
-    def versions(self, boxes):
+    def versions(self):
         """Return the version of every object that an operator may write to."""
-        kept = [
-            *self.objects.list("Sandbox", boxes.namespace),
-            *self.objects.list("Pod", boxes.namespace),
-            self.objects.get("NodeCapacity", released.NODE),
-        ]
-        return {(body["kind"], body["metadata"]["name"]): body["metadata"]["resourceVersion"] for body in kept}
+        kept = [body for kind in ("SandboxPool", "Sandbox", "Pod") for body in self.objects.list(kind)]
+        kept.append(self.objects.get("NodeCapacity", released.NODE))
+        return {body["metadata"]["uid"]: body["metadata"]["resourceVersion"] for body in kept}
 
     def new_ones_counted(self):
         capacity = self.objects.get("NodeCapacity", released.OTHER_NODE) or {}
@@ -85,11 +83,27 @@ def are_managed(boxes):
         boxes.is_gone(name)
 
 
+def pools_and_suspension_still_work(boxes):
+    """Fail unless a stored warm Pod can be claimed, a stored claim ends with its Sandbox, and a Sandbox resumes."""
+    for namespace in released.POOLS:
+        claims = Boxes(boxes.objects, namespace)
+        (warm,) = boxes.objects.list("Pod", namespace, label_selector=names.WARM_LABEL)
+        claims.apply("later", claims.sandbox("claimed")["spec"])
+        assert settled_pod(claims, "later")["metadata"]["uid"] == warm["metadata"]["uid"]
+        used = claims.status("claimed")["podName"]
+        claims.delete("claimed")
+        claims.is_gone(used)
+    boxes.patch("suspended", spec={"suspended": False})
+    boxes.has_phase("Running", "suspended")
+    boxes.patch("kept-alive", spec={"lifetime": {"shutdownTime": "2000-01-01T00:00:00Z"}})
+    boxes.is_gone("kept-alive")
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_what_a_release_stored_is_served_and_left_as_it_is(bed, release):
     folder = RELEASES[release]
     boxes = released.restore(folder, bed.objects)
-    (lease,) = yaml.safe_load_all((folder / "leases.yaml").read_text())
+    (lease,) = released.stored(folder, "leases")
     program = bed.operator("now")
     try:
         bed.is_served_as_it_is(program, boxes)
@@ -101,6 +115,8 @@ def test_what_a_release_stored_is_served_and_left_as_it_is(bed, release):
         holder = bed.objects.get("Lease", lease["metadata"]["name"], released.OPERATORS_HOME)["spec"]["holderIdentity"]
         assert holder != lease["spec"]["holderIdentity"]
         are_managed(boxes)
+        if released.stored(folder, "sandboxpools"):
+            pools_and_suspension_still_work(boxes)
     finally:
         program.kill()
 

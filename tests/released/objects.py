@@ -16,15 +16,19 @@ from tempfile import TemporaryDirectory
 
 import yaml
 
+from sandberth import Client
 from sandberth.cluster import services
 from sandberth.cluster.local import LocalCluster
+from sandberth.kube import names
 from tests.integration.bed import Objects, operator_program, reporter_program, wait_for
 from tests.integration.berths import a_sized_template
 from tests.integration.boxes import PLAY, Boxes, plays
+from tests.integration.pools import SMALL, Pool, settled_pod
 
 NODE, OTHER_NODE = "node-0", "node-1"  # the first has all that is stored
 HOME = "released"
 OPERATORS_HOME = "sandberth-system"
+POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}  # namespace -> how its pool starts programs
 PHASES = ("pending", "starting", "running", "succeeded", "failed", "terminating")
 FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5"}
 ENVIRONMENT = [{"name": "A", "value": "b"}]
@@ -76,6 +80,27 @@ def fill(boxes):
     node_is_seen_as(boxes.objects, sandboxes=3, inProgress=0)
 
 
+def add_pools_and_suspension(cluster, objects):
+    """Add a suspended Sandbox, one with keep-alive, and for each kind of pool a warm and a claimed Pod."""
+    boxes = Boxes(objects, HOME)
+    boxes.apply("suspended", placement=on(NODE))
+    boxes.has_phase("Running", "suspended")
+    boxes.patch("suspended", spec={"suspended": True})
+    wait_for(lambda: boxes.pod("suspended") is None and boxes.status("suspended")["phase"] == "Pending")
+    with Client(kubeconfig=cluster.kubeconfig, namespace=HOME) as client:
+        size, selector = {"cpu": "100m", "memory": "64Mi"}, on(NODE)["nodeSelector"]
+        client.create(name="kept-alive", image="busybox", keep_alive=3600, node_selector=selector, **size)
+    boxes.has_phase("Running", "kept-alive")
+    for namespace, start in POOLS.items():
+        boxes, spec = a_home(objects, namespace), SMALL | {"command": ["run"], "placement": on(NODE)}
+        pool = Pool(objects, namespace, spec, ready=1, start=start).full()
+        boxes.apply("claimed", spec)
+        settled_pod(boxes, "claimed")
+        pool.shows(reason="Full", ready=1, used=1, hits=1)
+        wait_for(lambda namespace=namespace: names.RESYNC_ANNOTATION not in str(objects.list("Pod", namespace)))
+    node_is_seen_as(objects, sandboxes=6, inProgress=0)
+
+
 def node_is_seen_as(objects, **view):
     """Wait until the operator has written these figures of the node; it does so every ten seconds."""
     wait_for(lambda: view.items() <= _capacity(objects, "view").items(), 40, f"{NODE} is seen as {view}")
@@ -93,14 +118,16 @@ def record(folder):
             reporter.start()
             wait_for(lambda: _capacity(objects, "report").get("sequence"), what="a report")
             fill(a_home(objects, HOME))
+            add_pools_and_suspension(cluster, objects)
             reporter.process.send_signal(signal.SIGUSR1)
             node_is_seen_as(objects, unconfirmed=0)
         finally:
             reporter.kill()
             operator.kill()
         stored = {
-            "sandboxes": objects.list("Sandbox", HOME),
-            "pods": objects.list("Pod", HOME),
+            "sandboxpools": objects.list("SandboxPool"),
+            "sandboxes": objects.list("Sandbox"),
+            "pods": objects.list("Pod"),
             "nodecapacities": [objects.get("NodeCapacity", NODE)],
             "leases": [objects.get("Lease", "sandberth-operator", OPERATORS_HOME)],
             "configmaps": [objects.get("ConfigMap", "sandberth-flags", OPERATORS_HOME)],
@@ -109,8 +136,7 @@ def record(folder):
     for kind, bodies in stored.items():
         for body in bodies:
             del body["metadata"]["managedFields"]
-            if kind == "configmaps":
-                del body["metadata"]["annotations"]  # what the manifests say about the flags
+            body["metadata"].get("annotations", {}).pop("kubectl.kubernetes.io/last-applied-configuration", None)
         (folder / f"{kind}.yaml").write_text(yaml.safe_dump_all(bodies, sort_keys=False, width=120))
 
 
@@ -119,38 +145,71 @@ def _capacity(objects, part):
     return capacity.get("status", {}).get(part, {})
 
 
+def stored(folder, kind):
+    """Return the recorded objects of one kind. An early release may not know the kind."""
+    file = folder / f"{kind}.yaml"
+    return list(yaml.safe_load_all(file.read_text())) if file.exists() else []
+
+
 def restore(folder, objects):
-    """Create all that a folder holds, in the namespace HOME; what names an object by its UID names the new one."""
-    stored = {file.stem: file.read_text() for file in folder.glob("*.yaml")}
-    boxes = a_home(objects, HOME)
-    (capacity,) = yaml.safe_load_all(stored["nodecapacities"])
+    """Create all that a folder holds, and return the Sandboxes of HOME. Each recorded UID becomes the new one."""
+    kinds = ("sandboxpools", "sandboxes", "pods", "nodecapacities", "leases")
+    bodies = [body for kind in kinds for body in stored(folder, kind)]
+    for namespace in {body["metadata"].get("namespace") for body in bodies} - {None, OPERATORS_HOME}:
+        a_home(objects, namespace)
+    (capacity,) = stored(folder, "nodecapacities")
     uids = {capacity["metadata"]["ownerReferences"][0]["uid"]: objects.get("Node", NODE)["metadata"]["uid"]}
-    for kind in ("sandboxes", "pods", "nodecapacities", "leases"):
-        for body in yaml.safe_load_all(stored[kind]):
-            text = json.dumps(body)
-            for old, new in uids.items():
-                text = text.replace(old, new)
-            uids[body["metadata"]["uid"]] = _create(json.loads(text), objects)
-    for body in yaml.safe_load_all(stored["configmaps"]):
+    for body in bodies:
+        uids[body["metadata"]["uid"]] = _create(_with_uids(body, uids), objects)
+    # A claim names its Pod by UID, so statuses and annotations can be completed only now.
+    for body in bodies:
+        _complete(_with_uids(body, uids), objects)
+    for body in stored(folder, "configmaps"):
         objects.patch("ConfigMap", body["metadata"]["name"], {"data": body["data"]}, OPERATORS_HOME)
-    return boxes
+    return Boxes(objects, HOME)
+
+
+def _with_uids(body, uids):
+    text = json.dumps(body)
+    for old, new in uids.items():
+        text = text.replace(old, new)
+    return json.loads(text)
 
 
 def _create(body, objects):
-    """Create an object with its status; return its UID. Of Pods kwok would write the status itself if it could."""
+    """Create an object and return its UID. A Pod is held pending, or kwok would write a status of its own."""
+    own = {key: value for key, value in body["metadata"].items() if key not in OF_THE_SERVER}
+    if body["kind"] == "Pod":
+        own["annotations"] = own.get("annotations", {}) | HELD_PENDING
+    if body["kind"] == "Sandbox":
+        return _create_sandbox(body | {"metadata": own}, body["metadata"]["generation"], objects)
+    return objects.create(body | {"metadata": own})["metadata"]["uid"]
+
+
+def _create_sandbox(body, generation, objects):
+    """Create a Sandbox and edit it until it has its recorded generation, which its status refers to."""
+    spec, name, namespace = body["spec"], body["metadata"]["name"], body["metadata"]["namespace"]
+    if spec.get("lifetime", {}).get("shutdownPolicy") == "Delete":
+        # Its client would have renewed the keep-alive since the recording.
+        spec = spec | {"lifetime": spec["lifetime"] | {"shutdownTime": LIFETIME["shutdownTime"]}}
+    first, *edits = [*(spec | {"args": [str(number)]} for number in range(1, generation)), spec]
+    uid = objects.create(body | {"spec": first})["metadata"]["uid"]
+    for edit in edits:
+        objects.patch("Sandbox", name, [{"op": "replace", "path": "/spec", "value": edit}], namespace)
+    return uid
+
+
+def _complete(body, objects):
+    """Give a created object its recorded status, annotations and deletion."""
     kind, metadata = body["kind"], body["metadata"]
     name, namespace = metadata["name"], metadata.get("namespace")
-    own = {key: value for key, value in metadata.items() if key not in OF_THE_SERVER}
-    if kind == "Pod":
-        own["annotations"] = own.get("annotations", {}) | HELD_PENDING
-    uid = objects.create(body | {"metadata": own})["metadata"]["uid"]
     if "status" in body:
         objects.patch(kind, name, {"status": body["status"]}, namespace, status=True)
-    if kind == "Pod" and not HELD_PENDING.items() <= metadata.get("annotations", {}).items():
-        objects.patch(kind, name, {"metadata": {"annotations": dict.fromkeys(HELD_PENDING)}}, namespace)
+    if kind == "Pod":
+        annotations = dict.fromkeys(HELD_PENDING) | metadata.get("annotations", {})
+        objects.patch(kind, name, {"metadata": {"annotations": annotations}}, namespace)
     if "deletionTimestamp" in metadata:
         objects.delete(kind, name, namespace)
-    return uid
 
 
 if __name__ == "__main__":
