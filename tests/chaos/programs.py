@@ -35,7 +35,7 @@ def elects_leaders() -> bool:
 def kubeconfig_through(path: Path, url: str) -> None:
     """Point a kubeconfig at a proxy; whom it acts as stays."""
     config = yaml.safe_load(path.read_text())
-    config["clusters"][0]["cluster"] = {"server": url}
+    config["clusters"][0]["cluster"] = {"server": url, "insecure-skip-tls-verify": True}
     path.write_text(yaml.safe_dump(config))
 
 

@@ -1,19 +1,22 @@
 """A reverse proxy before an API server that does to requests what bad networks and busy servers do.
 
-It speaks plain HTTP on loopback and TLS to the server; the caller's own bearer token passes through. Watches are passed
-on line by line, so that they can be silenced without a FIN, reset, or told something in between.
+The caller's own bearer token passes through. It listens with TLS if the server does, because the credentials of a
+kubeconfig are sent only over TLS. Watches are passed on line by line, so that they can be silenced without a FIN,
+reset, or told something in between.
 """
 
 import asyncio
 import socket
 import ssl
 import struct
+import tempfile
 import threading
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
+from pathlib import Path
 from random import Random
 from typing import Any, Self
 
@@ -21,6 +24,7 @@ import aiohttp
 import orjson
 from aiohttp import web
 
+from tests.certificates import self_signed
 from tests.chaos.calls import Call, call_of
 from tests.chaos.rules import Fault, Rule, chosen
 
@@ -69,7 +73,7 @@ class Proxy:
 
     @property
     def url(self) -> str:
-        return f"http://{LOOPBACK}:{self.port}"
+        return f"{'https' if self._tls else 'http'}://{LOOPBACK}:{self.port}"
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession(
@@ -84,7 +88,7 @@ class Proxy:
             app, access_log=None, handler_cancellation=True, keepalive_timeout=300, shutdown_timeout=0.5
         )
         await self._runner.setup()
-        site = web.TCPSite(self._runner, LOOPBACK, self.port)
+        site = web.TCPSite(self._runner, LOOPBACK, self.port, ssl_context=_listening_tls() if self._tls else None)
         await site.start()
         self.port = self._runner.addresses[0][1]
         return self
@@ -273,6 +277,13 @@ class Proxy:
             data=content or None,
             allow_redirects=False,
         )
+
+
+def _listening_tls() -> ssl.SSLContext:
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    with tempfile.TemporaryDirectory() as folder:
+        context.load_cert_chain(*self_signed(Path(folder), "proxy"))
+    return context
 
 
 def reset(request: web.Request) -> None:

@@ -1,7 +1,10 @@
 """Where the API server is: from files, from the environment, from inside a pod, and clear words where it fails."""
 
+import asyncio
 import base64
 import ssl
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -9,6 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
+from sandberth.cli.question import NoAnswer, ask
 from sandberth.kube import kubeconfig
 from sandberth.kube.client import Client
 from sandberth.kube.errors import Unreachable
@@ -21,7 +25,7 @@ from sandberth.kube.kubeconfig import (
     in_cluster,
 )
 from tests.certificates import self_signed
-from tests.scripted_server import scripted_server
+from tests.scripted_server import scripted_server, status
 
 
 def a_kubeconfig(
@@ -35,7 +39,7 @@ def a_kubeconfig(
             {"name": "other", "context": {"cluster": "none", "user": "none"}},
             {"name": "here", "context": {"cluster": "c", "user": "u", "namespace": "team"}},
         ],
-        "clusters": [{"name": "c", "cluster": {"server": "http://127.0.0.1:8001/", **(cluster or {})}}],
+        "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:8001/", **(cluster or {})}}],
         "users": [{"name": "u", "user": user or {}}],
         **changes,
     }
@@ -57,9 +61,9 @@ def encoded(file: Path) -> str:
 def test_the_current_context_is_used(tmp_path: Path) -> None:
     access = from_kubeconfig(a_kubeconfig(tmp_path, user={"token": "secret"}))
 
-    assert (access.server, access.namespace) == ("http://127.0.0.1:8001", "team")
+    assert (access.server, access.namespace) == ("https://127.0.0.1:8001", "team")
     assert access.tokens.token() == "secret"
-    assert access.tls is None
+    assert access.tls.verify_mode == ssl.CERT_REQUIRED
 
 
 def test_a_context_can_be_named(tmp_path: Path) -> None:
@@ -167,7 +171,7 @@ def test_several_files_of_the_environment_are_one(tmp_path: Path, monkeypatch: p
 
     access = cluster_access(context="there")
 
-    assert (access.server, access.namespace) == ("http://127.0.0.1:8001", "far"), "the first that names it decides"
+    assert (access.server, access.namespace) == ("https://127.0.0.1:8001", "far"), "the first that names it decides"
     assert access.tokens.token() == "secret", "a file is named from where its name stands"
     assert cluster_access().namespace == "team"
     with pytest.raises(KubeconfigError, match=r"first/config, .*second/config: there is no context 'nowhere'"):
@@ -318,6 +322,86 @@ def test_files_saved_on_windows_are_read(tmp_path, encoding):
     assert from_kubeconfig(file).tokens.token() == "secret"
 
 
-@pytest.mark.parametrize("token", ["12e3", "089", "n"])
-def test_an_unquoted_word_stays_text(tmp_path, token):
-    assert from_kubeconfig(a_kubeconfig(tmp_path, user={"token": token})).tokens.token() == token
+def test_a_token_that_the_official_client_loses_is_an_error(tmp_path, monkeypatch):
+    monkeypatch.setattr("kubernetes.config.load_kube_config_from_dict", lambda *_, **__: None)
+
+    with pytest.raises(KubeconfigError, match=r"the package kubernetes \S+ returned no token"):
+        from_kubeconfig(a_kubeconfig(tmp_path, user={"token": "secret"}))
+
+
+@pytest.mark.parametrize(
+    ("no_proxy", "host", "is_direct"),
+    [
+        ("*", "api.corp", True),
+        ("corp", "api.corp", True),
+        ("corp", "mycorp", False),
+        (".corp", "corp", False),
+        ("a, *.CORP", "api.corp", True),
+        ("api.corp:6443", "api.corp", True),
+        ("api.corp:443", "api.corp", False),
+        ("192.0.2.1:6443", "192.0.2.1", True),
+        ("2.1", "192.0.2.1", False),
+        ("[fd00::1]:6443", "[fd00::1]", True),
+        ("fd00::/8", "[fd00::1]", True),
+    ],
+)
+def test_no_proxy_follows_the_rules_of_go(tmp_path, monkeypatch, no_proxy, host, is_direct):
+    for name, value in {"HTTPS_PROXY": "upper", "https_proxy": "lower", "NO_PROXY": no_proxy, "no_proxy": "*"}.items():
+        monkeypatch.setenv(name, value)
+
+    access = from_kubeconfig(a_kubeconfig(tmp_path, cluster={"server": f"https://{host}:6443"}))
+
+    assert access.proxy == (None if is_direct else "http://upper")
+
+
+@pytest.fixture
+def inside_a_pod(tmp_path, pair, monkeypatch):
+    (tmp_path / "token").write_text("secret")
+    (tmp_path / "namespace").write_text("of-the-pod")
+    (tmp_path / "ca.crt").write_bytes(pair[0].read_bytes())
+    monkeypatch.setattr(kubeconfig, "SERVICE_ACCOUNT", tmp_path)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    monkeypatch.delenv("POD_NAMESPACE", raising=False)
+
+
+def test_a_named_context_never_falls_back_to_the_service_account(inside_a_pod):
+    with pytest.raises(KubeconfigError, match="no such kubeconfig, so there is no context 'production'"):
+        cluster_access(context="production")
+
+
+def test_an_empty_kubeconfig_falls_back_to_the_service_account(inside_a_pod, tmp_path):
+    (tmp_path / "config").touch()
+
+    assert cluster_access().tokens.token() == "secret"
+
+
+def test_a_context_without_a_namespace_takes_that_of_the_pod(inside_a_pod, tmp_path, monkeypatch):
+    a_kubeconfig(tmp_path, contexts=[{"name": "here", "context": {"cluster": "c"}}])
+    assert cluster_access().namespace == "of-the-pod"
+
+    monkeypatch.setenv("POD_NAMESPACE", "chosen")
+    assert cluster_access().namespace == "chosen"
+
+
+def test_a_folder_in_the_environment_is_an_error(tmp_path, monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", f"{tmp_path}:{a_kubeconfig(tmp_path)}")
+
+    with pytest.raises(KubeconfigError, match="cannot be read: Is a directory"):
+        cluster_access()
+
+
+def test_a_kubeconfig_can_come_from_a_pipe(tmp_path, monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", "/dev/stdin")
+    code = "from sandberth.kube.kubeconfig import cluster_access; print(cluster_access().namespace)"
+
+    assert subprocess.check_output([sys.executable, "-c", code], input=a_kubeconfig(tmp_path).read_bytes()) == b"team\n"
+
+
+async def test_a_command_says_why_an_http_server_got_no_credentials(tmp_path):
+    async with scripted_server() as server:
+        server.answer(status(401, "Unauthorized"), status=401)
+        file = a_kubeconfig(tmp_path, cluster={"server": server.url}, user={"token": "secret"})
+
+        with pytest.raises(NoAnswer, match="never sent without TLS"):
+            await asyncio.to_thread(ask, file, None, lambda client: client.get("/api"))

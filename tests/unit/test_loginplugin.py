@@ -2,20 +2,26 @@
 
 import asyncio
 import json
+import os
+import pty
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from sandberth.client import AsyncClient
 from sandberth.kube.client import Client
 from sandberth.kube.kubeconfig import ClusterAccess, KubeconfigError, from_kubeconfig
+from sandberth.kube.kubeconfigfiles import NamedEntry
 from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
 from tests.scripted_server import scripted_server, status
 
 V1 = "client.authentication.k8s.io/v1"
 COUNTING = ("echo x >> calls", "n=$(grep -c x calls)")
-CLUSTER = {"server": "http://127.0.0.1:8001", "certificate-authority": "ca.crt", "proxy-url": "http://p"}
+CLUSTER = {"server": "https://127.0.0.1:8001", "proxy-url": "http://p"}
 
 
 def a_program(folder: Path, *lines: str) -> str:
@@ -31,12 +37,17 @@ def credential(**fields: Any) -> str:
 
 
 def a_command(folder: Path, *lines: str, **spec: Any) -> LoginCommand:
-    whole = {"apiVersion": V1, "command": a_program(folder, *lines)} | spec
-    return LoginCommand.from_kubeconfig(whole, folder, CLUSTER)
+    whole = {"apiVersion": V1, "command": a_program(folder, *lines), "interactiveMode": "Never"} | spec
+    user = NamedEntry(folder / "config", "user", "u", {"exec": whole})
+    return LoginCommand.from_kubeconfig(user, NamedEntry(folder / "config", "cluster", "c", CLUSTER))
 
 
 def test_a_kubeconfig_may_name_a_program_beside_it(tmp_path: Path) -> None:
-    login = {"apiVersion": V1, "command": a_program(tmp_path, f"echo '{credential(token='secret')}'")}
+    login = {
+        "apiVersion": V1,
+        "interactiveMode": "Never",
+        "command": a_program(tmp_path, f"echo '{credential(token='secret')}'"),
+    }
     document = {
         "current-context": "here",
         "contexts": [{"name": "here", "context": {"cluster": "c", "user": "u"}}],
@@ -68,7 +79,7 @@ def test_the_program_is_told_what_client_go_tells(tmp_path: Path) -> None:
     assert (told["apiVersion"], told["kind"]) == (V1, "ExecCredential")
     assert told["spec"] == {
         "interactive": False,
-        "cluster": {"server": "http://127.0.0.1:8001", "proxy-url": "http://p"},
+        "cluster": CLUSTER,
     }
 
 
@@ -92,7 +103,7 @@ async def test_a_token_that_is_refused_is_asked_for_anew(tmp_path: Path) -> None
         f"cd {tmp_path}",
         "echo x >> calls",
         "n=$(grep -c x calls)",
-        'echo "{\\"status\\": {\\"token\\": \\"$n\\"}}"',
+        f"printf '{credential(token='%s')}' $n",
     )
     tokens = LoginToken(a_command(tmp_path, *lines))
     async with scripted_server() as server:
@@ -132,7 +143,7 @@ async def test_the_event_loop_goes_on_while_the_program_runs_once_for_all(tmp_pa
         (("echo nonsense",), "printed no ExecCredential"),
         (("echo '[]'",), "printed no ExecCredential"),
         ((f"echo '{credential(token='t', expirationTimestamp='soon')}'",), "printed no ExecCredential"),
-        ((f"echo '{credential(clientCertificateData='x')}'",), "certificates of plug-ins are not supported"),
+        ((f"echo '{credential(clientCertificateData='x')}'",), "certificates of plugins are not supported"),
     ],
 )
 def test_what_goes_wrong_is_told_with_the_programs_words(tmp_path: Path, lines: tuple[str, ...], message: str) -> None:
@@ -141,21 +152,52 @@ def test_what_goes_wrong_is_told_with_the_programs_words(tmp_path: Path, lines: 
 
 
 def test_a_missing_program_is_told_with_how_to_get_it(tmp_path: Path) -> None:
-    command = LoginCommand.from_kubeconfig(
-        {"apiVersion": V1, "command": "no-such-login", "installHint": "Install it."}, tmp_path, CLUSTER
-    )
+    command = a_command(tmp_path, command="no-such-login", installHint="Install it.")
 
-    with pytest.raises(LoginError, match=r"no-such-login cannot be run: No such file or directory\. Install it\."):
+    with pytest.raises(LoginError, match=r"no-such-login cannot be run: it was not found.*\. Install it\."):
         command.run()
 
 
+async def test_error_output_is_shown_while_the_program_still_runs(tmp_path, capsys):
+    lines = ("printf 'Enter the code ABCD' >&2", f"until test -e {tmp_path}/go; do sleep 0.05; done")
+    command = a_command(tmp_path, *lines, f"echo '{credential(token='t')}'")
+    running, shown = asyncio.create_task(asyncio.to_thread(command.run)), ""
+
+    while "Enter the code ABCD" not in shown:
+        assert not running.done()
+        shown += capsys.readouterr().err
+        await asyncio.sleep(0.01)
+    (tmp_path / "go").touch()
+
+    assert await running == ("t", None)
+
+
+async def test_the_first_login_does_not_count_towards_the_request_timeout(tmp_path):
+    tokens = LoginToken(a_command(tmp_path, "sleep 0.3", "echo the login has ended >&2", "exit 1"))
+
+    async with (
+        scripted_server() as server,
+        AsyncClient(access=ClusterAccess(server.url, tokens=tokens), request_timeout=0.01) as client,
+    ):
+        with pytest.raises(LoginError, match="the login has ended"):
+            await client.get("box")
+
+
 @pytest.mark.parametrize(
-    ("spec", "message"),
-    [
-        ({"apiVersion": V1}, "command is missing"),
-        ({"apiVersion": V1, "interactiveMode": "Always"}, "interactive login is not supported"),
-    ],
+    ("mode", "token", "is_interactive"),
+    [("Always", "typed", True), ("IfAvailable", "typed", True), ("Never", "x", False)],
 )
-def test_what_cannot_be_run_is_said_at_once(tmp_path: Path, spec: dict[str, Any], message: str) -> None:
-    with pytest.raises(LoginError, match=message):
-        LoginCommand.from_kubeconfig(spec, tmp_path, CLUSTER)
+def test_a_program_reads_the_terminal_if_its_mode_allows_it(tmp_path, mode, token, is_interactive):
+    lines = ('echo "$KUBERNETES_EXEC_INFO" >&2', "read word || word=x", f"printf '{credential(token='%s')}' $word")
+    command = a_command(tmp_path, *lines)
+    code = (
+        f"from sandberth.kube.loginplugin import *; print(LoginCommand({command.argv}, {{}}, {V1!r}, {mode!r}).run())"
+    )
+    keyboard, terminal = pty.openpty()
+
+    with os.fdopen(keyboard), os.fdopen(terminal):
+        os.write(keyboard, b"typed\n")
+        done = subprocess.run([sys.executable, "-c", code], stdin=terminal, capture_output=True, text=True, check=True)
+
+    assert done.stdout == f"{(token, None)}\n"
+    assert json.loads(done.stderr)["spec"] == {"interactive": is_interactive}

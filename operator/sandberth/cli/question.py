@@ -129,6 +129,11 @@ def hints(access: "ClusterAccess") -> Iterator[None]:
     except Unreachable as error:
         raise NoAnswer(unreachable(error, access)) from error
     except ApiError as error:
+        if access.server.startswith("http://") and (error.status == 401 or _NOBODY in error.message):
+            raise NoAnswer(
+                f"the API server {access.server} wants credentials ({error.status}), but they are never sent without "
+                "TLS: use an https:// server in the kubeconfig"
+            ) from error
         raise NoAnswer(refused(error)) from error
 
 

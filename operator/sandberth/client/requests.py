@@ -50,6 +50,7 @@ class Requests:
         self.timeout_seconds = timeout_seconds
         self._connection = Connection(access, connections=0, timeout_seconds=timeout_seconds)
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._has_logged_in = False
         self._slots = asyncio.Semaphore(_AT_ONCE)
 
     async def connection(self) -> Connection:
@@ -172,6 +173,10 @@ class Requests:
         serves use no slot, because the node may never respond. Renewals use none, because they must not wait.
         """
         connection = await self.connection()
+        # A plugin may wait for a person, so the timeout excludes the first login too.
+        if not self._has_logged_in:
+            await connection.token()
+            self._has_logged_in = True
         loop, failures, began_at = asyncio.get_running_loop(), 0, inf
         while True:
             try:

@@ -154,7 +154,7 @@ class Client:
                     warnings += map(_warning_text, proxied.headers.getall("Warning", ()))
                 return await proxied.read()
         target = path + _query(params)
-        token = await self._token()
+        token = await self.token()
         is_renewed = False
         while True:
             if token is not None:
@@ -277,7 +277,7 @@ class Client:
         if self._session is None:
             raise RuntimeError("use the client inside `async with`")
         url = URL(f"{self.access.server}{path}?{urlencode(query, quote_via=quote)}", encoded=True)
-        token = await self._token()
+        token = await self.token()
         socket: aiohttp.ClientWebSocketResponse | None = None
         is_renewed = False
         while socket is None:
@@ -333,7 +333,7 @@ class Client:
         if self._session is None:
             raise RuntimeError("use the client inside `async with`")
         url = URL(f"{self.access.server}{path}{_query(params)}", encoded=True)
-        token = await self._token()
+        token = await self.token()
         is_renewed = is_answered = False
         began = time.monotonic()
         try:
@@ -365,7 +365,7 @@ class Client:
             cause = _redacted(error)
             raise Unreachable(method, path, cause) from cause
 
-    async def _token(self) -> str | None:
+    async def token(self) -> str | None:
         """Return the token to send. A credential plugin runs in a thread, once for all waiting requests."""
         tokens = self.access.tokens
         if not tokens.takes_long():

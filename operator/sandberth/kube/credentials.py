@@ -8,9 +8,8 @@ from typing import Any, NamedTuple
 
 
 class Credentials(NamedTuple):
-    """The server address and the credentials of both sides. Certificates and the key are file names."""
+    """The credentials of both sides. Certificates and the key are file names."""
 
-    server: str
     server_name: str | None
     verify: bool
     authority: str | None
@@ -21,7 +20,8 @@ class Credentials(NamedTuple):
 
 def load(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Credentials:
     """Return the credentials; inline data becomes files in `folder`. Raises ValueError or OSError."""
-    from kubernetes.client import Configuration  # noqa: PLC0415 - 20 MiB and 0.3 s
+    from kubernetes import __version__  # noqa: PLC0415 - 20 MiB and 0.3 s
+    from kubernetes.client import Configuration  # noqa: PLC0415
     from kubernetes.config import ConfigException, load_kube_config_from_dict  # noqa: PLC0415
 
     document = {
@@ -35,8 +35,9 @@ def load(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Cr
     except (ConfigException, TypeError) as error:
         raise ValueError(str(error)) from error
     token = loaded.api_key.get("BearerToken", "").removeprefix("Bearer ") or None
+    if user.get("token") and not token:  # Otherwise a renamed key would lead to anonymous requests.
+        raise ValueError(f"the package kubernetes {__version__} returned no token; install another version of it")
     return Credentials(
-        loaded.host,
         loaded.tls_server_name,
         loaded.verify_ssl,
         loaded.ssl_ca_cert,

@@ -1,9 +1,12 @@
 """Finds the API server and credentials in a kubeconfig or the pod's service account.
 
-The official client (`credentials.py`) loads the server, certificates, keys and token of a kubeconfig. Three things
-stay here. Several files are merged as by kubectl: the library takes the last current-context, kubectl the first. A
-token file is read again while the process runs. `loginplugin.py` runs `exec` programs: the library sets no time limit,
-and goes on without credentials when one fails. `auth-provider`, passwords and impersonation are rejected by name.
+A kubeconfig means what it means to kubectl. What kubectl rejects is rejected here, and what is not supported here
+(`auth-provider`, passwords, impersonation, SOCKS) is rejected by name and never ignored.
+
+`kubeconfigfiles.py` reads and merges the files. The official client (`credentials.py`) loads certificates, keys and
+the token. This module chooses among them, because the library's order differs from kubectl's, and reads a token file
+again while the process runs. `loginplugin.py` runs `exec` programs: the library sets no time limit, and goes on
+without credentials when one fails.
 """
 
 import os
@@ -12,15 +15,17 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NoReturn, Protocol
+from urllib.parse import SplitResult, urlsplit
 
-from sandberth.core.errors import SandberthError
 from sandberth.kube import credentials
-from sandberth.kube.documents import paste_hint, read_documents, text_of
+from sandberth.kube.documents import text_of
+from sandberth.kube.kubeconfigfiles import KubeconfigError as KubeconfigError  # noqa: PLC0414 - offered to callers
+from sandberth.kube.kubeconfigfiles import MergedKubeconfig, NamedEntry
 from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
+from sandberth.kube.proxies import environment_proxy
 from sandberth.kube.tls import client_context
 
 Loader = Callable[[Mapping[str, Any], Mapping[str, Any], str], credentials.Credentials]
@@ -28,16 +33,7 @@ SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _REREAD_SECONDS = 10.0
 _IN_MEMORY = "/dev/shm"  # noqa: S108 - keys stay off the disk, and it is writable under a read-only root
 _LOADING = threading.Lock()  # `kubernetes.config` shares its temporary files between threads
-_FILE_FIELDS = ("certificate-authority", "client-certificate", "client-key")
 _UNSUPPORTED = ("auth-provider", "username", "password", "as", "as-groups", "as-uid", "as-user-extra")
-
-
-class KubeconfigError(SandberthError):
-    """The kubeconfig cannot be used. `source` names the file or location."""
-
-    def __init__(self, source: str, message: str) -> None:
-        super().__init__(f"{source}: {message}")
-        self.source = source
 
 
 class TokenSource(Protocol):
@@ -79,13 +75,13 @@ class TokenFile:
     """A token in a file that another process renews, such as the kubelet.
 
     Read again every ten seconds: a projected token is valid for minutes after its successor was written. While the
-    file cannot be read the last token stays.
+    file cannot be read the last token stays, which is `fallback` at first.
     """
 
-    def __init__(self, path: Path, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, path: Path, clock: Callable[[], float] = time.monotonic, *, fallback: str | None = None) -> None:
         self._path = path
         self._clock = clock
-        self._token: str | None = None
+        self._token = fallback
         self._read_at: float | None = None
 
     def token(self) -> str | None:
@@ -96,17 +92,26 @@ class TokenFile:
 
     def reread(self) -> str | None:
         """Return the token that the file holds now."""
-        self._read_at = self._clock()
         try:
-            self._token = text_of(self._path.read_bytes()).strip() or self._token
+            self._token = _token_in(self._path)
         except (OSError, ValueError) as error:
             if self._token is None:
                 raise KubeconfigError(str(self._path), f"the token cannot be read: {error}") from error
+        self._read_at = self._clock()
         return self._token
 
     def takes_long(self) -> bool:
         """Return False."""
         return False
+
+
+def _token_in(file: Path) -> str:
+    token = text_of(file.read_bytes()).strip()
+    if not token:
+        raise ValueError("the file is empty")
+    if not token.isprintable():
+        raise ValueError("the file must hold the token alone, on one line")
+    return token
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,14 +135,24 @@ def cluster_access(
     """
     if path is not None:
         return from_kubeconfig(Path(path).expanduser(), context=context, load=load)
-    listed = [Path(item).expanduser() for item in os.environ.get("KUBECONFIG", "").split(os.pathsep) if item]
-    candidates = listed or [Path("~/.kube/config").expanduser()]
-    if files := [candidate for candidate in candidates if candidate.is_file()]:
-        return from_kubeconfig(*files, context=context, load=load)
-    if (SERVICE_ACCOUNT / "token").is_file():
-        return in_cluster()
-    tried = ", ".join(str(candidate) for candidate in candidates)
-    raise KubeconfigError(tried, "no such kubeconfig, and not inside a pod; name one with --kubeconfig or $KUBECONFIG")
+    listed = os.environ.get("KUBECONFIG") or "~/.kube/config"
+    candidates = [Path(os.path.expanduser(item)) for item in listed.split(os.pathsep) if item]  # noqa: PTH111 - pathlib raises without a home
+    files = [candidate for candidate in candidates if not _is_absent(candidate)]
+    merged = MergedKubeconfig(files)
+    if not context and not merged.current_context() and (SERVICE_ACCOUNT / "token").is_file():
+        return in_cluster(SERVICE_ACCOUNT)
+    if not files:
+        missing = f"so there is no context {context!r}" if context else "and not inside a pod"
+        tried = ", ".join(map(str, candidates)) or "$KUBECONFIG"
+        raise KubeconfigError(tried, f"no such kubeconfig, {missing}; name one with --kubeconfig or $KUBECONFIG")
+    return _access(merged, context, load)
+
+
+def _is_absent(file: Path) -> bool:
+    try:
+        return not file.exists()
+    except OSError:  # Reading the file will name the cause.
+        return False
 
 
 def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.environ) -> ClusterAccess:
@@ -151,10 +166,21 @@ def in_cluster(folder: Path = SERVICE_ACCOUNT, environ: Mapping[str, str] = os.e
         context = client_context(folder / "ca.crt")
     except (OSError, ssl.SSLError) as error:
         raise KubeconfigError(str(folder / "ca.crt"), f"the certificate cannot be used: {error}") from error
-    namespace_file = folder / "namespace"
-    namespace = namespace_file.read_text(encoding="utf-8").strip() if namespace_file.is_file() else "default"
     host = f"[{host}]" if ":" in host else host
-    return ClusterAccess(f"https://{host}:{port}", context, tokens, namespace)
+    return ClusterAccess(f"https://{host}:{port}", context, tokens, _pod_namespace(folder, environ))
+
+
+def _pod_namespace(folder: Path, environ: Mapping[str, str]) -> str:
+    file = folder / "namespace"
+    mounted = file.read_text(encoding="utf-8").strip() if file.is_file() else ""
+    return environ.get("POD_NAMESPACE") or mounted or "default"
+
+
+def _default_namespace() -> str:
+    """Return the namespace for a context that names none. Inside a pod, kubectl takes that of the pod."""
+    if os.environ.get("KUBERNETES_SERVICE_HOST") and (SERVICE_ACCOUNT / "token").is_file():
+        return _pod_namespace(SERVICE_ACCOUNT, os.environ)
+    return "default"
 
 
 def from_kubeconfig(*files: Path, context: str | None = None, load: Loader = credentials.load) -> ClusterAccess:
@@ -162,156 +188,159 @@ def from_kubeconfig(*files: Path, context: str | None = None, load: Loader = cre
 
     Several files are merged as by kubectl: the first definition wins.
     """
-    return _Kubeconfig({file: _document(file) for file in files}).access(context, load)
+    return _access(MergedKubeconfig(files), context, load)
 
 
-def _document(file: Path) -> Mapping[str, Any]:
+def _access(merged: MergedKubeconfig, context_name: str | None, load: Loader) -> ClusterAccess:
+    # 1. Find the entries of the context.
+    context_name = context_name or merged.current_context()
+    if not context_name:
+        raise merged.error("has no current-context; set one with `kubectl config use-context`")
+    context = merged.entry("context", context_name)
+    cluster = merged.entry("cluster", context.get("cluster") or "")
+    user = NamedEntry(context.file, "user", "", {})
+    if context.get("user"):
+        user = merged.entry("user", context.get("user"))
+    namespace = context.get("namespace") or _default_namespace()
+
+    # 2. Reject what is wrong or not supported, even if it would not be used.
+    server = _server(cluster)
+    proxy = _proxy(cluster, server)
+    _reject_unsupported(user)
+    authority = _file_or_data(cluster, "certificate-authority")
+    certificate = _client_certificate(user)
+    plugin = _plugin(user, cluster)
+
+    # 3. Without TLS, anybody on the way could read the credentials, so kubectl sends none.
+    if server.startswith("http://"):
+        return ClusterAccess(server, namespace=namespace, proxy=proxy)
+
+    # 4. Load the certificates and the token.
+    tls, loaded = _load(cluster, user, {"server": server, **authority}, certificate, load)
+
+    # 5. A token file wins over a token. A plugin runs only if the user has no other credentials.
+    tokens: TokenSource = StaticToken(loaded.token)
+    if user.get("tokenFile"):
+        tokens = TokenFile(user.path(user.get("tokenFile")), fallback=loaded.token)
+        tokens.reread()
+    elif plugin and not loaded.token and not certificate:
+        tokens = LoginToken(plugin)
+    return ClusterAccess(server, tls, tokens, namespace, loaded.server_name, proxy)
+
+
+def _http_url(text: str) -> SplitResult:
+    """Return the parts of a URL. Raises ValueError, which never shows the URL because it may hold a password."""
+    if not text.lower().startswith(("http://", "https://")):
+        raise ValueError("it must start with https:// or http://")
+    if " " in text or not text.isprintable():
+        raise ValueError("it contains a space or an invisible character")
     try:
-        document = next(iter(read_documents(text := text_of(file.read_bytes()), numbers=False)), None) or {}
-    except OSError as error:
-        raise KubeconfigError(str(file), f"cannot be read: {error.strerror}") from error
+        url = urlsplit(text)
+        is_valid = bool(url.hostname) and url.port != 0
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise ValueError("its host or port is not valid")
+    return url
+
+
+def _server(cluster: NamedEntry) -> str:
+    if not cluster.get("server"):
+        raise cluster.error("has no server URL")
+    try:
+        url = _http_url(cluster.get("server"))
     except ValueError as error:
-        raise KubeconfigError(str(file), f"is not YAML: {error}") from error
-    if not isinstance(document, dict):
-        raise KubeconfigError(str(file), f"is not a kubeconfig{paste_hint(text)}")
-    for kind in ("cluster", "context", "user"):
-        entries = document.get(f"{kind}s") or []
-        if not isinstance(entries, list) or not all(
-            isinstance(each, dict) and isinstance(each.get(kind) or {}, dict) for each in entries
-        ):
-            raise KubeconfigError(
-                str(file), f"{kind}s must be a list of entries with name and {kind}{paste_hint(text)}"
-            )
-    return document
+        raise cluster.error(f"has a wrong server URL: {error}") from error
+    if "@" in url.netloc:
+        raise cluster.error("has a server URL that holds a login; give the user a token instead")
+    return f"{url.scheme}://{url.netloc}{url.path.rstrip('/')}"
 
 
-@dataclass(frozen=True, slots=True)
-class _Entry:
-    """A context, cluster or user, with its file. Relative paths are resolved against that file."""
-
-    file: Path
-    name: Any
-    fields: Mapping[str, Any]
-
-    def get(self, field: str) -> Any:
-        return self.fields.get(field)
-
-    def static_fields(self) -> dict[str, Any]:
-        """Return the non-empty, unchanging fields for `kubernetes.config`, with absolute paths."""
-        given = {key: value for key, value in self.fields.items() if value and key not in {"exec", "tokenFile"}}
-        return given | {key: str(self.beside(given[key]).resolve()) for key in _FILE_FIELDS if key in given}
-
-    def beside(self, name: str) -> Path:
-        return self.file.parent / name  # an absolute name stays as it is
-
-    def error(self, message: str) -> KubeconfigError:
-        return KubeconfigError(str(self.file), message)
-
-
-@dataclass(frozen=True, slots=True)
-class _Kubeconfig:
-    documents: Mapping[Path, Mapping[str, Any]]
-
-    def access(self, context_name: str | None, load: Loader) -> ClusterAccess:
-        current = (document.get("current-context") for document in self.documents.values())
-        context_name = context_name or next(filter(None, current), None)
-        if not context_name:
-            raise self._error("has no current-context; set one with `kubectl config use-context`")
-        context = self._entry("context", context_name)
-        cluster = self._entry("cluster", context.get("cluster"))
-        user = self._entry("user", context.get("user")) if context.get("user") else _Entry(context.file, None, {})
-        _refuse_unsupported(user)
-        server = str(cluster.get("server") or "").rstrip("/")
-        if not server.startswith(("https://", "http://")):
-            raise cluster.error(f"cluster {cluster.name!r} has no server URL")
-        if "@" in server:
-            raise cluster.error(
-                f"the server URL of cluster {cluster.name!r} holds a login; give the user a token instead"
-            )
-        return _access(cluster, user, context.get("namespace") or "default", load)
-
-    def _entry(self, kind: str, name: Any) -> _Entry:
-        for file, document in self.documents.items():
-            for entry in document.get(f"{kind}s") or []:
-                if entry.get("name") == name:
-                    return _Entry(file, name, entry.get(kind) or {})
-        raise self._error(f"there is no {kind} {name!r}")
-
-    def _error(self, message: str) -> KubeconfigError:
-        return KubeconfigError(", ".join(map(str, self.documents)), message)
-
-
-def _proxy(cluster: _Entry, server: str) -> str | None:
-    proxy: str | None = cluster.get("proxy-url") or _environment_proxy(server)
-    if proxy is not None and not proxy.lower().startswith(("http://", "https://")):
-        source = f"proxy-url of cluster {cluster.name!r}" if cluster.get("proxy-url") else "$HTTPS_PROXY or $HTTP_PROXY"
-        kind = f"a {proxy.partition('://')[0]} proxy" if "://" in proxy else "a proxy without a scheme"
-        raise cluster.error(f"{source}: {kind} is not supported; use an http:// or https:// proxy, or `kubectl proxy`")
+def _proxy(cluster: NamedEntry, server: str) -> str | None:
+    proxy: str | None = cluster.get("proxy-url") or environment_proxy(server)
+    if proxy is None:
+        return None
+    source = f"proxy-url of cluster {cluster.name!r}" if cluster.get("proxy-url") else "$HTTPS_PROXY or $HTTP_PROXY"
+    if proxy.lower().startswith("socks") and "://" in proxy:
+        fix = "use an http:// or https:// proxy, or `kubectl proxy`"
+        raise KubeconfigError(str(cluster.file), f"{source}: a {proxy.split('://')[0]} proxy is not supported; {fix}")
+    try:
+        _http_url(proxy)
+    except ValueError as error:
+        raise KubeconfigError(str(cluster.file), f"{source}: {error}") from error
     return proxy
 
 
-def _environment_proxy(server: str) -> str | None:
-    """Return the proxy that $HTTPS_PROXY and the like name for a server, as for kubectl: none for this machine."""
-    from ipaddress import ip_address, ip_network  # noqa: PLC0415 - the reporter on every node needs none of it
-    from urllib.parse import urlsplit  # noqa: PLC0415
-    from urllib.request import getproxies_environment, proxy_bypass  # noqa: PLC0415
-
-    url, proxies = urlsplit(server), getproxies_environment()
-    host, proxy = url.hostname or "", proxies.get(url.scheme)
-    if not proxy or host == "localhost" or proxy_bypass(host):
-        return None
-    with suppress(ValueError):
-        address = ip_address(host)
-        if address.is_loopback:
-            return None
-        for each in proxies.get("no", "").split(","):
-            with suppress(ValueError):
-                if address in ip_network(each.strip(), strict=False):
-                    return None
-    return proxy if "://" in proxy else f"http://{proxy}"
-
-
-def _refuse_unsupported(user: _Entry) -> None:
+def _reject_unsupported(user: NamedEntry) -> None:
     for field in _UNSUPPORTED:
-        if user.get(field):
+        if field in user.fields:
+            what = f"impersonates somebody with {field!r}" if field.startswith("as") else f"logs in with {field!r}"
             raise user.error(
-                f"user {user.name!r} logs in with {field!r}, which is not supported; "
-                "give it a token (`kubectl create token`), a tokenFile or a client certificate"
+                f"{what}, which is not supported; "
+                "give it a token (`kubectl create token`), a tokenFile or a client certificate instead"
             )
 
 
-def _renewed_tokens(user: _Entry, cluster: _Entry) -> TokenSource | None:
-    if user.get("exec"):
-        try:
-            return LoginToken(LoginCommand.from_kubeconfig(user.get("exec"), user.file.parent, cluster.fields))
-        except LoginError as error:
-            raise user.error(f"user {user.name!r}: {error}") from error
-    if user.get("tokenFile"):
-        tokens = TokenFile(user.beside(user.get("tokenFile")))
-        tokens.reread()
-        return tokens
-    return None
+def _file_or_data(entry: NamedEntry, field: str) -> dict[str, str]:
+    """Return whichever of `field` and `field`-data is set, with an absolute path."""
+    name, data = entry.get(field), entry.get(f"{field}-data")
+    if name and data:
+        raise entry.error(f"has both {field} and {field}-data; remove one")
+    if not name:
+        return {f"{field}-data": data} if data else {}
+    try:
+        return {field: str(entry.path(name).resolve(strict=True))}
+    except (OSError, ValueError, RuntimeError) as error:  # A loop of links raises RuntimeError.
+        raise entry.error(f"has a {field} that cannot be read: {error}") from error
 
 
-def _access(cluster: _Entry, user: _Entry, namespace: str, load: Loader) -> ClusterAccess:
+def _client_certificate(user: NamedEntry) -> dict[str, str]:
+    """Return the fields of the certificate and its key. Beside other credentials, kubectl ignores a key alone."""
+    if certificate := _file_or_data(user, "client-certificate"):
+        if key := _file_or_data(user, "client-key"):
+            return certificate | key
+        raise user.error("has a client certificate without a key; add client-key or client-key-data")
+    given = user.fields.keys()
+    if given & {"client-key", "client-key-data"} and not given & {"token", "tokenFile", "exec"}:
+        raise user.error("has a client key without a certificate; add client-certificate or client-certificate-data")
+    return {}
+
+
+def _plugin(user: NamedEntry, cluster: NamedEntry) -> LoginCommand | None:
+    try:
+        return LoginCommand.from_kubeconfig(user, cluster) if "exec" in user.fields else None
+    except LoginError as error:
+        raise KubeconfigError(str(user.file), f"user {user.name!r}: {error}") from error
+
+
+def _load(
+    cluster: NamedEntry, user: NamedEntry, server: Mapping[str, str], certificate: Mapping[str, str], load: Loader
+) -> tuple[ssl.SSLContext, credentials.Credentials]:
+    """Return the TLS settings and the rest of what the official client loads. Its files no longer exist."""
+    is_insecure = "insecure-skip-tls-verify" in cluster.fields
+    if is_insecure and cluster.fields.keys() & {"certificate-authority", "certificate-authority-data"}:
+        raise cluster.error("has both a certificate-authority and insecure-skip-tls-verify; remove one")
+    token = {"token": user.get("token")} if user.get("token") else {}
+    if not token.get("token", "").isprintable():
+        raise user.error("has a token with a line break or an invisible character; write it on one line")
+    checks = {key: cluster.get(key) for key in ("insecure-skip-tls-verify", "tls-server-name") if cluster.get(key)}
     with _LOADING, tempfile.TemporaryDirectory(dir=_IN_MEMORY if os.access(_IN_MEMORY, os.W_OK) else None) as folder:
         try:
-            loaded = load(cluster.static_fields(), user.static_fields(), folder)
-            tls = None
-            if loaded.server.startswith("https://"):
-                tls = client_context(loaded.authority, verify=loaded.verify)
-                if loaded.certificate and loaded.key:
-                    tls.load_cert_chain(loaded.certificate, loaded.key)
+            loaded = load({**server, **checks}, {**certificate, **token}, folder)
         except (OSError, ValueError) as error:
-            whose = f"the client-certificate or client-key of user {user.name!r}"
-            raise cluster.error(
-                f"the certificate-authority of cluster {cluster.name!r} or {whose} cannot be used: {error}"
-            ) from error
-    return ClusterAccess(
-        server=loaded.server,
-        tls=tls,
-        tokens=_renewed_tokens(user, cluster) or StaticToken(loaded.token),
-        namespace=namespace,
-        server_hostname=loaded.server_name,
-        proxy=_proxy(cluster, loaded.server),
-    )
+            raise user.error(f"of cluster {cluster.name!r} cannot be loaded: {error}") from error
+        try:
+            tls = client_context(loaded.authority, verify=loaded.verify)
+        except OSError as error:
+            raise cluster.error(f"has a certificate-authority that cannot be used: {error}") from error
+        try:
+            if loaded.certificate:
+                tls.load_cert_chain(loaded.certificate, loaded.key, _reject_passphrase)
+        except (OSError, ValueError) as error:
+            raise user.error(f"has a client-certificate or client-key that cannot be used: {error}") from error
+    return tls, loaded
+
+
+def _reject_passphrase() -> NoReturn:
+    """Keep OpenSSL from asking for a passphrase on the terminal."""
+    raise ValueError("the key is encrypted, which kubectl does not support either")

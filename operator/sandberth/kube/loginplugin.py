@@ -1,31 +1,42 @@
 """Runs client-go credential plugins (`user.exec` in a kubeconfig), which cloud providers use for login.
 
-Client certificates from plugins and interactive plugins are not supported.
+A plugin's error output is shown as it arrives, because it may ask the user to open a page and enter a code.
+Client certificates from plugins are not supported.
 Source: https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins
 """
 
+import base64
+import codecs
 import json
 import os
+import shutil
 import subprocess
+import sys
+import threading
 import time
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 from sandberth.core.errors import SandberthError
+from sandberth.kube.kubeconfigfiles import NamedEntry
 
-_VERSIONS = ("client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1")
-_TIMEOUT_SECONDS = 60.0
+_V1, _V1BETA1 = "client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1"
+_MODES = ("Never", "IfAvailable", "Always")
+_EXTENSION = "client.authentication.k8s.io/exec"
+_TIMEOUT_SECONDS = 300.0  # A person may have to log in with a browser.
 _EARLY_SECONDS = 60.0  # a token that is about to expire is renewed before it does
 _SHOWN_OUTPUT = 500
+_STDIN, _STDERR = 0, 2
 _TOLD_OF_THE_CLUSTER = (
     "server",
     "tls-server-name",
     "insecure-skip-tls-verify",
     "certificate-authority-data",
     "proxy-url",
+    "disable-compression",
 )
 
 
@@ -38,67 +49,131 @@ class LoginCommand:
     """The plugin's command and input."""
 
     argv: tuple[str, ...]
-    environment: Mapping[str, str]
+    environment: Mapping[str, str] = field(repr=False)
     api_version: str
+    interactive_mode: str
     cluster: Mapping[str, Any] | None = None  # passed to the plugin if requested
     hint: str = ""
 
     @classmethod
-    def from_kubeconfig(cls, spec: Mapping[str, Any], folder: Path, cluster: Mapping[str, Any]) -> "LoginCommand":
-        """Return the command in `user.exec`. Raises LoginError for unsupported settings."""
-        version = str(spec.get("apiVersion") or "")
-        if version not in _VERSIONS:
-            raise LoginError(f"exec.apiVersion is {version!r}; {' and '.join(_VERSIONS)} are supported")
-        if spec.get("interactiveMode") == "Always":
-            raise LoginError("exec.interactiveMode is Always, but interactive login is not supported")
-        command = str(spec.get("command") or "")
+    def from_kubeconfig(cls, user: NamedEntry, cluster: NamedEntry) -> "LoginCommand":
+        """Return the command in `user.exec`. Raises LoginError for wrong or unsupported settings."""
+        spec = user.get("exec")
+        version, command = spec.get("apiVersion", ""), spec.get("command")
         if not command:
             raise LoginError("exec.command is missing")
-        if "/" in command:
-            command = str(folder / command)  # an absolute one stays as it is
-        wants_cluster = spec.get("provideClusterInfo")
-        given = {str(each["name"]): str(each["value"]) for each in spec.get("env") or ()}
+        if version not in {_V1, _V1BETA1}:
+            raise LoginError(f"exec.apiVersion is {version!r}; {_V1} and {_V1BETA1} are supported")
+        mode = spec.get("interactiveMode", "IfAvailable" if version == _V1BETA1 else None)
+        if mode not in _MODES:
+            raise LoginError(f"exec.interactiveMode must be set to one of {', '.join(_MODES)}")
+        if not all("name" in each for each in spec.get("env", ())):
+            raise LoginError("an item of exec.env has no name")
         return cls(
-            (command, *map(str, spec.get("args") or ())),
-            given,
+            (str(user.path(command)) if os.sep in command else command, *spec.get("args", ())),
+            {each["name"]: each.get("value", "") for each in spec.get("env", ())},
             version,
-            {key: cluster[key] for key in _TOLD_OF_THE_CLUSTER if key in cluster} if wants_cluster else None,
-            str(spec.get("installHint") or "").strip(),
+            mode,
+            _cluster_info(cluster) if spec.get("provideClusterInfo") else None,
+            spec.get("installHint", "").strip(),
         )
 
     def run(self) -> tuple[str, float | None]:
         """Return a token and its expiry as Unix time, if any. Raises LoginError."""
-        spec = {"interactive": False} | ({} if self.cluster is None else {"cluster": dict(self.cluster)})
+        name = self.argv[0]
+        is_interactive = self.interactive_mode != "Never" and os.isatty(_STDIN)
+        if self.interactive_mode == "Always" and not is_interactive:
+            raise LoginError(f"{name} has interactiveMode: Always, but the standard input is not a terminal")
+        # kubectl searches its own PATH, not that of exec.env. On Windows this also finds names such as login.cmd.
+        program = shutil.which(name)
+        if program is None:
+            raise LoginError(f"{name} cannot be run: it was not found, or is not executable. {self.hint}".rstrip())
+        spec = {"interactive": is_interactive} | ({} if self.cluster is None else {"cluster": dict(self.cluster)})
         asked = json.dumps({"apiVersion": self.api_version, "kind": "ExecCredential", "spec": spec})
         try:
-            done = subprocess.run(
-                self.argv,
-                env={**os.environ, **self.environment, "KUBERNETES_EXEC_INFO": asked},
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                check=False,
-                timeout=_TIMEOUT_SECONDS,
-            )
-        except OSError as error:
-            raise LoginError(f"{self.argv[0]} cannot be run: {error.strerror}. {self.hint}".rstrip()) from error
+            with _shown_error_output() as (stderr, last_words):
+                done = subprocess.run(
+                    (program, *self.argv[1:]),
+                    env={**os.environ, **self.environment, "KUBERNETES_EXEC_INFO": asked},
+                    stdin=None if is_interactive else subprocess.DEVNULL,
+                    stdout=subprocess.PIPE,
+                    stderr=stderr,
+                    check=False,
+                    timeout=_TIMEOUT_SECONDS,
+                )
+        except (OSError, ValueError) as error:
+            raise LoginError(f"{name} cannot be run: {error}") from error
         except subprocess.TimeoutExpired as error:
-            raise LoginError(f"{self.argv[0]} gave no token within {_TIMEOUT_SECONDS:g} s") from error
+            raise LoginError(f"{name} gave no token within {_TIMEOUT_SECONDS:g} s") from error
         if done.returncode != 0:
-            said = done.stderr.decode("utf-8", "replace").strip()[-_SHOWN_OUTPUT:]
-            raise LoginError(f"{self.argv[0]} ended with exit code {done.returncode}: {said}")
+            said = last_words.decode("utf-8", "replace").strip()
+            raise LoginError(f"{name} ended with exit code {done.returncode}: {said}".removesuffix(": "))
         return self._read(done.stdout)
 
     def _read(self, content: bytes) -> tuple[str, float | None]:
+        name = self.argv[0]
         try:
-            status = json.loads(content)["status"]
+            credential = json.loads(content)
+            status = credential["status"]
             expiration = status.get("expirationTimestamp")
             expires_at = None if expiration is None else datetime.fromisoformat(str(expiration)).timestamp()
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise LoginError(f"{self.argv[0]} printed no ExecCredential") from error
+            raise LoginError(f"{name} printed no ExecCredential") from error
+        if (credential.get("apiVersion"), credential.get("kind")) != (self.api_version, "ExecCredential"):
+            raise LoginError(f"{name} printed no ExecCredential of {self.api_version}, which exec.apiVersion asks for")
+        if status.get("clientCertificateData") or status.get("clientKeyData"):
+            raise LoginError(f"{name} gave a client certificate, but certificates of plugins are not supported")
         token = status.get("token")
         if not isinstance(token, str) or not token:
-            raise LoginError(f"{self.argv[0]} gave no token (certificates of plug-ins are not supported)")
+            raise LoginError(f"{name} gave no token")
+        if not token.isprintable():
+            raise LoginError(f"{name} gave a token with a line break or an invisible character")
         return token, expires_at
+
+
+def _cluster_info(cluster: NamedEntry) -> dict[str, Any]:
+    """Return what `provideClusterInfo` tells a plugin."""
+    info = {key: cluster.get(key) for key in _TOLD_OF_THE_CLUSTER if key in cluster.fields}
+    if name := cluster.get("certificate-authority"):
+        try:
+            info["certificate-authority-data"] = base64.b64encode(cluster.path(name).read_bytes()).decode()
+        except OSError as error:
+            raise LoginError(f"the certificate-authority for its plugin cannot be read: {error}") from error
+    for each in cluster.get("extensions") or ():
+        if each.get("name") == _EXTENSION:
+            info["config"] = each.get("extension")
+    return info
+
+
+@contextmanager
+def _shown_error_output() -> Iterator[tuple[int | None, bytearray]]:
+    """Yield the descriptor for a plugin's error output, and a buffer that holds the end of it after the block.
+
+    A terminal is handed over as it is, because some plugins prompt only there. Other output is copied to `sys.stderr`,
+    which a notebook shows too.
+    """
+    last_words = bytearray()
+    if os.isatty(_STDERR):
+        yield None, last_words
+        return
+    reading, writing = os.pipe()
+
+    def copy() -> None:
+        decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        with os.fdopen(reading, "rb", buffering=0) as pipe:
+            while data := pipe.read(4096):
+                last_words[:] = (last_words + data)[-_SHOWN_OUTPUT:]
+                with suppress(OSError, ValueError, AttributeError):  # Our own error output may be closed or missing.
+                    sys.stderr.write(decoder.decode(data))
+                    sys.stderr.flush()
+
+    thread = threading.Thread(target=copy, name="sandberth-login-output", daemon=True)
+    thread.start()
+    try:
+        yield writing, last_words
+    finally:
+        os.close(writing)
+        thread.join(1.0)  # A browser that the plugin has started may keep the pipe open.
 
 
 class LoginToken:
@@ -109,10 +184,15 @@ class LoginToken:
         self._clock = clock
         self._token: str | None = None
         self._expires_at: float | None = None
+        self._running = threading.Lock()  # kopf and the client share a token, and must not both prompt the user.
 
     def token(self) -> str | None:
         """Return a token that is valid for at least a minute, unless the plugin issues shorter ones."""
-        return self.reread() if self.takes_long() else self._token
+        if self.takes_long():
+            with self._running:
+                if self.takes_long():
+                    self._token, self._expires_at = self._command.run()
+        return self._token
 
     def takes_long(self) -> bool:
         """Return whether the token is missing or needs renewal."""
@@ -121,5 +201,6 @@ class LoginToken:
 
     def reread(self) -> str | None:
         """Run the plugin and return a new token."""
-        self._token, self._expires_at = self._command.run()
+        with self._running:
+            self._token, self._expires_at = self._command.run()
         return self._token

@@ -11,6 +11,7 @@ from typing import Any, cast
 
 import aiohttp
 import msgspec
+from yarl import URL
 
 from sandberth import __version__
 from sandberth.kube.client import decoded
@@ -60,6 +61,8 @@ def session_for(
     access: ClusterAccess, token: str | None, stores: Mapping[str, Store[Any]], listed: Callable[[str], None]
 ) -> aiohttp.ClientSession:
     """Return a session for kopf. `stores` are by plural; `listed` gets the plural when kopf has listed a resource."""
+    server = URL(access.server)
+    origin = server.scheme, server.host, server.port
 
     class FilteredResponse(aiohttp.ClientResponse):
         async def json(self, **options: Any) -> Any:
@@ -77,6 +80,10 @@ def session_for(
 
     async def send(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
         request.server_hostname = access.server_hostname
+        # The token is no header of the session, because aiohttp sends those to a proxy too, without TLS.
+        # Only the API server gets it, not the target of a redirect.
+        if token is not None and (request.url.scheme, request.url.host, request.url.port) == origin:
+            request.headers["Authorization"] = f"Bearer {token}"
         response = await handler(request)
         store = stores.get(request.url.name)
         if store is not None and response.ok and "watch" in request.url.query:
@@ -84,8 +91,6 @@ def session_for(
         return response
 
     headers = {"User-Agent": f"sandberth/{__version__} kopf", "Accept-Encoding": "identity"}
-    if token is not None:
-        headers["Authorization"] = f"Bearer {token}"
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, ssl=access.tls or True),
         headers=headers,
