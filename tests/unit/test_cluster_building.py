@@ -162,7 +162,7 @@ def test_the_toolchain_check_says_in_one_line_what_is_missing(
 @pytest.mark.parametrize(
     ("system", "machine", "kernel", "message"),
     [
-        ("darwin", "arm64", "24.1.0", "runs on Linux only, this is darwin; use --provider kind"),
+        ("darwin", "arm64", "24.1.0", "on Linux only, and this is darwin; use a Linux machine, or create a cluster"),
         ("linux", "riscv64", "6.1.0", "does not support riscv64"),
         ("linux", "x86_64", "2.6.32-754.el6", r"needs Linux 3\.2 or later, this is 2\.6\.32"),
     ],

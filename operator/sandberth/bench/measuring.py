@@ -74,7 +74,7 @@ def _run(
         return await run_benchmark(access, parameters, display, show, pids, clean=clean)
 
     try:
-        with asyncio.Runner(loop_factory=eventloop.Loop) as runner:
+        with asyncio.Runner(loop_factory=eventloop.new_loop) as runner:
             return runner.run(main())
     except asyncio.CancelledError as error:
         raise KeyboardInterrupt from error

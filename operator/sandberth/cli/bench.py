@@ -1,6 +1,7 @@
 """`sandberth bench`: generates load on any cluster and measures the result."""
 
 import json
+import os
 import re
 import shlex
 from collections.abc import Mapping
@@ -18,6 +19,7 @@ from sandberth.cli.labels import labels_of
 from sandberth.cli.outcome import interruptible, one_line_errors, this_command
 from sandberth.cli.output import TableOrJson
 from sandberth.cli.results import make_folder, picture_line
+from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.sim.distributions import parse_times
 
@@ -239,6 +241,8 @@ def run_bench(
     _check_pool_options(parameters)
     usage, flags, interval = _background(background), checked(flag or []), duration_seconds(report_interval)
     with one_line_errors(), interruptible():
+        if not hasattr(os, "sysconf"):
+            raise SandberthError("bench runs on Linux only; on Windows, use WSL")
         from sandberth.bench.localcluster import ClusterPlan  # noqa: PLC0415
         from sandberth.bench.measuring import measure  # noqa: PLC0415
         from sandberth.cluster.display import display_for_stderr  # noqa: PLC0415

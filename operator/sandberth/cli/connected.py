@@ -47,6 +47,7 @@ def with_client(
     import asyncio  # noqa: PLC0415 - keeps --help quick
 
     from sandberth.client import AsyncClient  # noqa: PLC0415
+    from sandberth.cluster.interrupts import endings  # noqa: PLC0415
     from sandberth.kube import eventloop  # noqa: PLC0415
     from sandberth.kube.kubeconfig import cluster_access  # noqa: PLC0415
 
@@ -66,9 +67,12 @@ def with_client(
     async def connected() -> int | None:
         async with AsyncClient(access=access, namespace=namespace) as client:
             task = asyncio.ensure_future(action(client))
-            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
-                    task.get_loop().add_signal_handler(number, interrupt, number, task)
+            loop = task.get_loop()
+            for number in (signal.SIGINT, *endings()):
+                try:
+                    loop.add_signal_handler(number, interrupt, number, task)
+                except NotImplementedError:  # The event loops of Windows lack it.
+                    signal.signal(number, lambda number, _: loop.call_soon_threadsafe(interrupt, number, task))
             try:
                 return await task
             except asyncio.CancelledError:

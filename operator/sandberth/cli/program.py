@@ -2,6 +2,7 @@
 
 import os
 import re
+from importlib.util import find_spec
 from typing import Annotated, Any
 
 import typer
@@ -32,6 +33,9 @@ def usable_tty(*, stdin: bool, tty: bool) -> bool:
     """Return whether the program gets a terminal. Piped input cannot go through one unchanged."""
     if tty and stdin and not os.isatty(0):
         typer.echo("sandberth: the input is not a terminal, so --tty is ignored", err=True)
+        return False
+    if tty and stdin and find_spec("termios") is None:
+        typer.echo("sandberth: a Windows console cannot pass on single keys, so --tty is ignored", err=True)
         return False
     return tty
 

@@ -6,6 +6,7 @@ format, but does not extract: its filters reject links to absolute paths, which 
 
 import logging
 import os
+import re
 import secrets
 import stat
 import tarfile
@@ -14,11 +15,16 @@ from pathlib import Path
 from typing import IO, cast
 
 from sandberth.client.errors import FileError
+from sandberth.client.filepaths import ON_WINDOWS
 
 LOG = logging.getLogger(__name__)
 _BLOCK_BYTES = 2**20
 _HEADER_BYTES = 2**20  # `tarfile` keeps a header of any size in memory
 _MODE = 0o1777
+# Windows reads these as a path, a stream, a device or the name of another file.
+_NOT_A_WINDOWS_NAME = re.compile(
+    r'[\\:*?"<>|\x00-\x1f]|[. ]$|^(CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(COM|LPT)[0-9¹²³]) *(\.|$)', re.IGNORECASE
+)
 _TYPES = {
     stat.S_IFREG: tarfile.REGTYPE,
     stat.S_IFDIR: tarfile.DIRTYPE,
@@ -184,6 +190,8 @@ class _Unpacker:
         folder, _, last = name.rpartition("/")
         if folder not in self._folders or last in {"", ".", ".."}:
             raise FileError(f"the Sandbox sent {name!r}, which is outside the copied folder")
+        if ON_WINDOWS and _NOT_A_WINDOWS_NAME.search(last):
+            raise FileError(f"the Sandbox sent {name!r}, which is not a valid file name on Windows")
         return f"{self._folders[folder]}/{last}"
 
     def _create(self, path: str, info: tarfile.TarInfo) -> None:
@@ -193,24 +201,27 @@ class _Unpacker:
         elif info.issym():
             os.symlink(info.linkname, path)
         elif info.islnk():
-            os.link(self._path(info.linkname), path, follow_symlinks=False)
-        elif info.isfifo():
+            # Windows has no such option, and never follows a link here.
+            options = {} if ON_WINDOWS else {"follow_symlinks": False}
+            os.link(self._path(info.linkname), path, **options)
+        elif info.isfifo() and hasattr(os, "mkfifo"):
             os.mkfifo(path)
             _set_attributes(path, info)
         elif not info.isreg():
-            LOG.warning("%r is a device and was not copied", info.name)
+            LOG.warning("%r is a %s and was not copied", info.name, "named pipe" if info.isfifo() else "device")
         else:
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o600)
             try:
-                self._source.copy(info.size, descriptor)
-                _set_attributes(descriptor, info)
+                try:
+                    self._source.copy(info.size, descriptor)
+                finally:
+                    os.close(descriptor)  # Windows can neither remove an open file nor set its times.
+                _set_attributes(path, info)
             except BaseException:
                 os.unlink(path)
                 raise
-            finally:
-                os.close(descriptor)
 
 
-def _set_attributes(path: str | int, info: tarfile.TarInfo) -> None:
+def _set_attributes(path: str, info: tarfile.TarInfo) -> None:
     os.chmod(path, info.mode & _MODE)
     os.utime(path, (info.mtime, info.mtime))

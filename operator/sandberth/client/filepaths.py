@@ -8,6 +8,7 @@ from pathlib import Path
 from sandberth.client.errors import FileError, FileNotFound
 
 AnyPath = str | os.PathLike[str]
+ON_WINDOWS = os.name == "nt"
 _OPEN_FILE = re.compile(r"/dev/(std|fd/)|/proc/\w+/fd/")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/].*|[^/]*\\[^/]*", re.DOTALL)
 
@@ -25,7 +26,7 @@ def remote_path(path: AnyPath) -> str:
 def local_path(path: AnyPath) -> Path:
     """Return the absolute path, with ~ and links resolved."""
     text = _text(path)
-    if _WINDOWS.fullmatch(text) and not os.path.lexists(text):
+    if not ON_WINDOWS and _WINDOWS.fullmatch(text) and not os.path.lexists(text):
         raise FileError(f"{text} is a Windows path; use forward slashes, and under WSL /mnt/c/ for C:\\")
     if _OPEN_FILE.match(text):  # it resolves to the file that the shell redirects to
         raise FileError(f"{text} is a stream; use `sandberth exec -i NAME -- cat` for pipes")
@@ -43,6 +44,11 @@ def local_source(path: AnyPath) -> Path:
     if not (found.is_file() or found.is_dir()):
         raise FileError(f"{path} is neither a file nor a folder")
     return found
+
+
+def with_slashes(local: AnyPath) -> str:
+    """Return a local path with the separator of paths in a Sandbox."""
+    return os.fspath(local).replace("\\", "/") if ON_WINDOWS else os.fspath(local)
 
 
 def copied_name(source: AnyPath) -> str:

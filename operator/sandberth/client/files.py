@@ -1,6 +1,7 @@
 """Reads, writes and copies the files of a Sandbox, with programs of its image. Paths are arguments, never script."""
 
 import asyncio
+import io
 import os
 import posixpath
 import re
@@ -18,7 +19,7 @@ from sandberth.client.background import in_thread
 from sandberth.client.channels import NOT_FOUND_EXIT_CODE
 from sandberth.client.errors import FileError, FileNotFound, OutputTooLarge
 from sandberth.client.execution import MAX_OUTPUT_BYTES, Executor
-from sandberth.client.filepaths import AnyPath, copied_name, local_path, local_source, remote_path
+from sandberth.client.filepaths import AnyPath, copied_name, local_path, local_source, remote_path, with_slashes
 from sandberth.client.process import AsyncProcess
 from sandberth.client.tasks import cancel
 
@@ -116,7 +117,7 @@ class AsyncFiles:
         local = local_source(source)
 
         def blocks(answer: bytes) -> Iterator[bytes]:
-            name = copied_name(source) if answer == b"d" else posixpath.basename(destination)
+            name = copied_name(with_slashes(source)) if answer == b"d" else posixpath.basename(destination)
             return archives.pack(local, None if name == "." else f"./{name}")
 
         async with self._script(_TAR + _UPLOAD, destination, "folder" * local.is_dir(), stdin=True) as script:
@@ -126,7 +127,7 @@ class AsyncFiles:
         """Copy a file or folder out of the Sandbox, by the rules of `upload`. The Sandbox cannot write elsewhere."""
         target = local_path(destination)
         async with self._script(_TAR + _DOWNLOAD, source) as script:
-            is_folder = os.fspath(destination).endswith(("/", "/.")) or target.is_dir()
+            is_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
             await script.unpack(target / copied_name(source) if is_folder else target)
 
     @asynccontextmanager
@@ -194,7 +195,7 @@ class _Script:
         ours.setblocking(False)
 
         def unpack() -> None:
-            with theirs, open(theirs.fileno(), "rb", buffering=2**18, closefd=False) as stream:
+            with theirs, io.BufferedReader(theirs.makefile("rb", buffering=0), 2**18) as stream:
                 archives.unpack(stream, target)
 
         unpacking = asyncio.create_task(in_thread(unpack))

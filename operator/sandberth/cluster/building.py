@@ -98,7 +98,10 @@ def cache_key(module: Path) -> str:
 def check_platform(system: str, machine: str, kernel: str) -> None:
     """Raise ClusterError, naming the requirement, if the programs cannot run on this machine."""
     if system != "linux":
-        raise ClusterError(f"the local cluster runs on Linux only, this is {system}; use --provider kind")
+        raise ClusterError(
+            f"Sandberth starts clusters on Linux only, and this is {system}; use a Linux machine, or create a cluster "
+            "yourself and install Sandberth in it (docs/install.md)"
+        )
     if machine not in _ARCHITECTURES:
         raise ClusterError(
             f"etcd does not support {machine}; the local cluster needs one of {', '.join(_ARCHITECTURES)}"

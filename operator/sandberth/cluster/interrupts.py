@@ -10,9 +10,10 @@ from typing import Any
 
 
 def endings() -> list[signal.Signals]:
-    """Return the signals other than Ctrl-C that end a command. Under nohup, SIGHUP is not one."""
-    is_ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
-    return [signal.SIGTERM] if is_ignored else [signal.SIGTERM, signal.SIGHUP]
+    """Return the signals other than Ctrl-C that end a command. SIGHUP is not one under nohup or on Windows."""
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        return [signal.SIGTERM, signal.SIGHUP]
+    return [signal.SIGTERM]
 
 
 def leave_terminal() -> None:
@@ -30,7 +31,7 @@ def undisturbed() -> Iterator[None]:
         yield
         return
     previous: dict[signal.Signals, Any] = {
-        number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+        number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, *endings())
     }
     try:
         yield

@@ -1,11 +1,11 @@
 """Where clusters and programs live on disk, and the locks that serialise concurrent commands."""
 
-import fcntl
 import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import ModuleType
 
 from sandberth.cluster.errors import ClusterError
 
@@ -44,6 +44,7 @@ def is_cluster_name(name: str) -> bool:
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Wait for the lock file at `path` and hold it. The lock is released even if the process is killed."""
+    fcntl = _fcntl()
     path.parent.mkdir(parents=True, exist_ok=True)
     while True:
         with path.open("w") as file:  # not inheritable, so no program of a cluster keeps the lock
@@ -55,6 +56,7 @@ def locked(path: Path) -> Iterator[None]:
 
 def is_locked(path: Path) -> bool:
     """Return whether the lock is held now. This is racy, so use it only for messages."""
+    fcntl = _fcntl()
     try:
         with path.open("r") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -63,6 +65,15 @@ def is_locked(path: Path) -> bool:
     except BlockingIOError:
         return True
     return False
+
+
+def _fcntl() -> ModuleType:
+    """Import the module late: Windows lacks it, and `dashboard` needs the rest of this file there."""
+    try:
+        import fcntl  # noqa: PLC0415
+    except ImportError as error:
+        raise ClusterError("Sandberth starts and manages clusters on Linux only") from error
+    return fcntl
 
 
 def _is_file_at(path: Path, descriptor: int) -> bool:

@@ -7,10 +7,8 @@ import asyncio
 import os
 import select
 import signal
-import termios
-import tty
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 
 from sandberth.client import AsyncProcess, SandberthError
 from sandberth.client.background import in_thread
@@ -49,8 +47,7 @@ async def sending_input(process: AsyncProcess, *, stdin: bool, terminal: bool) -
     """Send standard input and the terminal's size during the block. With both, keys such as Ctrl-C are input too."""
     async with AsyncExitStack() as stack:
         if stdin and terminal:
-            stack.callback(_restore, termios.tcgetattr(STDIN))
-            tty.setraw(STDIN, termios.TCSADRAIN)  # keeps what was typed ahead
+            stack.enter_context(_raw_input())
         if terminal:
             stack.push_async_callback(cancel, asyncio.create_task(_send_sizes(process)))
         if stdin:
@@ -67,16 +64,26 @@ async def _send_input(process: AsyncProcess) -> None:
 
 async def _send_sizes(process: AsyncProcess) -> None:
     changed = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGWINCH, changed.set)
+    if hasattr(signal, "SIGWINCH"):  # On Windows the terminal keeps its first size.
+        asyncio.get_running_loop().add_signal_handler(signal.SIGWINCH, changed.set)
     while True:
         await process.resize(*os.get_terminal_size(STDOUT if os.isatty(STDOUT) else STDIN))
         await changed.wait()
         changed.clear()
 
 
-def _restore(settings: list[int | list[bytes | int]]) -> None:
-    with suppress(termios.error):  # the terminal may be closed
-        termios.tcsetattr(STDIN, termios.TCSADRAIN, settings)
+@contextmanager
+def _raw_input() -> Iterator[None]:
+    import termios  # noqa: PLC0415 - Windows lacks both modules, and `usable_tty` keeps it from coming here
+    import tty  # noqa: PLC0415
+
+    settings = termios.tcgetattr(STDIN)
+    try:
+        tty.setraw(STDIN, termios.TCSADRAIN)  # keeps what was typed ahead
+        yield
+    finally:
+        with suppress(termios.error):  # the terminal may be closed
+            termios.tcsetattr(STDIN, termios.TCSADRAIN, settings)
 
 
 def _read() -> bytes:

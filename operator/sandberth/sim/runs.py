@@ -38,13 +38,17 @@ def run_all(settings: Settings, workers: int | None = None, progress: Progress =
 def _mapping(
     settings: Settings, tasks: list[Task], workers: int | None, progress: Progress
 ) -> Iterator[Iterator[Outcome]]:
-    workers = min(workers or len(os.sched_getaffinity(0)), len(tasks))
+    workers = min(workers or _usable_cpus(), len(tasks))
     if workers == 1 or settings.expected_sandboxes * len(tasks) < WORTH_A_PROCESS:
         yield _in_turn(tasks, progress)
         return
     chunk = max(1, min(10, len(tasks) // (workers * 10)))
     with get_context("spawn").Pool(workers, _leave_interrupts_to_the_parent) as pool:
         yield pool.imap(_run, tasks, chunk)
+
+
+def _usable_cpus() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _leave_interrupts_to_the_parent() -> None:
