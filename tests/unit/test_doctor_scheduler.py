@@ -17,6 +17,10 @@ def installed(version: str = ":v1.36.3", ready: int = 2, lease: Any = None) -> d
     return {"scheduler": deployment, "scheduler_lease": lease or a_lease()}
 
 
+def server(version):
+    return {"server": {"major": "1", "minor": version.split(".")[1], "gitVersion": version}}
+
+
 def pending(since: str = "11:50:00", reason: str = "", **spec: Any) -> dict[str, list[Object]]:
     metadata = {"name": "job", "namespace": "team", "creationTimestamp": f"2030-01-01T{since}Z"}
     conditions = [{"type": "PodScheduled", "reason": reason}] if reason else []
@@ -29,6 +33,8 @@ def pending(since: str = "11:50:00", reason: str = "", **spec: Any) -> dict[str,
         installed(),
         installed(":v1.35.0"),
         installed(":v1.36.9"),
+        installed(":v1.33.0") | server("v1.33.5"),
+        installed(":v1.34.0") | server("v1.35.1"),
         {"scheduler_lease": EXPIRED},
         {"scheduler_lease": FORBIDDEN},
         pending("11:59:50"),
@@ -48,7 +54,9 @@ def test_a_working_or_uninstalled_scheduler_is_no_problem(changes: dict[str, Any
         (installed(lease=EXPIRED), "error", "has not renewed", "logs"),
         (installed(lease=FORBIDDEN), "skipped", "may not", "Role sandberth-scheduler-inspector"),
         (installed(":v1.37.0"), "error", "newer than the API server", "v1.36.3"),
-        (installed(":v1.34.0"), "warning", "2 minor versions older", "v1.36.3"),
+        (installed(":v1.34.0"), "error", "2 minor versions older", "v1.36.3"),
+        (installed(":v1.33.0") | server("v1.34.2-eks-1"), "error", "ignores resource claims", "image to ks:v1.34.2:"),
+        (installed(":v1.33.0@sha256:00"), "error", "too old for Kubernetes v1.36.3", "image to ks:v1.36.3:"),
         (installed("@sha256:00"), "skipped", "cannot compare", ""),
         (pending(), "error", "team/job", "scheduler.enabled"),
         (pending(reason="SchedulingGated") | installed(), "error", "team/job", "logs"),

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from datetime import datetime
 
-from sandberth.doctor.finding import Finding, Severity, counted, error, ok, some, warning
+from sandberth.doctor.finding import Finding, Severity, counted, error, ok, some
 from sandberth.doctor.installation import Installation, Object, Unread, image_version, instant
 from sandberth.doctor.objects import skipped
 from sandberth.doctor.programs import check_lease, check_replicas
@@ -13,6 +13,9 @@ from sandberth.kube import names
 from sandberth.kube.operatorpod import scheduler_inspector_hint
 
 _CHECK = "scheduler"
+_FIRST_WITH_RESOURCE_CLAIMS = (
+    34  # From this minor version on, resource claims and Pod-level requests are on by default.
+)
 _VERSION = re.compile(r"v?1\.(\d+)\.\d+")
 
 
@@ -44,19 +47,30 @@ def check_scheduler(installation: Installation, now: datetime) -> Iterator[Findi
 
 
 def _check_image(deployment: Object, server: Object) -> Iterator[Finding]:
-    """Kubernetes supports a kube-scheduler of the API server's minor version, or of the one before."""
+    """Kubernetes supports a kube-scheduler of the API server's minor version, or of the one before.
+
+    1.33 on 1.34 is within that range, but would place Pods without looking at all that they ask for.
+    """
     containers = deployment["spec"]["template"]["spec"]["containers"]
     image = next((each["image"] for each in containers if each["name"] == "kube-scheduler"), "")
     own, wanted = _VERSION.match(image_version(image)), _VERSION.match(server.get("gitVersion", ""))
     if own is None or wanted is None:
         yield Finding(Severity.SKIPPED, _CHECK, f"cannot compare the image {image!r} with the API server's version")
         return
-    behind = int(wanted[1]) - int(own[1])
-    fix = f"set the image tag to {wanted[0]}: `images` in your overlay, or helm upgrade (scheduler.kubeScheduler.tag)"
+    own_minor, server_minor = int(own[1]), int(wanted[1])
+    behind = server_minor - own_minor
+    repository = image.partition("@")[0].rpartition(":")[0]
+    fix = (
+        f"set the image to {repository}:{wanted[0]}: `images` in your overlay, "
+        f"or helm upgrade --set scheduler.kubeScheduler.tag={wanted[0]}"
+    )
     if behind < 0:
         yield error(_CHECK, f"kube-scheduler {own[0]} is newer than the API server", fix)
+    elif own_minor < _FIRST_WITH_RESOURCE_CLAIMS <= server_minor:
+        what = "it ignores resource claims and Pod-level requests"
+        yield error(_CHECK, f"kube-scheduler {own[0]} is too old for Kubernetes {wanted[0]}: {what}", fix)
     elif behind > 1:
-        yield warning(_CHECK, f"kube-scheduler {own[0]} is {behind} minor versions older than the API server", fix)
+        yield error(_CHECK, f"kube-scheduler {own[0]} is {behind} minor versions older than the API server", fix)
     else:
         yield ok(_CHECK, f"kube-scheduler {own[0]} suits the API server")
 
