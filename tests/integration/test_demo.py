@@ -110,6 +110,7 @@ def test_up_gives_a_bed_what_it_lacks_and_its_reporter_reports_at_once_when_told
     wait_for(lambda: sequence() > before, what="the node has a new report")
 
 
+@pytest.mark.main_path
 def test_the_demo_runs_its_bursts_and_takes_its_bed_down(spare: str, tmp_path: Path) -> None:
     parameters = Parameters(count=60, rate=30, nodes=4, interval_seconds=1, bed=spare, check=False)
     shown: list[Outcome] = []

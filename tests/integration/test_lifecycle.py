@@ -25,6 +25,7 @@ def in_seconds(seconds: float) -> str:
     return (datetime.now(UTC) + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+@pytest.mark.main_path
 def test_a_sandbox_runs_with_address_start_time_and_ready_condition(boxes: Boxes) -> None:
     boxes.apply()
 
@@ -43,6 +44,7 @@ def test_a_sandbox_runs_with_address_start_time_and_ready_condition(boxes: Boxes
     ]
 
 
+@pytest.mark.main_path
 def test_what_was_applied_still_belongs_to_who_applied_it_after_its_status_is_written(
     boxes: Boxes, kubectl: Kubectl
 ) -> None:
@@ -64,6 +66,7 @@ def test_what_was_applied_still_belongs_to_who_applied_it_after_its_status_is_wr
     assert list(owned.values()) == [{"f:status": {}}], "no more than that is kept of a status"
 
 
+@pytest.mark.main_path
 def test_a_client_side_apply_keeps_its_labels_and_annotations_after_a_status_write(boxes, kubectl) -> None:
     manifest = a_sandbox(boxes.namespace, an_image_spec("100m", "64Mi"), labels={"team": "red"}, annotations={"n": "1"})
     kubectl("apply", "-f", "-", input=manifest)
@@ -90,6 +93,7 @@ def test_a_pod_that_is_still_pending_makes_its_sandbox_starting(boxes: Boxes) ->
     assert "startedAt" not in status
 
 
+@pytest.mark.main_path
 def test_a_program_that_ends_with_0_makes_its_sandbox_succeeded(boxes: Boxes) -> None:
     boxes.apply(annotations=plays(exit="0", exit_after="300ms"))
 
@@ -112,6 +116,7 @@ def test_a_program_that_ends_with_another_code_makes_its_sandbox_failed_and_name
     assert attempt_of(boxes.pod() or {}) == 1
 
 
+@pytest.mark.main_path
 def test_a_finished_sandbox_gives_its_room_back(boxes: Boxes, objects: Objects) -> None:
     boxes.apply("short", an_image_spec("500", "1Gi"), annotations=plays(exit="0", exit_after="200ms"))
     node = boxes.has_phase("Succeeded", "short")["nodeName"]

@@ -36,6 +36,7 @@ def _claims(berths: Berths, node: str) -> dict[str, tuple[str, str]]:
     return {item["type"]: (item["status"], item["reason"]) for item in conditions}
 
 
+@pytest.mark.main_path
 def test_every_node_has_one_that_it_owns_by_uid(berths: Berths, objects: Objects) -> None:
     berths.add_node()
 
@@ -78,6 +79,7 @@ def test_one_that_belongs_to_another_uid_is_remade(berths: Berths, objects: Obje
     assert made["metadata"]["uid"] != right["metadata"]["uid"]
 
 
+@pytest.mark.main_path
 def test_the_view_is_the_sum_over_the_pods_and_what_only_the_report_knows(
     berths: Berths, kubectl: Kubectl, objects: Objects, operator: OperatorProgram, flags
 ) -> None:
@@ -137,6 +139,7 @@ def test_accounted_is_the_sum_of_the_next_placement_everywhere_also_after_a_rest
         assert berths.running(f"after-{cpu}")["placement"]["candidates"][0]["accounted"] == cpu
 
 
+@pytest.mark.main_path
 def test_the_conditions_say_why_a_node_takes_nothing(berths: Berths, objects: Objects) -> None:
     good, cordoned, tainted, disabled, full, down, sated = berths.add_nodes(7)
     berths.set_node(cordoned, unschedulable=True)
@@ -164,6 +167,7 @@ def test_the_conditions_say_why_a_node_takes_nothing(berths: Berths, objects: Ob
     assert {_claims(berths, node)["Fresh"] for node in expected} == {("False", "NoReport")}
 
 
+@pytest.mark.main_path
 def test_it_goes_with_its_node(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
 

@@ -9,7 +9,7 @@ from tests.integration.applying import a_template_spec, an_image_spec
 from tests.integration.bed import Objects, OperatorProgram, wait_for
 from tests.integration.berths import VIEW_SECONDS, Berths, berths_in, condition
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.main_path]
 NOT_READY = "kwok.sandberth.test/ready"
 
 

@@ -12,7 +12,7 @@ from tests.integration.bed import Objects, OperatorProgram
 from tests.integration.berths import Berths, berths_in, condition
 from tests.integration.conftest import NODES, Kubectl
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.main_path]
 Flags = Callable[..., None]
 
 

@@ -34,6 +34,7 @@ def _candidate(berths: Berths, name: str) -> Object:
     return candidate
 
 
+@pytest.mark.main_path
 def test_the_score_is_made_of_the_report_and_its_usage(berths: Berths, reporter: HandReporter) -> None:
     node = berths.add_node()
     reporter.report(node, 1, 1, "2", used={"cpu": "3", "memory": "1Gi"}, pods=2)
@@ -48,6 +49,7 @@ def test_the_score_is_made_of_the_report_and_its_usage(berths: Berths, reporter:
     assert "no fresh report" not in condition(status, "Placed")["message"]
 
 
+@pytest.mark.main_path
 def test_only_a_report_that_is_newer_by_epoch_and_sequence_counts(
     berths: Berths, reporter: HandReporter, flags
 ) -> None:
@@ -105,6 +107,7 @@ def test_a_new_nodecapacity_is_a_new_history(berths: Berths, reporter: HandRepor
     assert _candidate(berths, "box")["accounted"] == "2"
 
 
+@pytest.mark.main_path
 def test_the_views_sum_up_what_they_say(berths: Berths, reporter: HandReporter, flags: Flags) -> None:
     flags(sandbox_placement_optimistic_resource_accounting="false")
     node = berths.add_node(cpu="16", memory="64Gi")
