@@ -16,7 +16,8 @@ REPEAT ?= 3
 POOL ?=
 OPTIONS ?=
 AT_ONCE ?= 50
-IMAGE ?= sandberth:dev
+IMAGE ?=
+OUTPUT ?= dist
 FILES_AT_ONCE ?= 4
 # Each worker has its own control plane. They often wait, and with fewer garbage collections two cores suffice.
 PARALLEL_PYTEST = GOGC=300 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist loadfile --no-loadscope-reorder
@@ -25,7 +26,7 @@ PARALLEL_PYTEST = GOGC=300 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist loadfile 
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus kubespawner image programs test test-unit test-integration test-newest soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-copy bench-scheduler bench-gate bench-requests bench-decisions scale constraints clean
+.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus kubespawner image programs test test-all test-unit test-main-path test-rest test-programs test-integration test-newest soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-copy bench-scheduler bench-gate bench-requests bench-decisions scale constraints clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -72,15 +73,16 @@ chromium: # as root on Debian, installs Chromium if missing; otherwise changes n
 docker: # as root on Debian, installs and starts Docker if missing; otherwise changes nothing
 	@if [ "$$(id -u)" = 0 ] && [ -e /etc/debian_version ]; then .ci/docker; fi
 
-.PHONY: chart install-yaml
+.PHONY: chart install-yaml release
 chart: reference ## the Helm chart: lint, and the package build/sandberth-VERSION.tgz
 	helm=$$($(BIN)/python -m sandberth.cluster.programs helm) && $$helm lint --strict charts/sandberth && \
 		$$helm package charts/sandberth --destination build
 
 install-yaml: venv ## everything in one file, for kubectl apply -f: build/install.yaml (IMAGE=sandberth:dev)
-	mkdir -p build
-	kubectl=$$($(BIN)/python -m sandberth.cluster.programs kubectl) && $$kubectl kustomize manifests/base > build/install.yaml
-	sed -i 's|^\( *image:\) sandberth:dev$$|\1 $(IMAGE)|' build/install.yaml
+	$(BIN)/python -m hack.release --only-install-yaml --output build --image "$(or $(IMAGE),sandberth:dev)"
+
+release: venv ## wheel, source archive, chart package, install.yaml and checksums (OUTPUT=dist, IMAGE=sandberth:VERSION)
+	$(BIN)/python -m hack.release --output "$(OUTPUT)" $(if $(IMAGE),--image "$(IMAGE)")
 
 prometheus: # on Debian, unpacks Prometheus into the user's cache for the tests of metrics and alerts
 	@if [ -e /etc/debian_version ]; then .ci/prometheus || [ -z "$$CI" ]; fi  # elsewhere the tests say why they are skipped
@@ -91,10 +93,20 @@ kubespawner: # installs KubeSpawner into the user's cache for a test of the sche
 image: venv ## build the image sandberth:dev
 	$(BIN)/sandberth cluster image
 
-test: test-programs test-unit test-integration ## run all tests that need neither Docker nor minutes each
+test: programs test-unit test-main-path ## unit and property tests, and the main path on a real API server
+
+test-all: test-programs test-unit test-integration ## all tests that need neither Docker nor minutes each
 
 test-unit: venv ## unit and property tests
 	$(BIN)/pytest -q -n auto tests/unit tests/property
+
+# These tests are few, so further control planes would take longer to start than they save.
+test-main-path: FILES_AT_ONCE = 2
+test-main-path: programs ## the integration tests of make test: apply, placement, accounting, flags, node updates
+	$(PARALLEL_PYTEST) -m "main_path and not soak" tests/integration
+
+test-rest: test-programs ## the tests that make test-all adds to make test
+	$(PARALLEL_PYTEST) -m "not main_path and not soak" tests/integration
 
 test-page: programs chromium ## test the dashboard in a real browser: build/screenshots
 	$(BIN)/pytest -q tests/integration/test_web_*.py
@@ -104,7 +116,7 @@ test-programs: ## build and install the programs that integration tests need
 	@$(MAKE) --no-print-directory programs chromium prometheus
 	$(BIN)/python -m sandberth.cluster.programs helm
 
-test-integration: test-programs ## tests against a real API server (FILES_AT_ONCE=4)
+test-integration: test-programs ## all tests against a real API server (FILES_AT_ONCE=4)
 	$(PARALLEL_PYTEST) -m "not soak" tests/integration
 
 test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)

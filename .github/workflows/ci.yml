@@ -8,7 +8,7 @@ concurrency: {group: "ci-${{ github.ref }}", cancel-in-progress: true}
 jobs:
   test:
     name: lint, unit and integration tests
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
       fail-fast: false
@@ -30,11 +30,12 @@ jobs:
           restore-keys: "control-plane-${{ runner.os }}-"
       - run: make check
       - run: make test
+      - run: make test-rest
       - run: make test-newest
       - run: make bench-gate
   kind:
     name: tests on real kubelets
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -55,11 +56,11 @@ jobs:
         uses: actions/upload-artifact@v4
         with: {name: kind-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
   image:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
-        with: {python-version: "3.11"}
-      - run: make image
+      - name: The README's command, with Docker's default builder
+        run: docker build --tag sandberth:dev .
+        env: {DOCKER_BUILDKIT: "1"}
       - run: docker run --rm --read-only --network=none sandberth:dev --help

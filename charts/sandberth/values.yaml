@@ -2,7 +2,7 @@ image:
   # Where the nodes pull the image from. None is published yet: build it, push it, and name it here.
   repository: sandberth
   # Image tag; empty: the chart's appVersion.
-  tag: dev
+  tag: ""
   # Image digest, such as sha256:...; overrides the tag.
   digest: ""
   # Always, IfNotPresent or Never; empty: the Kubernetes default.

@@ -13,7 +13,6 @@ import yaml
 
 from sandberth import __version__
 from sandberth.cli.root import app
-from sandberth.cluster.kind.image import DEFAULT_TAG
 from sandberth.doctor.objects import OLDEST_MINOR
 from sandberth.flags import KEYS, Flags, read
 from sandberth.kube import names
@@ -28,6 +27,7 @@ MONITORING = {each: {"enabled": True} for each in ("serviceMonitor", "prometheus
 API = {"reporter": {"source": "api"}}
 SCHEDULER = {"scheduler": {"enabled": True}}
 OPERATOR = "Deployment/sandberth-operator"
+TAG_OF_MANIFESTS = "--set=image.tag=dev"
 
 
 @pytest.fixture(scope="module")
@@ -77,19 +77,12 @@ def test_the_chart_makes_the_objects_of_kustomize(
 ) -> None:
     expected = kustomized(base, *components)
 
-    rendered = helm.render(values)
+    rendered = helm.render(values, TAG_OF_MANIFESTS)
 
     assert by_name(rendered) == by_name(expected)
     mine = labels(rendered)
     assert all(each.items() <= mine[name].items() for name, each in labels(expected).items())
     assert {each["app.kubernetes.io/managed-by"] for each in mine.values()} == {"Helm"}
-
-
-def test_it_is_the_application_of_this_version_and_the_image_that_is_built() -> None:
-    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-
-    assert chart["appVersion"] == __version__
-    assert f"{DEFAULTS['image']['repository']}:{DEFAULTS['image']['tag']}" == DEFAULT_TAG
 
 
 def test_lint_finds_nothing(helm: Helm) -> None:
@@ -228,7 +221,7 @@ def test_with_an_election_the_new_operator_is_warm_before_the_old_one_goes(helm:
     ("image", "name"),
     [
         ({"repository": "registry.example/sandberth", "tag": "1.2.3"}, "registry.example/sandberth:1.2.3"),
-        ({"tag": ""}, f"sandberth:{__version__}"),
+        ({}, f"sandberth:{__version__}"),
         ({"digest": f"sha256:{'0' * 64}"}, f"sandberth@sha256:{'0' * 64}"),
     ],
 )
@@ -330,7 +323,7 @@ def test_on_the_oldest_kubernetes_the_scheduler_is_that_of_kustomize(
 ) -> None:
     expected = kustomized("base", "scheduler")
 
-    rendered = helm.render(SCHEDULER, f"--kube-version=1.{OLDEST_MINOR}.0")
+    rendered = helm.render(SCHEDULER, TAG_OF_MANIFESTS, f"--kube-version=1.{OLDEST_MINOR}.0")
 
     assert by_name(rendered) == by_name(expected)
     variable = {"name": "SANDBERTH_SCHEDULER_NAME", "value": names.SCHEDULER_NAME}

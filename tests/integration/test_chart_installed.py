@@ -15,12 +15,14 @@ from typing import Any
 import pytest
 import yaml
 
+from sandberth import __version__
 from sandberth.cluster.kind.image import DEFAULT_TAG
 from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.helm import CHART, RELEASE, ROOT, Helm, kustomize
 from tests.integration.applying import a_sandbox, an_image_spec, wait_for_policies
 from tests.integration.bed import Objects, operator_program, wait_for
+from tests.integration.release import CHART_PACKAGE, make_release
 
 pytestmark = pytest.mark.integration
 
@@ -93,8 +95,7 @@ def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
 ) -> None:
     values: dict[str, Any] = {"crds": {"keep": False}, "reporter": {"source": "api"}}
     values |= {each: {"enabled": True} for each in ("networkPolicy", "grafanaDashboard")}
-    helm("package", str(CHART), "--destination", str(tmp_path))
-    (package,) = tmp_path.glob("*.tgz")
+    package = make_release(tmp_path / "release") / CHART_PACKAGE
     upgrade, where = ("upgrade", RELEASE, str(package)), f"--namespace={ELSEWHERE}"
 
     notes = helm.with_values(("install", *upgrade[1:]), values, where, "--create-namespace", *WAIT).stdout
@@ -225,12 +226,12 @@ def test_the_documented_commands_install_adopt_upgrade_and_remove(
     shell("kubectl apply -f build/install.yaml")
     before = kubectl(*deployment).stdout
 
-    shell(adopt)
+    shell(f"{adopt} --set image.tag=previous")
     shell(label)
     shell(f"{upgrade} --force-conflicts")
     assert data(kubectl, names.NAMESPACE) == {"best-of-k-alpha": "35"}
     assert kubectl(*deployment).stdout == before
-    assert kubectl(*image).stdout == "registry.example/sandberth:0.2.0"
+    assert kubectl(*image).stdout == f"registry.example/sandberth:{__version__}"
 
     for command in removal:
         shell(command)
@@ -238,4 +239,4 @@ def test_the_documented_commands_install_adopt_upgrade_and_remove(
 
     shell(install)
     shell(look)
-    assert kubectl(*image).stdout == "registry.example/sandberth:0.1.0"
+    assert kubectl(*image).stdout == f"registry.example/sandberth:{__version__}"

@@ -1,13 +1,16 @@
-"""The Python package, installed outside the checkout, starts a cluster and places a Sandbox."""
+"""The files of `make release` are complete. The Python packages run the main job outside the checkout."""
 
 import os
 import subprocess
 import sys
+import tarfile
 
 import pytest
+import yaml
 
 from sandberth.cluster.local import LocalCluster
-from tests.integration.conftest import ROOT
+from tests.helm import ROOT, Helm, by_name
+from tests.integration.release import CHART_PACKAGE, IMAGE, SOURCE_ARCHIVE, WHEEL, make_release
 
 pytestmark = pytest.mark.integration
 
@@ -29,14 +32,45 @@ def python(*arguments, **options):
     return done.stdout
 
 
-@pytest.mark.parametrize(
-    "source", ["sdist", pytest.param("wheel", marks=pytest.mark.soak), pytest.param("git", marks=pytest.mark.soak)]
-)
-def test_an_installed_package_does_the_main_job(source, tmp_path):
-    package, site = f"git+{ROOT.as_uri()}", tmp_path / "site"
-    if source != "git":
-        python("-m", "hatchling", "build", "--target", source, "--directory", tmp_path / "dist", cwd=ROOT)
-        (package,) = (tmp_path / "dist").iterdir()
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return make_release(tmp_path_factory.mktemp("release"))
+
+
+def test_a_release_has_four_files_and_their_checksums(release):
+    files = sorted(["install.yaml", CHART_PACKAGE, SOURCE_ARCHIVE, WHEEL])
+
+    checked = subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=release, text=True)
+
+    assert sorted(file.name for file in release.iterdir()) == ["SHA256SUMS", *files]
+    assert [line.partition(":")[0] for line in checked.splitlines()] == files
+
+
+def test_install_yaml_and_the_chart_package_have_the_same_objects_and_the_named_image(release, tmp_path):
+    objects = list(yaml.safe_load_all((release / "install.yaml").read_text()))
+
+    rendered = Helm(tmp_path).render({}, chart=release / CHART_PACKAGE)
+
+    assert by_name(rendered) == by_name(each for each in objects if each["kind"] != "Namespace")
+    pods = [each["spec"]["template"]["spec"] for each in objects if "template" in each.get("spec", {})]
+    assert {container["image"] for pod in pods for container in pod["containers"]} == {IMAGE}
+
+
+def test_the_source_archive_has_every_file_of_the_repository(release):
+    tracked = subprocess.check_output(["git", "-c", "safe.directory=*", "ls-files", "-z"], cwd=ROOT, text=True)
+    wanted = {ROOT / name for name in tracked.split("\0") if name}
+    wanted |= {file for link in wanted if link.is_symlink() for file in link.rglob("*")}
+
+    with tarfile.open(release / SOURCE_ARCHIVE) as archive:
+        archived = {ROOT / name.partition("/")[2] for name in archive.getnames()}
+
+    assert sorted(file for file in wanted - archived if file.is_file()) == []
+
+
+@pytest.mark.parametrize("source", [SOURCE_ARCHIVE, WHEEL, pytest.param("git", marks=pytest.mark.soak)])
+def test_an_installed_package_does_the_main_job(source, release, tmp_path):
+    package = f"git+{ROOT.as_uri()}" if source == "git" else release / source
+    site = tmp_path / "site"
     python("-m", "pip", "install", "--no-deps", "--no-index", "--no-build-isolation", "--target", site, package)
     outside = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(site)}}
     cluster = LocalCluster(f"package-{os.getpid()}")

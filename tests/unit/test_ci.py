@@ -2,15 +2,29 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 import yaml
 
+from sandberth import __version__
+
 ROOT = Path(__file__).parents[2]
 LEFT_OUT = "ci: Docker does not run here, so make test-kind (the tests on real kubelets) was left out\n"
+
+
+def workflow(name):
+    return yaml.safe_load((ROOT / ".github/workflows" / name).read_text())
+
+
+def commands_of(*targets):
+    """Return the commands that make would run for these targets."""
+    argv = ["make", "--dry-run", *targets]
+    return subprocess.check_output(argv, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
 
 
 def run_ci(folder: Path, *, docker: str, make: str = 'echo "$@"') -> subprocess.CompletedProcess[str]:
@@ -31,8 +45,8 @@ def test_the_tests_on_real_kubelets_run_where_docker_answers(tmp_path: Path) -> 
 
     assert (done.returncode, done.stderr) == (0, "")
     ran = done.stdout.split()
-    assert ran[:6] == ["test-programs", "check", "test", "docker", "test-kind-up", "test-kind"]
-    assert ran[6:] == ["test-kind-down", "test-newest", "bench-gate"]
+    assert ran[:7] == ["test-programs", "check", "test", "test-rest", "docker", "test-kind-up", "test-kind"]
+    assert ran[7:] == ["test-kind-down", "test-newest", "bench-gate"]
 
 
 @pytest.mark.parametrize("docker", ["exit 1", "echo Cannot connect to the Docker daemon >&2; exit 1"])
@@ -51,20 +65,89 @@ def test_what_fails_ends_it(tmp_path: Path, failing: str) -> None:
     assert done.stdout.split()[-1] == failing
 
 
-@pytest.mark.parametrize("failing", ["test", "test-kind"])
-def test_both_suites_run_even_if_one_fails(tmp_path: Path, failing: str) -> None:
+@pytest.mark.parametrize("failing", ["test", "test-rest", "test-kind"])
+def test_all_suites_run_even_if_one_fails(tmp_path: Path, failing: str) -> None:
     done = run_ci(tmp_path, docker="exit 0", make=f'echo "$1"; test "$1" != {failing}')
 
     assert done.returncode != 0
-    assert {"test", "test-kind", "test-kind-down"} < set(done.stdout.split())
+    assert {"test", "test-rest", "test-kind", "test-kind-down"} < set(done.stdout.split())
     assert "bench-gate" not in done.stdout
 
 
 def test_github_runs_the_same_commands():
-    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())
-    on_github = {step.get("run") for job in workflow["jobs"].values() for step in job["steps"]}
+    on_github = [step.get("run", "") for job in workflow("ci.yml")["jobs"].values() for step in job["steps"]]
     targets = set(re.findall(r"^ *make ([a-z-]+)", (ROOT / ".ci" / "run").read_text(), re.MULTILINE))
 
-    parts = {"test-programs", "test-kind-up", "test-kind-down"}  # of `make test` and `make test-kind`
-    assert {f"make {target}" for target in targets - parts} <= on_github
+    parts = {"test-programs", "test-kind-up", "test-kind-down"}  # of `make test-rest` and `make test-kind`
+    assert sorted(run.removeprefix("make ") for run in on_github if run.startswith("make ")) == sorted(targets - parts)
     assert targets > parts
+
+
+@pytest.mark.parametrize(
+    ("folder", "marker", "by_test", "by_test_all"),
+    [
+        ("tests/unit", None, 1, 1),
+        ("tests/property", None, 1, 1),
+        ("tests/integration", "main_path", 1, 1),
+        ("tests/integration", None, 0, 1),
+        ("tests/integration", "soak", 0, 0),
+    ],
+)
+def test_make_test_and_test_rest_together_run_each_test_of_test_all_once(folder, marker, by_test, by_test_all):
+    def runs(target):
+        calls = [shlex.split(line) for line in commands_of(target).splitlines() if "/pytest " in line]
+        expressions = [call[call.index("-m") + 1] if "-m" in call else "True" for call in calls if folder in call]
+        return sum(eval(each, {name: name == marker for name in ("main_path", "soak")}) for each in expressions)
+
+    assert runs("test") == by_test
+    assert runs("test") + runs("test-rest") == runs("test-all") == by_test_all
+
+
+def test_make_test_installs_no_system_package_and_no_program_of_the_other_tests():
+    installers = re.compile(r"\.ci/\w+|programs helm")
+
+    assert installers.findall(commands_of("test")) == []
+    assert {".ci/chromium", "programs helm"} <= set(installers.findall(commands_of("test-all")))
+
+
+def test_github_builds_the_image_with_the_command_of_the_readme_and_buildkit():
+    (step,) = [step for step in workflow("ci.yml")["jobs"]["image"]["steps"] if "docker build" in step.get("run", "")]
+
+    assert step["run"] in (ROOT / "README.md").read_text().splitlines()
+    assert step["env"] == {"DOCKER_BUILDKIT": "1"}
+
+
+def test_every_job_names_the_version_of_its_runner():
+    jobs = [job for file in (ROOT / ".github/workflows").iterdir() for job in workflow(file.name)["jobs"].values()]
+
+    assert jobs
+    assert [job["runs-on"] for job in jobs if not re.fullmatch(r"ubuntu-\d+\.\d+", job["runs-on"])] == []
+
+
+def check_tag(tag, output):
+    """Run the step of the release workflow that checks the tag, as GitHub's runner does."""
+    (step,) = [step for step in workflow("release.yml")["jobs"]["files"]["steps"] if step.get("id") == "names"]
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "GITHUB_REF_NAME": tag,
+        "GITHUB_REPOSITORY": "Example/Sandberth",
+        "GITHUB_OUTPUT": str(output),
+    }
+    argv = ["bash", "-e", "-c", step["run"]]
+    return subprocess.run(argv, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+
+
+def test_release_workflow_names_the_image_after_the_repository_in_lower_case(tmp_path):
+    done = check_tag(f"v{__version__}", tmp_path / "output")
+
+    assert done.returncode == 0, done.stderr
+    outputs = (tmp_path / "output").read_text().split()
+    assert outputs == [f"version={__version__}", f"image=ghcr.io/example/sandberth:{__version__}"]
+
+
+@pytest.mark.parametrize("tag", ["v0.0.1", f"v{__version__}-rc1"])
+def test_release_workflow_refuses_a_tag_that_differs_from_the_version(tmp_path, tag):
+    done = check_tag(tag, tmp_path / "output")
+
+    assert done.returncode == 1
+    assert f"Use the tag v{__version__}" in done.stdout

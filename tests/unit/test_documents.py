@@ -8,7 +8,7 @@ from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, Block, bl
 
 ROOT = Path(__file__).parents[2]
 PAGES = (*PAGES_FROM_A_CHECKOUT, *PAGES_ON_A_CLUSTER)
-NOT_RUN = {("README.md", "this test is part of it")}
+NOT_RUN = {("README.md", "CI runs it")}
 COMMANDS = ("make", "kubectl", "sandberth", ".venv/bin/sandberth", "git", "eval")
 
 PAGE = """

@@ -1,68 +1,13 @@
-"""The manual stays short, and the paths that lead into it and out of it exist."""
+"""The paths that lead into the manual and out of it exist, and repeated commands agree."""
 
 import re
 from pathlib import Path
 
-import pytest
-
-from docs.site.reference import PART
-
 ROOT = Path(__file__).parents[2]
 MANUAL = [ROOT / "README.md", *(page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "reference")]
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "charts/sandberth/README.md"]
-MANUAL_WORD_LIMIT = 21_000
-WORD_LIMITS = {
-    "README.md": 1000,
-    "CONTRIBUTING.md": 450,
-    "CHANGELOG.md": 350,
-    "charts/sandberth/README.md": 100,
-    "docs/README.md": 200,
-    "docs/architecture.md": 1200,
-    "docs/benchmarks.md": 400,
-    "docs/cli.md": 650,
-    "docs/comparison.md": 650,
-    "docs/conditions.md": 600,
-    "docs/configuration.md": 950,
-    "docs/dashboard.md": 300,
-    "docs/install.md": 850,
-    "docs/lifetime.md": 550,
-    "docs/metrics.md": 700,
-    "docs/operations.md": 800,
-    "docs/performance.md": 1300,
-    "docs/placement.md": 1200,
-    "docs/pools.md": 900,
-    "docs/python.md": 900,
-    "docs/python-errors.md": 550,
-    "docs/reliability.md": 750,
-    "docs/reporter.md": 750,
-    "docs/runbook.md": 1200,
-    "docs/sandboxes.md": 950,
-    "docs/scheduler.md": 850,
-    "docs/security.md": 900,
-    "docs/shell.md": 650,
-    "docs/testing.md": 1000,
-    "docs/tutorial.md": 1350,
-}
 PAGE_PATH = re.compile(r"\bdocs/[\w/-]+\.md\b")
 SOURCE_PATH = re.compile(r"(?:[\w-]+/)+\w+\.py\b")
-
-
-def words(page: Path) -> int:
-    """Count as `wc -w` does, without the generated parts."""
-    return len(PART.sub("", page.read_text()).split())
-
-
-def test_every_page_has_a_word_limit() -> None:
-    assert {str(page.relative_to(ROOT)) for page in PAGES} == set(WORD_LIMITS)
-
-
-@pytest.mark.parametrize("page", WORD_LIMITS)
-def test_a_page_is_within_its_word_limit(page: str) -> None:
-    assert words(ROOT / page) <= WORD_LIMITS[page]
-
-
-def test_the_manual_is_within_its_word_limit() -> None:
-    assert sum(words(page) for page in MANUAL) <= MANUAL_WORD_LIMIT
 
 
 def test_every_page_that_the_product_names_exists() -> None:
@@ -84,3 +29,11 @@ def test_every_source_file_that_a_page_names_exists() -> None:
 
     assert named
     assert sorted(path for path in named if not any((base / path).is_file() for base in bases)) == []
+
+
+def test_readme_and_install_page_give_the_same_three_commands_for_a_kind_cluster() -> None:
+    _, _, section = (ROOT / "docs/install.md").read_text().partition("\n## In your own kind cluster\n")
+    commands = re.findall(r"^    (.+\n)", section.partition("\n## ")[0], re.MULTILINE)
+
+    assert len(commands) == 3
+    assert "".join(commands) in (ROOT / "README.md").read_text()

@@ -7,7 +7,9 @@ from tests.released.surface import metric_lines, recorded, surface
 from tests.unit.test_metrics import documented
 
 # What was changed on purpose, as the first test words it -> why. Only defaults, and what no program can compare.
-CORRECTIONS = {}
+CORRECTIONS = {
+    'chart.image.tag: default was "dev", is ""': "A chart must install the image of its own version.",
+}
 
 
 @pytest.fixture(scope="module")
