@@ -2,33 +2,41 @@
 #
 #   docker build --tag sandberth:dev .
 #
-# `sandberth cluster image` builds the same where a build cannot reach a package index or an image registry: it hands in
-# the dependencies as build/image-site, the compiled launcher, and another BASE with Python 3.11 and CA certificates.
+# BASE can be any image with a shell, Python 3.11 and pip. PIP_INDEX_URL selects another package index than PyPI.
 ARG BASE=python:3.11-slim
 
 FROM ${BASE} AS dependencies
-COPY constraints-image.txt build/image-sit[e] /site/
-RUN test -d /site/kopf || python3 -m pip install --no-cache-dir --no-compile --no-deps --only-binary=:all: \
-      --require-hashes --target=/site --requirement=/site/constraints-image.txt
-# Sources of compiled modules and scripts that nobody calls; then bytecode, which a read-only root cannot be given later.
-# The asyncio client of `kubernetes` is not used, and its API classes and models are loaded only on demand.
-RUN rm -rf /site/bin /site/constraints-image.txt /site/kubernetes/aio \
+ARG PIP_INDEX_URL
+COPY constraints-image.txt /
+RUN python3 -m pip install --no-cache-dir --no-compile --no-deps --only-binary=:all: --require-hashes \
+      --target=/site --requirement=/constraints-image.txt
+# Nothing uses the scripts, the sources of compiled modules, or the asyncio client of `kubernetes`.
+# Bytecode is written now, because the root file system is read-only later. API classes and models are rarely imported.
+RUN rm -rf /site/bin /site/kubernetes/aio \
  && find /site -type f \( -name '*.c' -o -name '*.h' -o -name '*.pyx' -o -name '*.pxd' -o -name '*.pyi' \) -delete \
  && python3 -m compileall -q --invalidation-mode unchecked-hash -x '/kubernetes/client/(api|models)/[^_]' /site
 
-FROM ${BASE} AS launcher
+# Zig compiles for both architectures, so this stage needs no emulation. Only BuildKit sets BUILDPLATFORM.
+FROM --platform=${BUILDPLATFORM:-linux} ${BASE} AS launcher
+ARG PIP_INDEX_URL
 COPY constraints.txt operator/sandberth/launcher /launcher/
-RUN test -f /launcher/arm64 || { sed -n '/^ziglang==/,/# via/p' /launcher/constraints.txt > /zig.txt \
- && python3 -m pip install --no-cache-dir --no-compile --only-binary=:all: --require-hashes --target=/zig --requirement=/zig.txt \
- && PYTHONPATH=/zig python3 /launcher/build.py && rm -rf /zig; }
+RUN sed -n '/^ziglang==/,/# via/p' /launcher/constraints.txt > /zig.txt \
+ && python3 -m pip install --no-cache-dir --no-compile --only-binary=:all: --require-hashes \
+      --target=/zig --requirement=/zig.txt \
+ && PYTHONPATH=/zig python3 /launcher/build.py \
+ && rm -rf /zig
 
 FROM ${BASE} AS sandberth
 COPY operator/sandberth /app/sandberth
+RUN rm -r /app/sandberth/launcher
 COPY --from=launcher /launcher/amd64 /launcher/arm64 /app/sandberth/launcher/
 COPY crds /app/sandberth/assets/crds
 COPY manifests /app/sandberth/assets/manifests
+# COPY keeps the modes of the checkout, which may be readable by its owner only.
 RUN python3 -m compileall -q --invalidation-mode unchecked-hash /app/sandberth \
- && printf '#!/usr/bin/env -S python3 -P\nfrom sandberth.cli import main\nmain()\n' > /app/sandberth-command && chmod 755 /app/sandberth-command
+ && printf '#!/usr/bin/env -S python3 -P\nfrom sandberth.cli import main\nmain()\n' > /app/sandberth-command \
+ && chmod -R a+rX /app/sandberth \
+ && chmod 755 /app/sandberth-command
 
 FROM ${BASE}
 # Official images come without the bytecode of the standard library.

@@ -70,7 +70,7 @@ def bed(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -
         if not note.exists():  # the first process does it for all
             note.write_text("failed")
             progress = PlainProgress(sys.stderr)
-            deploy(KindCluster.up(NAME, workers=WORKERS, progress=progress), progress)
+            deploy(KindCluster.up(NAME, workers=WORKERS, closed=True, progress=progress), progress)
             note.write_text("deployed")
     assert note.read_text() == "deployed", "another process of these tests could not bring the bed up; it says why"
     return KindBed(KindCluster(NAME))

@@ -1,14 +1,16 @@
 """The image as users meet it: run by hand without any right, and as the operator in a cluster."""
 
 import json
+import subprocess
 
 import pytest
 
+from sandberth.cluster.kind.image import remove_if_untagged
 from sandberth.kube import names
 from tests.kind.bed import IMAGE, KindBed
 from tests.kind.installation import OPERATOR, REPORTER, pods_of
 
-COMPILERS = ("cc", "gcc", "g++", "c++", "clang", "tcc", "as", "ld", "make", "go", "rustc", "pip", "pip3")
+COMPILERS = ("cc", "gcc", "g++", "c++", "clang", "tcc", "as", "ld", "make", "go", "rustc", "zig")
 NONE = "0000000000000000"  # of the capabilities
 
 
@@ -28,6 +30,55 @@ def test_it_runs_as_nobody_in_particular_and_holds_no_compiler(bed: KindBed) -> 
     answer = bed.docker.run("run", "--rm", "--network=none", "--entrypoint=sh", IMAGE, "-c", script)
 
     assert answer.split() == ["65532", "65532", "end"]
+
+
+def test_image_contains_no_build_tools_or_sources_but_both_launchers(bed):
+    files = bed.docker.lines(
+        "run", "--rm", "--network=none", "--entrypoint=find", IMAGE, "/opt/sandberth", "-type", "f"
+    )
+
+    unwanted = ("/ziglang/", "/gomod/", "/kind/node/", "/nodebuilder.")
+    assert [file for file in files if file.endswith((".c", ".go", ".whl")) or any(map(file.count, unwanted))] == []
+    assert {file.rpartition("/")[2] for file in files if "/sandberth/launcher/" in file} == {"amd64", "arm64"}
+
+
+def test_every_module_in_the_image_can_be_imported(bed):
+    code = """
+import importlib, pkgutil, sandberth
+for module in pkgutil.walk_packages(sandberth.__path__, "sandberth."):
+    if not module.name.endswith("__main__"):
+        print(importlib.import_module(module.name).__name__)
+"""
+
+    imported = bed.docker.lines("run", "--rm", "--network=none", "--entrypoint=python3", IMAGE, "-c", code)
+
+    assert {"sandberth.cli.doctor", "sandberth.bench.measuring", "sandberth.cluster.kind.cluster"} <= set(imported)
+
+
+@pytest.mark.parametrize("command", ["demo", "cluster up", "cluster up --provider kind", "cluster image"])
+def test_commands_that_start_a_cluster_say_that_the_image_cannot(bed, command):
+    argv = [bed.docker.program, "run", "--rm", "--network=none", IMAGE, *command.split()]
+
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 1
+    (line,) = done.stderr.splitlines()
+    assert "image cannot start or manage a cluster" in line
+
+
+def test_a_replaced_image_is_removed_only_after_it_has_lost_its_last_tag(bed, tmp_path):
+    tag = "sandberth-bed/replaced:test"
+    (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nLABEL folder={tmp_path}\n")
+    bed.docker.run("build", "--tag", tag, str(tmp_path))
+    identity = bed.docker.run("image", "inspect", "--format", "{{.Id}}", tag).strip()
+
+    remove_if_untagged(bed.docker, identity)
+    assert bed.docker.has_image(tag)
+
+    bed.docker.run("tag", IMAGE, tag)
+    remove_if_untagged(bed.docker, identity)
+    bed.docker.run("rmi", tag)
+    assert not bed.docker.has_image(identity)
 
 
 def test_its_labels_say_what_it_is(bed: KindBed) -> None:

@@ -1,10 +1,12 @@
-"""Sandberth removed as documented, on a cluster where it works; the chart in its place; the manifests again.
+"""Sandberth removed as documented, on a cluster where it works; the chart in its place; a new installation.
 
 Each test goes on with the cluster as the one above left it, and runs alone as well.
 """
 
+import os
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,11 +14,17 @@ from typing import Any
 import pytest
 
 from sandberth.cluster.kind.deploy import deploy
+from sandberth.cluster.kind.loading import full_name, holds
+from sandberth.cluster.kind.privileges import kind_environment
+from sandberth.cluster.kind.state import KindState
+from sandberth.cluster.places import KIND_STATE_FILE
+from sandberth.cluster.programs import ensure_programs
 from sandberth.cluster.progress import QuietProgress
 from sandberth.kube import names
 from tests.helm import CHART, RELEASE, Helm
-from tests.kind.bed import KindBed, Object, a_sandbox, new_namespace
-from tests.kind.installation import PROGRAMS, REPORTER, is_ready, pods_of, report_of, roll_out
+from tests.kind.bed import IMAGE, KindBed, Object, a_sandbox, new_namespace
+from tests.kind.installation import PROGRAMS, REPORTER, flags_in_force, is_ready, pods_of, report_of, roll_out
+from tests.kind.plainbuild import BUILDKIT, client_with_buildkit, copy_checkout, options_for_this_machine
 
 pytestmark = pytest.mark.alone
 
@@ -24,8 +32,12 @@ ROOT = Path(__file__).parents[2]
 OVERLAY = ROOT / "manifests/overlays/kind"
 SECONDS = 360
 BOXES = [f"box-{number}" for number in range(4)]
-VALUES: dict[str, Any] = {"image": {"pullPolicy": "Never"}, "reporter": {"kubelet": {"tls": "certificate"}}}
+VALUES: dict[str, Any] = {
+    "image": {"tag": "dev", "pullPolicy": "Never"},
+    "reporter": {"kubelet": {"tls": "certificate"}},
+}
 WAIT = ("--wait", "--timeout=4m")
+ACCOUNTING = "sandbox-placement-optimistic-resource-accounting"
 
 
 def documented_commands(heading: str) -> list[list[str]]:
@@ -128,7 +140,56 @@ def test_a_release_places_survives_an_upgrade_and_leaves_nothing(
     bed.wait(lambda: not left(bed), "nothing of the release is left")
 
 
-def test_what_was_removed_can_be_installed_again(bed: KindBed, removed: str) -> None:
-    deploy(bed.cluster, QuietProgress(), build=False)
+@pytest.fixture
+def clone(bed: KindBed, tmp_path: Path) -> Iterator[Path]:
+    """A clean copy of the checkout. Afterwards the image's tag names the image that the other tests use again."""
+    copy_checkout(tmp_path / "clone")
+    saved = f"{IMAGE}-saved"
+    bed.docker.run("tag", IMAGE, saved)
+    yield tmp_path / "clone"
+    bed.docker.succeeds("rmi", IMAGE)
+    bed.docker.run("tag", saved, IMAGE)
+    bed.docker.run("rmi", saved)
 
+
+def commands_for_your_own_cluster(cluster: str) -> list[list[str]]:
+    """Return the three commands with which docs/install.md installs Sandberth in a kind cluster."""
+    pattern = r"^    (docker build .*)\n    (kind load .*)\n    (kubectl apply .*)$"
+    (lines,) = re.findall(pattern, (ROOT / "docs/install.md").read_text(), re.MULTILINE)
+    return [shlex.split(line.replace("YOURS", cluster), comments=True) for line in lines]
+
+
+def output_of(argv: list[str], folder: Path, environment: dict[str, str]) -> str:
+    """Run a command that must succeed, and return everything that it prints."""
+    done = subprocess.run(argv, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest.mark.timeout(900)  # The build downloads and installs every dependency.
+def test_the_manuals_three_commands_lead_to_running_sandboxes_and_a_patch_toggles_a_flag(
+    bed: KindBed, removed: str, clone: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    build, load, apply = commands_for_your_own_cluster(bed.cluster.cluster)
+    patch = re.findall(rf"^kubectl .* patch .*{ACCOUNTING}.*$", (ROOT / "README.md").read_text(), re.MULTILINE)[0]
+    options = options_for_this_machine(bed.docker, tmp_path_factory.mktemp("base"))
+    kind = ensure_programs(["kind"], QuietProgress())["kind"]
+    state = KindState.read(bed.cluster.directory / KIND_STATE_FILE)
+    for_kind = kind_environment(bed.docker, state, bed.cluster.cluster, tmp_path_factory.mktemp("kind-path"))
+    bed.wait(lambda: not left(bed), "the cluster is without Sandberth", SECONDS)
+
+    log = output_of([client_with_buildkit(), *build[1:], "--no-cache", *options], clone, os.environ | BUILDKIT)
+    output_of([str(kind), *load[1:]], clone, for_kind)
+    output_of([str(bed.cluster.kubectl), *apply[1:]], clone, os.environ | {"KUBECONFIG": str(bed.cluster.kubeconfig)})
+
+    for package in ("kopf", "ziglang"):
+        assert re.search(rf"^#\d+ .*Successfully installed .*\b{package}-", log, re.MULTILINE), log
+    built = bed.docker.run("image", "inspect", "--format", "{{.Id}}", IMAGE).strip()
+    for node in (bed.control_plane, *bed.workers):
+        assert holds(bed.on_node(node, "ctr", "--namespace=k8s.io", "images", "list").stdout, full_name(IMAGE), built)
+    roll_out(bed)
     run(bed, removed, *BOXES)
+    assert flags_in_force(bed)[ACCOUNTING] == {"true"}
+    for value in ("false", "true"):
+        bed.kubectl(*shlex.split(patch.replace('"false"', f'"{value}"'), comments=True)[1:])
+        bed.wait(lambda value=value: flags_in_force(bed).get(ACCOUNTING) == {value}, f"accounting is {value}")

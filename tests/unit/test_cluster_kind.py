@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -11,18 +12,19 @@ from pathlib import Path
 import pytest
 
 from sandberth.cluster.errors import ClusterError
-from sandberth.cluster.kind import debian, hostsettings, nodeimage
+from sandberth.cluster.kind import debian, hostsettings, network, nodebuilder, nodeimage
 from sandberth.cluster.kind.archive import ProgramImage, write_archive
 from sandberth.cluster.kind.cluster import KindCluster
 from sandberth.cluster.kind.docker import Docker, DockerError, find_docker
-from sandberth.cluster.kind.image import wheel_platforms
+from sandberth.cluster.kind.image import ensure_base, wheel_platforms
 from sandberth.cluster.kind.loading import full_name, holds
 from sandberth.cluster.kind.network import ClusterNetwork
 from sandberth.cluster.kind.privileges import kind_environment
 from sandberth.cluster.kind.state import KindState
-from sandberth.cluster.progress import PlainProgress
+from sandberth.cluster.progress import PlainProgress, QuietProgress
 
 WRAPPER = Path(nodeimage.__file__).parent / "host" / "docker"
+STATE = KindState(2, "image", "/programs")
 
 
 def a_docker(folder: Path, script: str) -> Docker:
@@ -87,8 +89,8 @@ def test_kind_is_given_the_wrapper_only_where_privileged_fails(tmp_path: Path) -
     denied = "echo 'docker: runc: unable to apply caps: operation not permitted' >&2; exit 126"
     environment = {"PATH": "/usr/bin", "HTTPS_PROXY": "http://proxy", "no_proxy": "x", "HOME": "/root"}
 
-    free = kind_environment(a_docker(able, "exit 0"), "image", "net", able / "bin", environment)
-    bound = kind_environment(a_docker(unable, denied), "image", "net", unable / "bin", environment)
+    free = kind_environment(a_docker(able, "exit 0"), STATE, "net", able / "bin", environment)
+    bound = kind_environment(a_docker(unable, denied), STATE, "net", unable / "bin", environment)
 
     assert free["PATH"] == "/usr/bin"
     assert bound["PATH"] == f"{unable / 'bin'}:/usr/bin"
@@ -100,11 +102,21 @@ def test_kind_is_given_the_wrapper_only_where_privileged_fails(tmp_path: Path) -
         assert {"HTTPS_PROXY", "no_proxy"}.isdisjoint(each)
 
 
+def test_nodes_of_an_open_cluster_get_the_hosts_proxy(tmp_path):
+    state = KindState(2, "image", "/programs", closed=False)
+
+    environment = kind_environment(
+        a_docker(tmp_path, "exit 0"), state, "net", tmp_path, {"HTTPS_PROXY": "http://proxy"}
+    )
+
+    assert environment["HTTPS_PROXY"] == "http://proxy"
+
+
 def test_any_other_failure_of_privileged_is_told(tmp_path: Path) -> None:
     docker = a_docker(tmp_path, "echo 'docker: no space left on device' >&2; exit 125")
 
     with pytest.raises(DockerError, match="no space left"):
-        kind_environment(docker, "image", "net", tmp_path / "bin", {})
+        kind_environment(docker, STATE, "net", tmp_path / "bin", {})
 
 
 # --- images ---
@@ -150,27 +162,50 @@ def test_the_node_image_has_another_name_when_a_file_of_it_changes(
     copy.mkdir()
     for file in nodeimage.NODE_FILES.iterdir():
         (copy / file.name).write_bytes(file.read_bytes())
-    before = nodeimage.own_image_name()
-    monkeypatch.setattr(nodeimage, "NODE_FILES", copy)
-    same = nodeimage.own_image_name()
+    before = nodebuilder.own_image_name()
+    monkeypatch.setattr(nodebuilder, "NODE_FILES", copy)
+    same = nodebuilder.own_image_name()
 
     (copy / "entrypoint").write_text("#!/bin/sh\n")
 
     assert same == before
-    assert nodeimage.own_image_name() != before
+    assert nodebuilder.own_image_name() != before
 
 
-def test_a_registry_is_asked_only_where_the_image_is_left_to_us(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_node_image_that_is_here_is_not_pulled(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     docker = a_docker(tmp_path, f'echo "$@" >> {tmp_path}/asked; [ "$3" = mine:v1 ]')
 
     assert nodeimage.ensure_node_image(docker, "mine:v1", PlainProgress(sys.stdout)) == "mine:v1"
 
     assert capsys.readouterr().out == ""
     assert (tmp_path / "asked").read_text() == "image inspect mine:v1\n"
-    assert not nodeimage.has_registry_image(docker)
-    assert "manifest inspect kindest/node" in (tmp_path / "asked").read_text()
+
+
+def test_official_images_are_used_if_their_pull_succeeds(tmp_path):
+    docker = a_docker(tmp_path, '[ "$1" = pull ]')
+
+    assert nodeimage.ensure_node_image(docker, nodeimage.AUTO, QuietProgress()) == nodeimage.REGISTRY_IMAGE
+    assert ensure_base(docker, QuietProgress()) == "python:3.11-slim"
+
+
+ENSURE_IMAGES = [ensure_base, lambda docker, progress: nodeimage.ensure_node_image(docker, nodeimage.AUTO, progress)]
+
+
+@pytest.mark.parametrize("ensure", ENSURE_IMAGES, ids=["base", "node"])
+def test_a_failed_pull_is_shown_and_the_self_built_image_is_used(tmp_path, capsys, ensure):
+    docker = a_docker(tmp_path, 'case $3 in sandberth-bed/*) exit 0;; esac; echo "rate limit reached" >&2; exit 1')
+
+    assert ensure(docker, PlainProgress(sys.stdout)).startswith("sandberth-bed/")
+    assert "rate limit reached" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("ensure", ENSURE_IMAGES, ids=["base", "node"])
+def test_the_error_names_both_causes_if_neither_pull_nor_build_works(tmp_path, monkeypatch, ensure):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    docker = a_docker(tmp_path, 'echo "rate limit reached" >&2; exit 1')
+
+    with pytest.raises(ClusterError, match=r"docker pull .* rate limit reached.*needs root"):
+        ensure(docker, QuietProgress())
 
 
 def test_an_image_that_is_not_here_is_pulled_before_anything_else_and_said_so(
@@ -378,6 +413,72 @@ def test_a_cluster_whose_containers_are_gone_is_degraded(cache: Path) -> None:
     status = KindCluster("mine").status()
 
     assert (status["state"], status["nodes"], status["containers"]) == ("degraded", None, [])
+
+
+@pytest.fixture
+def firewalls(cache, tmp_path, monkeypatch):
+    """Return a function that brings up a cluster of fake nodes, and returns which firewalls that set."""
+    calls = tmp_path / "calls"
+    a_docker(tmp_path, f'echo "$@" >> {calls}; [ "$1" != ps ] || echo node')
+    programs = dict.fromkeys(("kind", "kubectl"), tmp_path / "docker")
+    monkeypatch.setattr("sandberth.cluster.kind.cluster.ensure_programs", lambda *_: programs)
+    for function in ("remember", "raise_limits", "restore"):
+        monkeypatch.setattr(hostsettings, function, lambda *_: None)
+    for method in ("check", "remove"):
+        monkeypatch.setattr(ClusterNetwork, method, lambda _: None)
+    monkeypatch.setattr(ClusterNetwork, "fence", lambda self, _: self._docker.run("host-rule"))
+    monkeypatch.setattr(KindCluster, "_write_credentials", lambda _: "")
+    for method in ("_is_working", "healthy"):
+        monkeypatch.setattr(KindCluster, method, lambda _: True)
+
+    def up(name, **options):
+        calls.write_text("")
+        KindCluster.up(name, **options)
+        signs = {"host": "host-rule", "node": "exec node systemctl enable --now fence.service"}
+        return {place for place, sign in signs.items() if sign in calls.read_text()}
+
+    return up
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "expected"),
+    [
+        ("kind", {}, set()),
+        ("kind", {"image": "kindest/node:v1.34.0"}, set()),
+        ("kind", {"image": nodeimage.OWN}, {"host"}),  # This image sets the node's firewall by itself.
+        ("kind", {"image": "mine:v1"}, {"host"}),
+        ("kindtest", {}, {"host", "node"}),
+        ("kindtest-down", {}, {"host", "node"}),
+        ("other", {"closed": True}, {"host", "node"}),
+    ],
+)
+def test_only_a_users_cluster_of_official_nodes_has_no_firewall_also_after_a_restart(
+    firewalls, name, options, expected
+):
+    assert firewalls(name, **options) == expected
+    assert firewalls(name) == expected
+
+
+def test_a_cluster_whose_state_file_does_not_say_otherwise_stays_closed(firewalls, cache):
+    folder = cache / "clusters" / "kind"
+    folder.mkdir(parents=True)
+    state = {"nodes": 2, "image": nodeimage.REGISTRY_IMAGE, "programs_directory": "/programs", "complete": True}
+    (folder / "kind.json").write_text(json.dumps(state))
+
+    assert firewalls("kind") == {"host", "node"}
+
+
+@pytest.mark.skipif(shutil.which("systemctl") is None, reason="systemd is not installed")
+def test_containerd_of_a_restarted_official_node_requires_the_firewall(tmp_path):
+    for folder in ("kind", "etc/systemd/system"):
+        (tmp_path / folder).mkdir(parents=True)
+    # The folder stands for the node's file system, in which no systemd runs that could start the unit now.
+    script = f'if [ "$4" = tee ]; then cat > {tmp_path}$5; else systemctl --root={tmp_path} "$4" "$6"; fi'
+
+    network.fence_official_node(a_docker(tmp_path, script), "node")
+
+    assert (tmp_path / "etc/systemd/system/containerd.service.requires/fence.service").is_symlink()
+    assert (tmp_path / "kind/fence").read_text() == (nodeimage.NODE_FILES / "fence").read_text()
 
 
 def test_taking_down_what_is_not_there_is_fine(cache: Path) -> None:

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+from sandberth.cluster.kind.image import fill_context
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -45,3 +47,15 @@ def test_the_image_runs_as_nobody_in_particular_and_brings_no_compiler_or_index(
     assert 'ENTRYPOINT ["sandberth"]' in final
     assert "org.opencontainers.image.title" in final
     assert not re.search(r"\b(pip|apt-get|gcc|index-url)\b", final)
+
+
+def test_every_pip_step_of_the_offline_build_installs_from_the_downloaded_wheels(tmp_path):
+    (tmp_path / "wheels").mkdir()
+
+    fill_context(tmp_path / "context", tmp_path / "wheels")
+
+    stages = (tmp_path / "context/Dockerfile").read_text().split("\nFROM ")
+    with_pip = [stage for stage in stages if "pip install" in stage]
+    assert with_pip
+    assert all("PIP_NO_INDEX=1" in stage.partition("pip install")[0] for stage in with_pip)
+    assert "wheels" not in stages[-1]

@@ -77,6 +77,20 @@ ExistingProvider = Annotated[
 ]
 
 
+@app.callback()
+def require_cluster_sources() -> None:
+    """Exit with an error in the image, which leaves out the sources that clusters are built from."""
+    from sandberth.cluster.errors import ClusterError  # noqa: PLC0415
+    from sandberth.cluster.toolchain import MODULES  # noqa: PLC0415
+
+    with one_line_errors():
+        if not MODULES.is_dir():
+            raise ClusterError(
+                "the Sandberth image cannot start or manage a cluster; run this command outside the container, "
+                "after `make venv` in a checkout"
+            )
+
+
 @app.command()
 def up(
     context: typer.Context,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from sandberth.cli.checking import checked_by
+from sandberth.cli.cluster import require_cluster_sources
 from sandberth.cli.durations import duration_seconds
 from sandberth.cli.outcome import interruptible, one_line_errors, this_command
 from sandberth.cli.results import make_folder, picture_line
@@ -51,6 +52,7 @@ def run_demo(
 
     Example: sandberth demo --keep
     """
+    require_cluster_sources()
     parameters = Parameters(
         count=count,
         rate=rate,

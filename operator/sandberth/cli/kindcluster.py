@@ -78,6 +78,8 @@ def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool,
     typer.echo(f'point your shell at it:  eval "$({this_command()} cluster env{selector})"')
     if operator:
         typer.echo("inspect it:              kubectl get nodecapacities,sandboxes -A -o wide")
+    if not status["pulls_images"]:
+        typer.echo(f"its nodes cannot pull:   {this_command()} cluster load IMAGE{selector}")
     typer.echo(f"stop it:                 {this_command()} cluster down{selector}")
 
 

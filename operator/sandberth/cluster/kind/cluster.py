@@ -21,8 +21,8 @@ from sandberth.cluster.interrupts import undisturbed
 from sandberth.cluster.kind import hostsettings
 from sandberth.cluster.kind.docker import Docker, find_docker
 from sandberth.cluster.kind.loading import load_images
-from sandberth.cluster.kind.network import ClusterNetwork
-from sandberth.cluster.kind.nodeimage import AUTO, NODE_FILES, REGISTRY_IMAGE, ensure_node_image
+from sandberth.cluster.kind.network import ClusterNetwork, fence_official_node, must_be_closed
+from sandberth.cluster.kind.nodeimage import AUTO, ensure_node_image, is_official
 from sandberth.cluster.kind.privileges import kind_environment
 from sandberth.cluster.kind.state import KindState
 from sandberth.cluster.places import KIND_STATE_FILE, cache_directory, cluster_directory, clusters_directory, locked
@@ -50,12 +50,19 @@ class KindCluster:
 
     @classmethod
     def up(
-        cls, name: str = "default", *, workers: int = 2, image: str = AUTO, progress: Progress | None = None
+        cls,
+        name: str = "default",
+        *,
+        workers: int = 2,
+        image: str = AUTO,
+        closed: bool = False,
+        progress: Progress | None = None,
     ) -> Self:
         """Return a cluster with Ready nodes, building and starting it if needed.
 
         A healthy cluster of this name is reused, and differing options are reported to `progress`. Stopped nodes are
         started. If that fails, the cluster is recreated. Raises ClusterError, leaving only the logs.
+        With `closed`, a new cluster gets firewalls even where its nodes could pull images.
         """
         progress = progress or QuietProgress()
         cluster = cls(name, find_docker())
@@ -65,12 +72,13 @@ class KindCluster:
             raise ClusterError(f"{name} is a local cluster; take it down first, or choose another --name")
         with locked(cluster.lock):
             if cluster._is_revived(progress):
+                cluster._fence_nodes(cluster._known_state())
                 cluster._report_reuse(workers, progress)
                 return cluster
             if cluster.directory.exists() or cluster.containers():
                 progress.say(f"removing what is left of cluster {name}")
                 cluster._remove(keep_logs=False)
-            cluster._create(workers, image, progress)
+            cluster._create(workers, image, progress, closed=closed)
         return cluster
 
     @classmethod
@@ -169,6 +177,7 @@ class KindCluster:
             "server": state.server or None,
             "kubeconfig": str(self.kubeconfig),
             "image": state.image,
+            "pulls_images": not state.closed,
             "nodes": ready,
             "containers": [{"name": name, "running": name in running} for name in self.containers()],
         }
@@ -194,14 +203,16 @@ class KindCluster:
 
     # Creation.
 
-    def _create(self, workers: int, wanted_image: str, progress: Progress) -> None:
+    def _create(self, workers: int, wanted_image: str, progress: Progress, *, closed: bool) -> None:
         """Create everything; on any failure, Ctrl-C included, remove it again and keep the logs."""
         self.network.check()
         image = ensure_node_image(self.docker, wanted_image, progress)
         programs = ensure_programs(("kind", "kubectl"), progress)
         self.logs.mkdir(parents=True, mode=0o700)
         self.directory.chmod(0o700)
-        state = KindState(workers, image, str(programs["kind"].parent))
+        state = KindState(
+            workers, image, str(programs["kind"].parent), closed=closed or must_be_closed(self.name, image)
+        )
         state.write(self.directory / KIND_STATE_FILE)
         try:
             with _host_lock():
@@ -209,11 +220,10 @@ class KindCluster:
                 hostsettings.raise_limits(self.docker, image, progress)
             self.kubectl.parent.mkdir()
             self.kubectl.symlink_to(programs["kubectl"])
-            self.network.create(progress)
+            self._create_network(state, progress)
             with progress.step(f"starting cluster {self.name}: a control plane, {workers} workers"):
                 self._run_kind(programs["kind"], state)
-            if image == REGISTRY_IMAGE:
-                self._fence_nodes()
+            self._fence_nodes(state)
             state.server = self._write_credentials()
             state.write(self.directory / KIND_STATE_FILE)
             with progress.step("waiting until the nodes are Ready"):
@@ -234,7 +244,7 @@ class KindCluster:
         )
         argv = [str(kind), "create", "cluster", "--name", self.cluster, "--config", str(config), "--retain"]
         argv += ["--image", state.image, "--kubeconfig", str(self.kubeconfig)]
-        environment = kind_environment(self.docker, state.image, self.cluster, self.directory / "kind-path")
+        environment = kind_environment(self.docker, state, self.cluster, self.directory / "kind-path")
         log = self.logs / "kind.log"
         with log.open("ab") as output:
             done = subprocess.run(
@@ -243,11 +253,15 @@ class KindCluster:
         if done.returncode != 0:
             raise ProgramFailedError("kind", f"exited with code {done.returncode}", log)
 
-    def _fence_nodes(self) -> None:
-        """Set the firewall in nodes whose image lacks it. A node loses it on restart."""
-        script = (NODE_FILES / "fence").read_text()
-        for node in self.containers():
-            self.docker.run("exec", "--interactive", node, "bash", "-s", text=script)
+    def _create_network(self, state: KindState, progress: Progress) -> None:
+        self.network.create()
+        if state.closed:
+            self.network.fence(progress)
+
+    def _fence_nodes(self, state: KindState) -> None:
+        if state.closed and is_official(state.image):
+            for node in self.containers():
+                fence_official_node(self.docker, node)
 
     def _write_credentials(self) -> str:
         """Take the administrator's credentials out of the kubeconfig; return the server's URL."""
@@ -296,7 +310,7 @@ class KindCluster:
         state = self._state()
         if state is None or not state.complete:
             return False
-        self.network.create(progress)  # a reboot removes the firewall rule, but may restart the nodes
+        self._create_network(state, progress)  # a reboot removes the firewall rule, but may restart the nodes
         stopped = sorted(set(self.containers()) - set(self.containers(running_only=True)))
         if stopped:
             with progress.step(f"starting {', '.join(stopped)}"):

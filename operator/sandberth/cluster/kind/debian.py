@@ -63,12 +63,10 @@ def ensure_debian(docker: Docker, subject: str, packages: tuple[str, ...], progr
 def find_debootstrap() -> str:
     """Return the program. Raises ClusterError if it is missing or may not be used."""
     if os.geteuid() != 0:
-        raise ClusterError("no image registry is reachable, and building the node image (debootstrap) needs root")
+        raise ClusterError("building a Debian image (debootstrap) needs root")
     found = shutil.which("debootstrap", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is None:
-        raise ClusterError(
-            "no image registry is reachable, and building the node image needs debootstrap: apt-get install debootstrap"
-        )
+        raise ClusterError("building a Debian image needs debootstrap: apt-get install debootstrap")
     return found
 
 

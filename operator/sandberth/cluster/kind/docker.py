@@ -47,10 +47,10 @@ class Docker:
             )
         return output
 
-    def succeeds(self, *arguments: str, timeout_seconds: float | None = None) -> bool:
+    def succeeds(self, *arguments: str) -> bool:
         """Return whether the command ends with 0."""
         try:
-            self.run(*arguments, timeout_seconds=timeout_seconds)
+            self.run(*arguments)
         except DockerError:
             return False
         return True

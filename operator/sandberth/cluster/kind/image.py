@@ -1,32 +1,34 @@
 """The image of Sandberth itself, built from a checkout.
 
-Neither an image registry nor a package index has to be within reach of a container: the dependencies are installed on
-this machine, with its own pip settings, for the Python of the image, and go into the build as files.
+Neither an image registry nor a package index has to be within reach of a container: the wheels are downloaded on this
+machine, with its own pip settings, and the pip steps of the Dockerfile install from those files.
 """
 
 import hashlib
 import platform
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from importlib.util import find_spec
+from contextlib import suppress
 from pathlib import Path
 
 from sandberth import __version__
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.kind.debian import ensure_debian
-from sandberth.cluster.kind.docker import Docker
+from sandberth.cluster.kind.docker import Docker, DockerError
+from sandberth.cluster.kind.pulling import pull_or_build
 from sandberth.cluster.places import cache_directory, locked
 from sandberth.cluster.progress import Progress
-from sandberth.launcher.build import build as build_launcher
 
 DEFAULT_TAG = "sandberth:dev"
 OFFICIAL_BASE = "python:3.11-slim"
 _PYTHON = "3.11"  # of the official base, and of Debian's own
-_PACKAGES = ("ca-certificates", "python3")
+_PACKAGES = ("ca-certificates", "python3", "python3-pip")
 _CHECKOUT = Path(__file__).parents[4]
-_REGISTRY_SECONDS = 10.0
+_FROM_INDEX = "ARG PIP_INDEX_URL\n"  # Each stage of the Dockerfile that runs pip has this line.
+_FROM_WHEELS = "COPY wheels /wheels\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels\n"
 _TAIL_LINES = 15
 _GLIBC_MINORS = range(36, 4, -1)  # of Debian 12; a wheel for an older one works too
 
@@ -34,26 +36,33 @@ _GLIBC_MINORS = range(36, 4, -1)  # of Debian 12; a wheel for an older one works
 def build_image(docker: Docker, progress: Progress, tag: str = DEFAULT_TAG, base: str | None = None) -> str:
     """Build the image and return its identity (sha256:...). Raises ClusterError, also outside a checkout.
 
-    `base` None takes the official Python image if a registry is reachable, and otherwise Debian's Python.
+    `base` None takes the official Python image if it can be pulled, and otherwise Debian's Python.
     """
     if not (_CHECKOUT / "Dockerfile").is_file():
         raise ClusterError("the image is built from a checkout of Sandberth, and this is an installed package")
-    base = base or _ensure_base(docker, progress)
-    site = _ensure_site(progress)
+    base = base or ensure_base(docker, progress)
+    wheels = _ensure_wheels(progress)
     before = _identity(docker, tag) if docker.has_image(tag) else None
     with (
         progress.step(f"building the image {tag}"),
         tempfile.TemporaryDirectory(dir=cache_directory(), prefix=".image-") as folder,
     ):
         context = Path(folder)
-        _fill(context, site)
+        fill_context(context, wheels)
         arguments = {"BASE": base, "VERSION": __version__, "REVISION": _revision()}
         options = [word for key, value in arguments.items() for word in ("--build-arg", f"{key}={value}")]
         docker.run("build", "--tag", tag, *options, str(context))
     identity = _identity(docker, tag)
-    if before not in (None, identity):
-        docker.succeeds("rmi", before)  # now untagged; fails if it has another tag or is in use
+    if before is not None:
+        remove_if_untagged(docker, before)
     return identity
+
+
+def remove_if_untagged(docker: Docker, identity: str) -> None:
+    """Remove an image that has no tag and no container. `docker rmi` alone would also remove one with a single tag."""
+    with suppress(DockerError):
+        if docker.run("image", "inspect", "--format", "{{len .RepoTags}}", identity).strip() == "0":
+            docker.run("rmi", identity)
 
 
 def wheel_platforms(machine: str) -> list[str]:
@@ -66,50 +75,53 @@ def _identity(docker: Docker, image: str) -> str:
     return docker.run("image", "inspect", "--format", "{{.Id}}", image).strip()
 
 
-def _ensure_base(docker: Docker, progress: Progress) -> str:
-    if docker.has_image(OFFICIAL_BASE) or docker.succeeds(
-        "manifest", "inspect", OFFICIAL_BASE, timeout_seconds=_REGISTRY_SECONDS
-    ):
-        return OFFICIAL_BASE
-    return ensure_debian(docker, "python", _PACKAGES, progress)
+def ensure_base(docker: Docker, progress: Progress) -> str:
+    """Return the name of the image to build on, pulled or built now if it is missing. Raises ClusterError."""
+    return pull_or_build(docker, OFFICIAL_BASE, lambda: ensure_debian(docker, "python", _PACKAGES, progress), progress)
 
 
-def _ensure_site(progress: Progress) -> Path:
-    """Return the folder with the installed dependencies, filled once for each state of the constraints."""
-    constraints = _CHECKOUT / "constraints-image.txt"
-    key = hashlib.sha256(f"{_PYTHON} {platform.machine()}\n".encode() + constraints.read_bytes()).hexdigest()[:16]
-    site = cache_directory() / "image-site" / key
-    with locked(site.with_name(f"{key}.lock")):
-        if site.exists():
-            return site
-        with progress.step("installing the image's dependencies"):
-            unfinished = site.with_name(f".{key}")
+def _requirements() -> str:
+    """Return the pins of everything that the Dockerfile installs: the dependencies, and the launcher's compiler."""
+    (zig,) = re.findall(r"^ziglang==.*?# via", (_CHECKOUT / "constraints.txt").read_text(), re.MULTILINE | re.DOTALL)
+    return f"{(_CHECKOUT / 'constraints-image.txt').read_text()}\n{zig}\n"
+
+
+def _ensure_wheels(progress: Progress) -> Path:
+    """Return the folder with the wheels, filled once for each state of the pins."""
+    requirements = _requirements()
+    key = hashlib.sha256(f"{_PYTHON} {platform.machine()}\n{requirements}".encode()).hexdigest()[:16]
+    wheels = cache_directory() / "image-wheels" / key
+    with locked(wheels.with_name(f"{key}.lock")):
+        if wheels.exists():
+            return wheels
+        with progress.step("downloading the image's dependencies"), tempfile.NamedTemporaryFile("w") as file:
+            file.write(requirements)
+            file.flush()
+            unfinished = wheels.with_name(f".{key}")
             shutil.rmtree(unfinished, ignore_errors=True)
-            argv = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
+            argv = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
             argv += ["--no-deps", "--require-hashes", "--only-binary=:all:", "--python-version", _PYTHON]
             argv += [f"--platform={each}" for each in wheel_platforms(platform.machine())]
-            argv += ["--target", str(unfinished), "--requirement", str(constraints)]
+            argv += ["--dest", str(unfinished), "--requirement", file.name]
             done = subprocess.run(argv, capture_output=True, text=True, check=False)
             if done.returncode != 0:
                 for line in done.stderr.splitlines()[-_TAIL_LINES:]:
                     progress.say(f"  {line}")
-                raise ClusterError("installing the image's dependencies failed")
-            unfinished.rename(site)
-    return site
+                raise ClusterError("downloading the image's dependencies failed")
+            unfinished.rename(wheels)
+    return wheels
 
 
-def _fill(context: Path, site: Path) -> None:
+def fill_context(context: Path, wheels: Path) -> None:
+    """Copy the checkout and the wheels into a build context, with a Dockerfile that needs no package index."""
     ignored = shutil.ignore_patterns("__pycache__")
     for folder in ("operator/sandberth", "crds", "manifests"):
         shutil.copytree(_CHECKOUT / folder, context / folder, ignore=ignored)
-    for file in ("Dockerfile", "constraints.txt", "constraints-image.txt"):
+    for file in ("constraints.txt", "constraints-image.txt"):
         shutil.copy(_CHECKOUT / file, context / file)
-    shutil.copytree(site, context / "build/image-site")
-    if find_spec("ziglang"):  # otherwise the image gets the launcher that was compiled when the checkout was installed
-        try:
-            build_launcher(context / "operator/sandberth/launcher")
-        except subprocess.CalledProcessError as error:
-            raise ClusterError("compiling the launcher failed; `make venv` installs the right ziglang") from error
+    shutil.copytree(wheels, context / "wheels")
+    (context / "Dockerfile").write_text((_CHECKOUT / "Dockerfile").read_text().replace(_FROM_INDEX, _FROM_WHEELS))
+    (context / ".dockerignore").write_text(f"{(_CHECKOUT / '.dockerignore').read_text()}\n!wheels\n")
 
 
 def _revision() -> str:

@@ -1,7 +1,7 @@
-"""The network of a cluster's nodes, and its firewall on the host.
+"""The network of a cluster's nodes, and the two firewalls of a closed cluster.
 
 The firewall inside each node (node/fence) rejects connections from its Pods and programs. Nodes cannot change the
-host's firewall, and it works with every node image.
+host's firewall, and it works with every node image. An open cluster has neither, so its nodes can pull images.
 """
 
 import hashlib
@@ -11,9 +11,38 @@ import subprocess
 
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.kind.docker import Docker
+from sandberth.cluster.kind.nodeimage import NODE_FILES, is_official
 from sandberth.cluster.progress import Progress
 
 _CHAIN = "DOCKER-USER"  # Docker's own place for rules that come before its own
+_TEST_CLUSTERS = "kindtest"  # The names of the clusters of `make test-kind` start with this.
+# containerd requires this unit, so no Pod of a restarted node runs before the firewall is back.
+_FENCE_UNIT = """\
+[Unit]
+Description=Firewall that keeps this node from connecting outside its cluster
+Before=containerd.service kubelet.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/bash /kind/fence
+
+[Install]
+RequiredBy=containerd.service
+"""
+
+
+def must_be_closed(name: str, image: str) -> bool:
+    """Return whether a new cluster of this name and node image gets firewalls."""
+    return name.startswith(_TEST_CLUSTERS) or not is_official(image)
+
+
+def fence_official_node(docker: Docker, node: str) -> None:
+    """Set the firewall in a node of kind's own image, now and at each start. The self-built image has it already."""
+    files = {"/kind/fence": (NODE_FILES / "fence").read_text(), "/etc/systemd/system/fence.service": _FENCE_UNIT}
+    for path, content in files.items():
+        docker.run("exec", "--interactive", node, "tee", path, text=content)
+    docker.run("exec", node, "systemctl", "enable", "--now", "fence.service")
 
 
 class ClusterNetwork:
@@ -30,11 +59,14 @@ class ClusterNetwork:
         if os.geteuid() == 0:
             _iptables_program()
 
-    def create(self, progress: Progress) -> None:
-        """Create the network if needed, and its firewall rule before anything runs in it."""
+    def create(self) -> None:
+        """Create the network if it is missing."""
         if not self._docker.succeeds("network", "inspect", self.name):
             option = f"com.docker.network.bridge.name={self.bridge}"
             self._docker.run("network", "create", "--driver=bridge", "--opt", option, self.name)
+
+    def fence(self, progress: Progress) -> None:
+        """Add the host's firewall rule if it is missing."""
         if os.geteuid() != 0:
             progress.say("without root there is no firewall on the host, only inside the nodes")
         elif not _has_chain():

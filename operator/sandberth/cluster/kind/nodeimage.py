@@ -1,157 +1,32 @@
-"""The image of the nodes: kind's own where a registry answers, otherwise one built here from Go and Debian."""
+"""Chooses the image of the nodes: kind's own if it can be pulled, otherwise one that is built here."""
 
-import hashlib
-import subprocess
-import tempfile
-from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from sandberth.cluster.building import built, ensure_built
-from sandberth.cluster.errors import ClusterError
-from sandberth.cluster.kind.archive import ProgramImage, write_archive
-from sandberth.cluster.kind.debian import ensure_debian, find_debootstrap, image_name
 from sandberth.cluster.kind.docker import Docker
-from sandberth.cluster.places import cache_directory, programs_directory
-from sandberth.cluster.programs import ensure_programs, kubernetes_version, origin
-from sandberth.cluster.progress import Progress, QuietProgress
+from sandberth.cluster.kind.pulling import pull, pull_or_build
+from sandberth.cluster.progress import Progress
 
 AUTO, OWN = "auto", "own"
 # What this kind takes when it is given no image.
 REGISTRY_IMAGE = "kindest/node:v1.37.0@sha256:a1ed56cfb0e7b93589bdf97c8cd566405a265939e3620fc4f5de89adff580ae5"
-CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-PROGRAMS = ("kind", "kubectl", "kubelet", "kubeadm", "kube-proxy", "nodenet", "pause", "coredns", *CONTROL_PLANE)
-ETCD = "etcd"  # always built: kubeadm asks it for probes that the packaged one does not answer
 NODE_FILES = Path(__file__).parent / "node"
-NODENET_IMAGE = "sandberth.dev/nodenet:bed"  # default-cni.yaml names it
-_REPOSITORY = "sandberth-bed/kind-node"
-_REGISTRY_SECONDS = 10.0
-_PACKAGES = (
-    "ca-certificates",
-    "conntrack",
-    "containerd",
-    "containernetworking-plugins",
-    "ethtool",
-    "iproute2",
-    "iptables",
-    "kmod",
-    "mount",
-    "nftables",
-    "procps",
-    "runc",
-    "socat",
-    "util-linux",
-)
-_COPIED = ("Dockerfile", "entrypoint", "fence", "systemctl", "journalctl", "default-cni.yaml", "default-storage.yaml")
 
 
 def ensure_node_image(docker: Docker, wanted: str, progress: Progress) -> str:
-    """Return the name of the image for the nodes, built now if it has to be.
+    """Return the name of the image for the nodes, pulled or built now if it is missing.
 
     `wanted` is AUTO, OWN, or the name of an image. Raises ClusterError.
     """
-    if wanted not in (AUTO, OWN):
-        return _pulled(docker, wanted, progress)
-    if wanted == AUTO and has_registry_image(docker):
-        progress.say(f"the nodes run {REGISTRY_IMAGE.partition('@')[0]}")
-        return _pulled(docker, REGISTRY_IMAGE, progress)
-    name = own_image_name()
-    if not docker.has_image(name):
-        if wanted == AUTO:
-            progress.say("no image registry answers: building the node image from Go modules and Debian packages")
-        _build(docker, name, progress)
-    return name
+    # The image of Sandberth imports this module, and does not contain the builder.
+    from sandberth.cluster.kind.nodebuilder import ensure_own_image  # noqa: PLC0415
+
+    if wanted == AUTO:
+        return pull_or_build(docker, REGISTRY_IMAGE, lambda: ensure_own_image(docker, progress), progress)
+    if wanted == OWN:
+        return ensure_own_image(docker, progress)
+    return pull(docker, wanted, progress)
 
 
-def _pulled(docker: Docker, name: str, progress: Progress) -> str:
-    """Return the name of an image that is here by now."""
-    if not docker.has_image(name):
-        with progress.step(f"pulling {name.partition('@')[0]}"):
-            docker.run("pull", name)
-    return name
-
-
-def has_registry_image(docker: Docker) -> bool:
-    """Tell, within seconds, whether kind's own node image is here or can be had from its registry."""
-    return docker.has_image(REGISTRY_IMAGE) or docker.succeeds(
-        "manifest", "inspect", REGISTRY_IMAGE, timeout_seconds=_REGISTRY_SECONDS
-    )
-
-
-def own_image_name() -> str:
-    """Return the name of the image built here; it changes with whatever changes the image."""
-    origins = [*map(origin, PROGRAMS), str(built(ETCD).relative_to(programs_directory()))]
-    digest = hashlib.sha256("\n".join([*origins, image_name("node", _PACKAGES), ""]).encode())
-    files = [*NODE_FILES.iterdir(), Path(__file__), Path(__file__).with_name("archive.py")]
-    for file in sorted(files, key=lambda each: each.name):
-        content = file.read_bytes() if file.is_file() else b""
-        digest.update(f"{file.name} {len(content)}\n".encode())
-        digest.update(content)
-    return f"{_REPOSITORY}:{kubernetes_version('kubeadm')}-{digest.hexdigest()[:16]}"
-
-
-def _build(docker: Docker, name: str, progress: Progress) -> None:
-    find_debootstrap()  # what is missing for the base is reported at once
-    with ThreadPoolExecutor(1) as pool:
-        debian = pool.submit(ensure_debian, docker, "node", _PACKAGES, QuietProgress())
-        programs = ensure_programs(PROGRAMS, progress) | ensure_built([ETCD], progress)
-        with progress.step(f"installing Debian with {len(_PACKAGES)} packages for the nodes, beside that"):
-            base = debian.result()
-    with (
-        progress.step("building the node image"),
-        tempfile.TemporaryDirectory(dir=cache_directory(), prefix=".node-image-") as folder,
-    ):
-        context, scratch = Path(folder) / "context", Path(folder) / "scratch"
-        for each in (context / "bin", context / "images/all", context / "images/control-plane", scratch):
-            each.mkdir(parents=True)
-        for program in ("kubeadm", "kubelet", "kubectl"):
-            (context / "bin" / program).hardlink_to(programs[program])
-        for file in _COPIED:
-            _copy(NODE_FILES / file, context / file)
-        (context / "version").write_text(f"{kubernetes_version('kubeadm')}\n")
-        names = _image_names(programs["kubeadm"])
-        settings = (NODE_FILES / "containerd.toml").read_text().replace("@PAUSE@", names["pause"])
-        (context / "containerd.toml").write_text(settings)
-        libraries = scratch / "libraries.tar"
-        _collect_libraries(docker, base, libraries)
-        _write_archives(programs, names, libraries, context / "images")
-        docker.run("build", "--tag", name, "--build-arg", f"BASE={base}", str(context))
-    for other in docker.lines("images", "--format", "{{.Repository}}:{{.Tag}}", _REPOSITORY):
-        if other != name:  # an outdated image takes a gigabyte; Docker keeps one that a cluster still uses
-            docker.succeeds("rmi", other)
-
-
-def _write_archives(programs: Mapping[str, Path], names: dict[str, str], libraries: Path, images: Path) -> None:
-    """Write what every node starts with, and what only the control plane does; the layers go beside `libraries`."""
-    everywhere = [
-        ProgramImage(names["pause"], programs["pause"], entrypoint=True),
-        ProgramImage(names["kube-proxy"], programs["kube-proxy"], below=libraries),
-        ProgramImage(names["coredns"], programs["coredns"], entrypoint=True),
-        ProgramImage(NODENET_IMAGE, programs["nodenet"], entrypoint=True),
-    ]
-    control_plane = [ProgramImage(names[each], programs[each], below=libraries) for each in (ETCD, *CONTROL_PLANE)]
-    write_archive(images / "all/node.tar", everywhere, libraries.parent)
-    write_archive(images / "control-plane/control-plane.tar", control_plane, libraries.parent)
-
-
-def _collect_libraries(docker: Docker, base: str, target: Path) -> None:
-    """Write what Kubernetes' programs need of Debian as a tar."""
-    script = (NODE_FILES / "libraries").read_bytes()
-    argv = [str(docker.program), "run", "--rm", "--interactive", "--network=none", base, "sh", "-s"]
-    with target.open("wb") as output:
-        done = subprocess.run(argv, input=script, stdout=output, stderr=subprocess.PIPE, check=False)
-    if done.returncode != 0:
-        raise ClusterError(f"collecting Debian's libraries failed: {done.stderr.decode(errors='replace').strip()}")
-
-
-def _image_names(kubeadm: Path) -> dict[str, str]:
-    """Return the images that this kubeadm looks for, by the program in them; asking it needs no network."""
-    argv = [str(kubeadm), "config", "images", "list", "--kubernetes-version", kubernetes_version("kubeadm")]
-    listed = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.split()
-    return {name.rpartition("/")[2].partition(":")[0]: name for name in listed}
-
-
-def _copy(source: Path, target: Path) -> None:
-    content = source.read_bytes()
-    target.write_bytes(content)
-    target.chmod(0o755 if content.startswith(b"#!") else 0o644)  # an installed package may have lost its modes
+def is_official(image: str) -> bool:
+    """Return whether this is a version of kind's own node image."""
+    return image.removeprefix("docker.io/").startswith(("kindest/node:", "kindest/node@"))

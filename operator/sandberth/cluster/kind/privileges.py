@@ -5,19 +5,20 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from sandberth.cluster.kind.docker import Docker, DockerError
+from sandberth.cluster.kind.state import KindState
 
 _WRAPPER = Path(__file__).parent / "host" / "docker"
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy", "ftp_proxy", "all_proxy")
 
 
 def kind_environment(
-    docker: Docker, image: str, network: str, commands: Path, environment: Mapping[str, str] = os.environ
+    docker: Docker, state: KindState, network: str, commands: Path, environment: Mapping[str, str] = os.environ
 ) -> dict[str, str]:
     """Return the environment for kind; `commands` is the cluster's folder for what comes first on its PATH."""
-    # kind would pass the host's proxies to its nodes, which must not use them.
-    wanted = {key: value for key, value in environment.items() if key.lower() not in _PROXIES}
+    # kind passes the host's proxies to its nodes. Only those of an open cluster may use them.
+    wanted = {key: value for key, value in environment.items() if not (state.closed and key.lower() in _PROXIES)}
     wanted |= {"KIND_EXPERIMENTAL_PROVIDER": "docker", "KIND_EXPERIMENTAL_DOCKER_NETWORK": network}
-    if privileged_works(docker, image):
+    if privileged_works(docker, state.image):
         return wanted
     commands.mkdir(parents=True, exist_ok=True)
     wrapper = commands / "docker"

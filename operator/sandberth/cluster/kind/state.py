@@ -15,6 +15,7 @@ class KindState:
     programs_directory: str
     server: str = ""
     complete: bool = False
+    closed: bool = True  # whether firewalls keep the nodes from connecting outside
 
     @classmethod
     def read(cls, path: Path) -> Self | None:
