@@ -160,7 +160,7 @@ def test_the_node_image_has_another_name_when_a_file_of_it_changes(
 ) -> None:
     copy = tmp_path / "node"
     copy.mkdir()
-    for file in nodeimage.NODE_FILES.iterdir():
+    for file in nodebuilder.NODE_FILES.iterdir():
         (copy / file.name).write_bytes(file.read_bytes())
     before = nodebuilder.own_image_name()
     monkeypatch.setattr(nodebuilder, "NODE_FILES", copy)
@@ -478,7 +478,7 @@ def test_containerd_of_a_restarted_official_node_requires_the_firewall(tmp_path)
     network.fence_official_node(a_docker(tmp_path, script), "node")
 
     assert (tmp_path / "etc/systemd/system/containerd.service.requires/fence.service").is_symlink()
-    assert (tmp_path / "kind/fence").read_text() == (nodeimage.NODE_FILES / "fence").read_text()
+    assert (tmp_path / "kind/fence").read_text() == (nodebuilder.NODE_FILES / "fence").read_text()
 
 
 def test_taking_down_what_is_not_there_is_fine(cache: Path) -> None:

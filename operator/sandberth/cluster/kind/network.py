@@ -8,14 +8,16 @@ import hashlib
 import os
 import shutil
 import subprocess
+from pathlib import Path
 
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.kind.docker import Docker
-from sandberth.cluster.kind.nodeimage import NODE_FILES, is_official
+from sandberth.cluster.kind.nodeimage import is_official
 from sandberth.cluster.progress import Progress
 
 _CHAIN = "DOCKER-USER"  # Docker's own place for rules that come before its own
 _TEST_CLUSTERS = "kindtest"  # The names of the clusters of `make test-kind` start with this.
+_FENCE_SCRIPT = Path(__file__).parent / "node" / "fence"
 # containerd requires this unit, so no Pod of a restarted node runs before the firewall is back.
 _FENCE_UNIT = """\
 [Unit]
@@ -39,7 +41,7 @@ def must_be_closed(name: str, image: str) -> bool:
 
 def fence_official_node(docker: Docker, node: str) -> None:
     """Set the firewall in a node of kind's own image, now and at each start. The self-built image has it already."""
-    files = {"/kind/fence": (NODE_FILES / "fence").read_text(), "/etc/systemd/system/fence.service": _FENCE_UNIT}
+    files = {"/kind/fence": _FENCE_SCRIPT.read_text(), "/etc/systemd/system/fence.service": _FENCE_UNIT}
     for path, content in files.items():
         docker.run("exec", "--interactive", node, "tee", path, text=content)
     docker.run("exec", node, "systemctl", "enable", "--now", "fence.service")

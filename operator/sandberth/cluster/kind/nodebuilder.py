@@ -12,7 +12,6 @@ from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.kind.archive import ProgramImage, write_archive
 from sandberth.cluster.kind.debian import ensure_debian, find_debootstrap, image_name
 from sandberth.cluster.kind.docker import Docker
-from sandberth.cluster.kind.nodeimage import NODE_FILES
 from sandberth.cluster.places import cache_directory, programs_directory
 from sandberth.cluster.programs import ensure_programs, kubernetes_version, origin
 from sandberth.cluster.progress import Progress, QuietProgress
@@ -20,6 +19,7 @@ from sandberth.cluster.progress import Progress, QuietProgress
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 PROGRAMS = ("kind", "kubectl", "kubelet", "kubeadm", "kube-proxy", "nodenet", "pause", "coredns", *CONTROL_PLANE)
 ETCD = "etcd"  # always built: kubeadm asks it for probes that the packaged one does not answer
+NODE_FILES = Path(__file__).parent / "node"
 NODENET_IMAGE = "sandberth.dev/nodenet:bed"  # default-cni.yaml names it
 _REPOSITORY = "sandberth-bed/kind-node"
 _PACKAGES = (

@@ -1,7 +1,5 @@
 """Chooses the image of the nodes: kind's own if it can be pulled, otherwise one that is built here."""
 
-from pathlib import Path
-
 from sandberth.cluster.kind.docker import Docker
 from sandberth.cluster.kind.pulling import pull, pull_or_build
 from sandberth.cluster.progress import Progress
@@ -9,7 +7,6 @@ from sandberth.cluster.progress import Progress
 AUTO, OWN = "auto", "own"
 # What this kind takes when it is given no image.
 REGISTRY_IMAGE = "kindest/node:v1.37.0@sha256:a1ed56cfb0e7b93589bdf97c8cd566405a265939e3620fc4f5de89adff580ae5"
-NODE_FILES = Path(__file__).parent / "node"
 
 
 def ensure_node_image(docker: Docker, wanted: str, progress: Progress) -> str:
