@@ -55,7 +55,9 @@ for module in pkgutil.walk_packages(sandberth.__path__, "sandberth."):
     assert {"sandberth.cli.doctor", "sandberth.bench.measuring", "sandberth.cluster.kind.cluster"} <= set(imported)
 
 
-@pytest.mark.parametrize("command", ["demo", "cluster up", "cluster up --provider kind", "cluster image"])
+@pytest.mark.parametrize(
+    "command", ["demo", "cluster up", "cluster up --provider kind", "cluster image", "bench --bed x"]
+)
 def test_commands_that_start_a_cluster_say_that_the_image_cannot(bed, command):
     argv = [bed.docker.program, "run", "--rm", "--network=none", IMAGE, *command.split()]
 

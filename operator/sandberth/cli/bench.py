@@ -13,6 +13,7 @@ import typer
 from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Arrivals, Parameters
 from sandberth.bench.readiness import parse_readiness
 from sandberth.cli.checking import checked_by
+from sandberth.cli.cluster import require_cluster_sources
 from sandberth.cli.durations import duration_seconds
 from sandberth.cli.flags import checked
 from sandberth.cli.labels import labels_of
@@ -243,6 +244,8 @@ def run_bench(
     with one_line_errors(), interruptible():
         if not hasattr(os, "sysconf"):
             raise SandberthError("bench runs on Linux only; on Windows, use WSL")
+        if bed:
+            require_cluster_sources()
         from sandberth.bench.localcluster import ClusterPlan  # noqa: PLC0415
         from sandberth.bench.measuring import measure  # noqa: PLC0415
         from sandberth.cluster.display import display_for_stderr  # noqa: PLC0415

@@ -50,15 +50,6 @@ def _plain(word: str) -> Any:
     return float(digits) if _FLOAT.fullmatch(digits) and math.isfinite(float(digits)) else word
 
 
-class _TextLoader(_Loader):
-    """Leaves numbers and single letters as text."""
-
-
-def _text_or_keyword(word: str) -> Any:
-    return word if word.lower() in {"y", "n"} else _WORDS.get(word, word)
-
-
-_TextLoader.add_constructor("!plain", lambda loader, node: _text_or_keyword(loader.construct_scalar(node)))
 _Loader.add_constructor("!plain", lambda loader, node: _plain(loader.construct_scalar(node)))
 
 
@@ -72,15 +63,11 @@ def text_of(content: bytes) -> str:
         raise ValueError(f"line {line} is not UTF-8; save the file as UTF-8") from error
 
 
-def read_documents(text: str, *, numbers: bool = True) -> list[Any]:
-    """Return the documents that are not empty, as JSON values. Raises ValueError with a one-line message.
-
-    `numbers=False` is for formats without numeric fields: a token such as `12e3` in a kubeconfig stays text.
-    """
-    loader = _Loader if numbers else _TextLoader
+def read_documents(text: str) -> list[Any]:
+    """Return the documents that are not empty, as JSON values. Raises ValueError with a one-line message."""
     try:
         budget = iter(range(_MOST_VALUES))
-        return [_as_json(document, budget, 0) for document in _parsed(text, loader) if document is not None]
+        return [_as_json(document, budget, 0) for document in _parsed(text) if document is not None]
     except (yaml.YAMLError, LookupError, AttributeError, RecursionError) as error:  # PyYAML's, for a wrong tag
         message = " ".join(str(error).split()).replace(' in "<unicode string>",', " at")
         raise ValueError(message + paste_hint(text)) from error
@@ -96,15 +83,15 @@ def paste_hint(text: str) -> str:
     return ""
 
 
-def _parsed(text: str, loader: type[_Loader]) -> list[Any]:
+def _parsed(text: str) -> list[Any]:
     with suppress(json.JSONDecodeError):
         return list(_json_values(text.strip()))
     level = 0
-    for event in yaml.parse(text, loader):  # libyaml would overflow the stack while it builds the values
+    for event in yaml.parse(text, _Loader):  # libyaml would overflow the stack while it builds the values
         level += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
         if level > _MOST_LEVELS:
             raise ValueError(f"more than {_MOST_LEVELS} levels")
-    return list(yaml.load_all(text, loader))
+    return list(yaml.load_all(text, _Loader))
 
 
 def _json_values(text: str) -> Iterator[Any]:
