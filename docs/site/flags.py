@@ -12,7 +12,7 @@ _CONFIGMAP = Path(__file__).parents[2] / "manifests/base/configmaps.yaml"
 
 def installed() -> dict[str, str]:
     """Return the value of every flag in a new installation."""
-    return read_configmap(yaml.safe_load(_CONFIGMAP.read_text())).flags.by_key()
+    return read_configmap(next(yaml.safe_load_all(_CONFIGMAP.read_text()))).flags.by_key()
 
 
 def flags() -> str:

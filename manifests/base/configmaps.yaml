@@ -6,18 +6,37 @@ metadata:
   name: sandberth-flags
   namespace: sandberth-system
   annotations:
-    # The values of this installation. A key under data wins.
     sandberth.dev/installed-flags: |
-      sandbox-placement-optimistic-resource-accounting=true
       best-of-k-projected-usage=true
+      sandbox-placement-optimistic-resource-accounting=true
     sandberth.dev/keys: |
-      What may stand under data, with the default that holds while it is neither there nor installed:
-      sandbox-placement-optimistic-resource-accounting: "false"  # count what was created and deleted since the last report
-      sandbox-placement-id-reconciliation: "false"  # count every sandbox once, by its ID; wins over the one above
-      best-of-k-sample-size: "3"  # K: nodes that one placement compares; a number from 1, or all
-      best-of-k-max-overcommit: "400"  # R: CPU that may be promised on a node, in percent of what it has
-      best-of-k-alpha: "50"  # weight of the CPU usage in the score, in percent
-      best-of-k-too-many-starting: "false"  # whether to cap how many sandboxes may be starting on one node
-      max-starting-instances-per-node: "3"  # that cap
-      best-of-k-sampler: "uniform"  # how the K nodes are drawn: uniform, or deck (more even)
-      best-of-k-projected-usage: "false"  # project the usage of a node between its reports
+      Set flags under data. installed-flags applies only to keys that are not set there. The values in force are in the ConfigMap sandberth-flags-status.
+      sandbox-placement-optimistic-resource-accounting  # switch: count what was created and deleted since the last report
+      sandbox-placement-id-reconciliation  # switch: count every sandbox once, by its ID; wins over the one above
+      best-of-k-sample-size  # K: nodes that one placement compares; a number, or all
+      best-of-k-max-overcommit  # R: CPU that may be promised on a node, in percent of what it has
+      best-of-k-alpha  # weight of the CPU usage in the score, in percent
+      best-of-k-too-many-starting  # switch: cap how many sandboxes may be starting on one node
+      max-starting-instances-per-node  # that cap
+      best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even)
+      best-of-k-projected-usage  # switch: project a node's usage between reports; its installed value is inactive while the first two flags are both off
+---
+# The same values as in the annotation above. They apply if sandberth-flags is deleted, or replaced without it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: sandberth-installed-flags
+  namespace: sandberth-system
+  annotations:
+    kubernetes.io/description: Keeps the installed values if sandberth-flags is replaced. Set flags there, not here.
+data:
+  best-of-k-projected-usage: "true"
+  sandbox-placement-optimistic-resource-accounting: "true"
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: sandberth-flags-status
+  namespace: sandberth-system
+  annotations:
+    kubernetes.io/description: The flags in force, written by the operator. Set flags in sandberth-flags, not here.

@@ -51,6 +51,9 @@ metadata:
 rules:
 # its annotation says which host features a template may use
 - {apiGroups: [""], resources: [namespaces], resourceNames: [sandberth-system], verbs: [get]}
+# to restore the installed values of the flags, and to publish the values in force
+- {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-installed-flags, sandberth-flags-status], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags, sandberth-flags-status], verbs: [patch]}
 # leader election; a create cannot be restricted to a name
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [sandberth-operator], verbs: [get, update]}

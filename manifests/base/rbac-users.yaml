@@ -41,6 +41,7 @@ metadata:
     app.kubernetes.io/component: flags-editor
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, patch]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-installed-flags, sandberth-flags-status], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}  # if it was deleted; a create cannot be restricted to a name
 ---
 # Extra read-only permissions for `sandberth top`, `what-if` and `doctor`, for cluster administrators.
@@ -55,6 +56,7 @@ rules:
 - {apiGroups: [sandberth.dev], resources: [sandboxes, sandboxpools, nodecapacities], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [pods, nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-installed-flags, sandberth-flags-status], verbs: [get]}
 - {apiGroups: [node.k8s.io], resources: [runtimeclasses], verbs: [get, list, watch]}
 # what-if reads claimed volumes and allowed host features, like the operator. It also checks that the namespace exists,
 # and warns that it does not count quotas.

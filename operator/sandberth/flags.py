@@ -1,7 +1,10 @@
 """The feature flags: one frozen set, read from the ConfigMap `sandberth-flags`, swapped as a whole.
 
-A key that is absent has its installed value (an annotation of the ConfigMap), else its default. A value that cannot be
-read leaves its key at the last good value: a typo must not change the behaviour of a running cluster.
+A key that is absent has its installed value, else its default. A value that cannot be read leaves its key at the last
+good value: a typo must not change the behaviour of a running cluster.
+
+The ConfigMap carries the installed values in an annotation, so that one object is enough to know every flag. Replacing
+the ConfigMap drops that annotation. The values then come from the ConfigMap `sandberth-installed-flags`.
 """
 
 import base64
@@ -18,6 +21,7 @@ from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
 
 INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"  # lines of KEY=VALUE
+NEEDS_ACCOUNTING = "its installed value applies only while optimistic accounting or ID reconciliation is on"
 _PROJECTED_USAGE = "best-of-k-projected-usage"
 OVERCOMMIT = "best-of-k-max-overcommit"
 _LOW_PERCENT = 50
@@ -28,10 +32,21 @@ _TRUE = frozenset({"true", "1", "yes", "on"})
 _FALSE = frozenset({"false", "0", "no", "off"})
 
 
+def _text(value: Any) -> str:
+    """Return a value without spaces and one pair of quotes around it. kubectl keeps the quotes of an env file."""
+    text = str(value).strip()
+    is_quoted = len(text) >= 2 and text[0] == text[-1] and text[0] in "\"'"
+    return text[1:-1].strip() if is_quoted else text
+
+
+def _word(value: Any) -> str:
+    return _text(value).lower()
+
+
 def _boolean(value: Any) -> bool:
     if isinstance(value, bool):
         return value
-    text = str(value).strip().lower()
+    text = _word(value)
     if text in _TRUE:
         return True
     if text in _FALSE:
@@ -42,23 +57,19 @@ def _boolean(value: Any) -> bool:
 def _integer(value: Any) -> int:
     if isinstance(value, int):
         return value
-    text = str(value).strip()
+    text = _text(value)
     if not re.fullmatch(r"[+-]?[0-9]{1,100}", text):
         raise ValueError("must be a whole number")
     return int(text)
 
 
 def _sample_size(value: Any) -> Any:
-    if isinstance(value, str) and value.strip().lower() == "all":
+    if _word(value) == "all":
         return "all"
     try:
         return _integer(value)
     except ValueError:
         raise ValueError('must be a whole number from 1, or "all"') from None
-
-
-def _word(value: Any) -> str:
-    return str(value).strip().lower()
 
 
 Switch = Annotated[bool, BeforeValidator(_boolean)]
@@ -137,13 +148,13 @@ class Problem:
         """The key, the value and the error, as one text."""
         return f"{self.key}={short(self.value)}: {self.message}"
 
-    def told(self, last_good: str) -> str:
+    def event_message(self, last_good: str) -> str:
         """Return the Event message. `last_good` is the value that the key keeps."""
         return f"{self.claim}{_STAYS}{last_good}"
 
-    def last_good(self, told: str) -> str | None:
-        """Return the kept value from an Event message, or None if the Event is about something else."""
-        claim, stays, value = told.rpartition(_STAYS)
+    def last_good(self, event_message: str) -> str | None:
+        """Return the kept value from an Event, for operators before 0.2.0. None if it is about something else."""
+        claim, stays, value = event_message.rpartition(_STAYS)
         return value if stays and claim == self.claim else None
 
 
@@ -151,8 +162,8 @@ class Problem:
 class Reading:
     """The effective flags and the problems of one version of the ConfigMap.
 
-    `returned` names removed keys that are back at their default. `installed` names keys whose value comes from the
-    annotation.
+    `returned` names removed keys that are back at their default. `installed` names keys that have their installed
+    value, and `inactive` those whose installed value does not apply because accounting is off.
     """
 
     flags: Flags
@@ -160,6 +171,7 @@ class Reading:
     unknown: tuple[str, ...] = ()
     returned: tuple[str, ...] = ()
     installed: frozenset[str] = frozenset()
+    inactive: frozenset[str] = frozenset()
 
     @property
     def warning(self) -> str | None:
@@ -181,12 +193,21 @@ def short(text: str | None) -> str:
     return text if len(text) <= _SHOWN_LIMIT else text[:_SHOWN_LIMIT] + "…"
 
 
-def read_configmap(body: Mapping[str, Any] | None, last_good: Flags | None = None) -> Reading:
-    """Read the ConfigMap, or None if it does not exist. `last_good` defaults to the installed values."""
-    body = body or {}
-    annotations = (body.get("metadata") or {}).get("annotations") or {}
+def annotations_of(body: Mapping[str, Any] | None) -> Mapping[str, str]:
+    """Return the annotations of a ConfigMap that may not exist."""
+    return ((body or {}).get("metadata") or {}).get("annotations") or {}
+
+
+def read_configmap(
+    body: Mapping[str, Any] | None, last_good: Flags | None = None, *, installed_lines: str = ""
+) -> Reading:
+    """Read the ConfigMap, or None if it does not exist.
+
+    `last_good` defaults to the installed values. `installed_lines` stands in for the annotation if that is missing.
+    """
+    body, annotations = body or {}, annotations_of(body)
     installed, ignored = {}, []
-    for line in filter(str.strip, annotations.get(INSTALLED_ANNOTATION, "").splitlines()):
+    for line in filter(str.strip, annotations.get(INSTALLED_ANNOTATION, installed_lines).splitlines()):
         key, _, value = (part.strip() for part in line.partition("="))
         if key in KEYS and not _bad_values({key: value}):
             installed[key] = value
@@ -211,15 +232,17 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
     kept = last_good.model_dump(by_alias=True)
     values = present | {problem.key: kept[problem.key] for problem in problems}
     inherited = {key: value for key, value in (installed or {}).items() if key not in present}
-    if Flags.model_validate(inherited | values).view is View.METRICS:
+    inactive: frozenset[str] = frozenset()
+    if _PROJECTED_USAGE in inherited and Flags.model_validate(inherited | values).view is View.METRICS:
         # Projection also counts new sandboxes. One flag must be enough to return to placing by reports alone.
-        inherited.pop(_PROJECTED_USAGE, None)
+        del inherited[_PROJECTED_USAGE]
+        inactive = frozenset({_PROJECTED_USAGE})
     flags = Flags.model_validate(inherited | values)
     in_force = flags.model_dump(by_alias=True)
     absent = KEYS - present.keys() - set(installed or ())
     returned = tuple(sorted(key for key in absent if kept[key] != in_force[key]))
     unknown = tuple(sorted(key for key in (data or {}) if key not in KEYS))
-    return Reading(flags, tuple(problems), unknown, returned, frozenset(inherited))
+    return Reading(flags, tuple(problems), unknown, returned, frozenset(inherited), inactive)
 
 
 def _bad_values(values: Mapping[str, str]) -> dict[str, str]:

@@ -9,13 +9,15 @@ from typing import Any
 
 import pytest
 
+from docs.site.flags import installed
 from sandberth.cluster.local import LocalCluster
 from sandberth.flags import Flags as FlagValues
+from sandberth.flags import read_configmap
 from sandberth.kube import names
 from tests.integration.bed import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.integration.berths import Berths, berths_in, pod_creates
 
-pytestmark = [pytest.mark.integration, pytest.mark.versions]
+pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.main_path]
 Flags = Callable[..., None]
 
 
@@ -189,8 +191,8 @@ def test_a_key_that_goes_returns_to_its_default_and_says_so(
     assert events.messages("FlagReturnedToDefault") == ["best-of-k-alpha is not set any more and is back at 50"]
 
 
-def test_without_the_configmap_the_defaults_hold_until_it_is_made_again(
-    operator: OperatorProgram, objects: Objects, flags: Flags, berths: Berths
+def test_installed_values_apply_while_the_configmap_is_deleted(
+    cluster: LocalCluster, operator: OperatorProgram, objects: Objects, flags: Flags, berths: Berths
 ) -> None:
     berths.add_node()
     flags(best_of_k_sample_size="2", best_of_k_alpha="70")
@@ -210,22 +212,72 @@ def test_without_the_configmap_the_defaults_hold_until_it_is_made_again(
 
     objects.delete("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
     try:
-        wait_for(lambda: _in_force(operator) == FlagValues().by_key(), what="the defaults")
+        wait_for(lambda: _in_force(operator) == installed(), what="the installed values")
         wait_for(
-            lambda: len(events.messages("FlagReturnedToDefault")) == 4,
-            what="one event for each key that was set or installed",
+            lambda: len(events.messages("FlagReturnedToDefault")) == 2,
+            what="one event for each key that had another value",
         )
+        operator.kill()
+        operator.restart()
+        assert _in_force(operator) == _shown(cluster) == installed()
         berths.apply("box")
         record = berths.placed("box")["placement"]
     finally:
         objects.create(again)
 
-    assert record["flags"] == {"k": "3", "overcommitPercent": 400, "alpha": 50, "sampler": "uniform"}
+    assert (record["view"], record["flags"]["k"], record["flags"]["alpha"]) == ("optimistic", "3", 50)
     wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "70", what="the flags are back")
     assert _in_force(operator)["best-of-k-sample-size"] == "2"
 
 
+@pytest.mark.usefixtures("flags")
+@pytest.mark.parametrize("operator_runs", [True, False])
+def test_replacing_the_configmap_with_one_key_changes_only_that_flag(
+    cluster, kubectl, objects, operator, operator_runs
+):
+    before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+    one_key = ("-n", names.NAMESPACE, "configmap", names.FLAGS_CONFIGMAP, '--from-literal=best-of-k-alpha="7"')
+    replacement = kubectl("create", *one_key, "--dry-run=client", "-o=yaml").stdout
+    expected = installed() | {"best-of-k-alpha": "7"}
+    if not operator_runs:
+        operator.kill()
+
+    kubectl("replace", "-f", "-", input=replacement)
+    try:
+        assert _shown(cluster) == expected
+        if not operator_runs:
+            operator.restart()
+        wait_for(lambda: _published(objects) == expected, what="the published flags")
+        assert _in_force(operator) == expected
+        # Commands and operators of earlier releases read only this ConfigMap.
+        restored = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+        assert read_configmap(restored).flags.by_key() == expected
+    finally:
+        metadata = {key: before["metadata"].get(key) for key in ("labels", "annotations")}
+        objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": metadata}, names.NAMESPACE)
+
+
+def _published(objects):
+    return objects.get("ConfigMap", names.FLAGS_STATUS_CONFIGMAP, names.NAMESPACE).get("data")
+
+
 # --- sandberth flags ---
+
+
+def _shown(cluster):
+    document = json.loads(_flags_command(cluster, "--output", "json").stdout)
+    return {flag["key"]: flag["value"] for flag in document["flags"]}
+
+
+def test_turning_accounting_off_shows_projected_usage_as_inactive_with_the_reason(cluster, flags):
+    flags(best_of_k_projected_usage=None)
+
+    changed = _flags_command(cluster, "set", "sandbox-placement-optimistic-resource-accounting=false")
+
+    row = _flags_command(cluster).stdout.splitlines()[-1]
+    assert row.split()[:4] == ["best-of-k-projected-usage", "false", "false", "inactive"]
+    assert "only while optimistic accounting or ID reconciliation is on" in row
+    assert "best-of-k-projected-usage becomes inactive" in changed.stderr
 
 
 def _flags_command(cluster: LocalCluster, *arguments: str) -> "subprocess.CompletedProcess[str]":
@@ -239,7 +291,9 @@ def test_sandberth_flags_shows_every_value_its_source_and_what_is_wrong(
     flags(best_of_k_sample_size="all", best_of_k_alpha="70", best_of_k_max_overcommit="300")
     events = FlagEvents(objects)
     _set(objects, {"best-of-k-max-overcommit": "lots", "best-of-k-sampel-size": "5", "best-of-k-sampler": None})
-    wait_for(lambda: events.messages("InvalidFlag"), what="the Event that tells the last good value")
+    wait_for(lambda: events.messages("InvalidFlag"), what="the Event about the invalid value")
+    for event in events.new():  # the value must come from the published flags, because Events expire
+        objects.delete("Event", event["metadata"]["name"], names.NAMESPACE)
 
     try:
         table = _flags_command(cluster)

@@ -1,12 +1,15 @@
 """Upgrades and rollbacks: what one version has stored another one serves, and leaves as it is."""
 
+import json
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from docs.site.flags import installed
 from sandberth.cluster import services
 from sandberth.cluster.kubectl import run_kubectl
 from sandberth.kube import names
@@ -49,7 +52,12 @@ class Bed:
         boxes.has_phase("Running", name)
         wait_for(lambda: self.new_ones_counted() == self.new, 40, "the nodes have been gone through")
 
-        own = {"sandberth-operator", released.OTHER_NODE, *(f"new-{number + 1}" for number in range(self.new))}
+        own = {
+            "sandberth-operator",
+            names.FLAGS_STATUS_CONFIGMAP,
+            released.OTHER_NODE,
+            *(f"new-{number + 1}" for number in range(self.new)),
+        }
         assert [write for write in self.audit.writes(since) if write.name not in own] == []
         assert before.items() <= self.versions().items()
         assert "cannot be read" not in program.log.read_text()
@@ -160,6 +168,32 @@ def test_the_operator_works_with_the_first_crds_and_rbac_and_finds_pools_later(b
         assert boxes.has_phase("Running")["placement"]["pool"] == "pool"
     finally:
         program.kill()
+
+
+def test_old_and_new_commands_read_and_set_flags_with_old_and_new_operators(bed, tmp_path):
+    old = {"PYTHONPATH": str(source_of("77b0173", tmp_path / "source") / "operator")}
+    alpha, values = "best-of-k-alpha", iter(range(1, 100))
+
+    def flags(environment, *arguments):
+        command = [sys.executable, "-m", "sandberth", "flags", *arguments, "--kubeconfig", bed.cluster.kubeconfig]
+        return subprocess.check_output(command, env=os.environ | environment, text=True)
+
+    def shown(environment):
+        return {flag["key"]: flag["value"] for flag in json.loads(flags(environment, "-o", "json"))["flags"]}
+
+    for program in (bed.operator("now"), bed.operator("then", **old)):
+        try:
+            program.restart()
+            for setter in (old, {}):
+                value = str(next(values))
+                flags(setter, "set", f"{alpha}={value}")
+                wait_for(lambda: f'key="{alpha}",value="{value}"' in program.metrics())  # noqa: B023
+            invalid = {"data": {alpha: f"not {value}"}}
+            bed.objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, invalid, names.NAMESPACE)
+            expected = installed() | {alpha: value}
+            wait_for(lambda: shown(old) == shown({}) == expected, 60, "the last good value")  # noqa: B023
+        finally:
+            program.kill()
 
 
 def source_of(release, folder):

@@ -205,7 +205,10 @@ def a_cluster():
         f"{programs}/deployments/sandberth-operator": a_workload("sandberth-operator"),
         f"{programs}/daemonsets/sandberth-reporter": a_workload("sandberth-reporter"),
         f"{programs}/deployments/sandberth-reporter-api": a_workload("sandberth-reporter-api"),
-        CONFIGMAP: {"metadata": {"resourceVersion": "4"}, "data": {"best-of-k-alpha": "much", "no-such-flag": "1"}},
+        CONFIGMAP: {
+            "metadata": {"namespace": "sandberth-system", "resourceVersion": "4"},
+            "data": {"best-of-k-alpha": "much", "no-such-flag": "1"},
+        },
     }
 
 

@@ -249,7 +249,7 @@ def test_the_documented_table_names_every_key_with_its_installed_value() -> None
 
 
 OPTIMISTIC, PROJECTED = "sandbox-placement-optimistic-resource-accounting", "best-of-k-projected-usage"
-SHIPPED = yaml.safe_load((Path(__file__).parents[2] / "manifests/base/configmaps.yaml").read_text())
+SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/configmaps.yaml").read_text()))
 
 
 @pytest.mark.parametrize(
@@ -270,7 +270,34 @@ def test_what_people_set_wins_over_what_is_installed(data, view, projected, inst
     assert (reading.installed, reading.returned, reading.unknown) == (installed, (), ())
 
 
-def test_losing_the_annotation_turns_the_accounting_off_and_is_reported():
+def test_installed_values_from_elsewhere_apply_only_if_the_annotation_is_missing():
+    lines = "best-of-k-alpha=7"
+
+    assert read_configmap({"metadata": {}}, installed_lines=lines).flags == Flags(best_of_k_alpha=7)
+    assert read_configmap(SHIPPED, installed_lines=lines).flags == read_configmap(SHIPPED).flags
+
+
+@pytest.mark.parametrize(
+    ("data", "inactive"),
+    [({}, set()), ({OPTIMISTIC: "off"}, {PROJECTED}), ({OPTIMISTIC: "off", PROJECTED: "on"}, set())],
+)
+def test_installed_projected_usage_is_inactive_while_accounting_is_off(data, inactive):
+    assert read_configmap(SHIPPED | {"data": data}).inactive == inactive
+
+
+@pytest.mark.parametrize("form", ['"{}"', "'{}'", ' "{}"\r', '\ufeff" {} "'])
+def test_one_pair_of_quotes_around_any_flag_value_is_ignored(form):
+    reading = read({key: form.format(value) for key, value in UNUSUAL.by_key().items()}, Flags())
+
+    assert (reading.flags, reading.problems) == (UNUSUAL, ())
+
+
+@pytest.mark.parametrize("value", ['""true""', '"true', "\"true'", '"', '""'])
+def test_a_flag_value_with_unmatched_or_doubled_quotes_is_invalid(value):
+    assert [problem.key for problem in read({OPTIMISTIC: value}, Flags()).problems] == [OPTIMISTIC]
+
+
+def test_accounting_is_off_and_that_is_reported_if_no_installed_values_are_left():
     reading = read_configmap({"metadata": {}}, read_configmap(SHIPPED).flags)
 
     assert (reading.flags, reading.returned) == (Flags(), (PROJECTED, OPTIMISTIC))

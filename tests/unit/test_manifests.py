@@ -44,6 +44,8 @@ PROGRAMS: set[Rule] = {
     ("ClusterRole/sandberth-operator", "persistentvolumeclaims.", (), ("get",)),
     ("ClusterRole/sandberth-operator", "persistentvolumes.", (), ("get",)),
     ("ClusterRole/sandberth-operator", "events.", (), ("create", "patch")),
+    ("Role/sandberth-operator", "configmaps.", ("sandberth-installed-flags", "sandberth-flags-status"), ("get",)),
+    ("Role/sandberth-operator", "configmaps.", ("sandberth-flags", "sandberth-flags-status"), ("patch",)),
     ("Role/sandberth-operator", "namespaces.", (names.NAMESPACE,), ("get",)),
     ("Role/sandberth-operator", "leases.coordination.k8s.io", (), ("create",)),
     ("Role/sandberth-operator", "leases.coordination.k8s.io", (names.OPERATOR_LEASE,), ("get", "update")),
@@ -183,21 +185,24 @@ def test_bindings_name_roles_and_accounts_that_exist() -> None:
         assert binding["roleRef"]["name"] in all_objects(binding["roleRef"]["kind"])
 
 
-def keys_told(config: dict[str, Any]) -> dict[str, str]:
-    """Return the keys that a ConfigMap's annotation tells of, with their defaults."""
-    lines = config["metadata"]["annotations"]["sandberth.dev/keys"].splitlines()[1:]
-    assert all("  # " in line for line in lines)
-    told: dict[str, str] = yaml.safe_load("\n".join(lines))
-    return told
-
-
 def test_the_manifests_set_no_setting_so_that_an_upgrade_takes_none_back() -> None:
-    assert [config.get("data") for config in base_objects("ConfigMap").values()] == [None]
+    with_data = [name for name, config in base_objects("ConfigMap").items() if "data" in config]
+
+    assert with_data == [names.INSTALLED_FLAGS_CONFIGMAP]
     assert "annotations" not in base_objects("Namespace")[names.NAMESPACE]["metadata"]
 
 
-def test_the_configmap_tells_every_key_and_its_default() -> None:
-    assert keys_told(base_objects("ConfigMap")[names.FLAGS_CONFIGMAP]) == Flags().by_key()
+def test_the_help_text_of_the_flags_names_every_key_and_no_value() -> None:
+    text = base_objects("ConfigMap")[names.FLAGS_CONFIGMAP]["metadata"]["annotations"]["sandberth.dev/keys"]
+
+    assert [line.partition("  # ")[0] for line in text.splitlines()[1:]] == list(Flags().by_key())
+
+
+def test_the_annotation_and_the_configmap_of_installed_flags_have_the_same_values() -> None:
+    configmaps = base_objects("ConfigMap")
+    lines = configmaps[names.FLAGS_CONFIGMAP]["metadata"]["annotations"]["sandberth.dev/installed-flags"]
+
+    assert dict(line.split("=") for line in lines.splitlines()) == configmaps[names.INSTALLED_FLAGS_CONFIGMAP]["data"]
 
 
 def test_no_policy_depends_on_a_parameter_that_the_api_server_forgets() -> None:

@@ -62,6 +62,7 @@ async def test_what_vanished_unseen_is_gone_after_everything_was_read(
     server.answer(a_list(version=30)).answer(a_list(version=30))
     server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
+    server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
     await resync.read_all()
 
@@ -77,6 +78,7 @@ async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
     server.answer(a_list(version=50)).answer(a_list(version=50)).answer(a_list(version=50))
     server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
+    server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
     await resync.read_all()
 
@@ -110,6 +112,7 @@ async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, 
         server.answer(a_list(version=30))
     server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
+    server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
     await asyncio.wait_for(reading, 60)
     assert resync.obstacle is None
 
@@ -122,6 +125,7 @@ async def test_an_answer_that_is_no_list_is_waited_out(
     server.answer(a_list(version=30))
     server.answer(a_list(version=50))  # pools
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
+    server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
     await asyncio.wait_for(resync.read_all(), 60)
 
@@ -145,6 +149,7 @@ async def test_pools_that_are_not_installed_do_not_hold_up_the_start(server, sta
         server.answer(a_list(version=30))
     server.answer(status(code, reason), status=code)
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
+    server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
     await asyncio.wait_for(resync.read_all(), 60)
 

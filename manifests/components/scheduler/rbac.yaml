@@ -54,6 +54,7 @@ metadata:
   namespace: sandberth-system
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-flags], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-installed-flags], verbs: [get]}
 # leader election; a create cannot be restricted to a name
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [sandberth-scheduler], verbs: [get, update]}

@@ -21,6 +21,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.flags import read_configmap
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.installedflags import read_installed_flags
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.names import FLAGS_CONFIGMAP, NAMESPACE
 from sandberth.kube.paths import configmap_path
@@ -138,7 +139,7 @@ async def _read_surroundings(client: Client, access: ClusterAccess) -> Surroundi
         raise BenchError(f"the cluster at {access.server} does not respond: {error}") from error
     try:
         body = await client.get(configmap_path(NAMESPACE, FLAGS_CONFIGMAP))
-        reading = read_configmap(body)
+        reading = read_configmap(body, installed_lines=await read_installed_flags(client, NAMESPACE, body))
         flags = {key: reading.flags.by_key()[key] for key in sorted(reading.installed)} | (body.get("data") or {})
     except SandberthError:
         flags = {}

@@ -2,7 +2,7 @@
 
 import difflib
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -14,7 +14,7 @@ from sandberth.cli.question import Context, InstalledNamespace, Kubeconfig, NoAn
 from sandberth.kube import names
 
 if TYPE_CHECKING:
-    from sandberth.flags import Problem, Reading
+    from sandberth.flags import Reading
     from sandberth.kube.client import Client
 
 app = typer.Typer(name="flags", invoke_without_command=True, rich_markup_mode="rich")
@@ -39,14 +39,16 @@ class Source(StrEnum):
     INSTALLED = "installed"
     CONFIGMAP = "ConfigMap"
     LAST_GOOD = "last good"
+    INACTIVE = "inactive"  # the installed value does not apply
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The ConfigMap and the operator's Events about it."""
+    """The ConfigMap, the installed values, and what the operator uses in place of invalid values."""
 
     body: Mapping[str, Any] | None  # None: there is no ConfigMap
-    event_messages: tuple[str, ...] = ()  # messages of its Events about invalid flags, the newest first
+    installed_lines: str = ""
+    last_good: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
 
     @property
@@ -97,8 +99,8 @@ def show_flags(
 ) -> None:
     """Show every feature flag: its current value, default, source and meaning.
 
-    If a value is invalid, the operator keeps the last good one and reports it in an Event. After an hour the Event
-    expires, and the value is shown as a dash (null in JSON).
+    If a value is invalid, the operator keeps the last good one. Until the operator has published that value, it is
+    shown as a dash (null in JSON).
 
     Example: sandberth flags
 
@@ -110,10 +112,9 @@ def show_flags(
     state = ask(kubeconfig, context, lambda client: _state(client, namespace))
     reading = _reading(state)
     if state.body is None:
-        typer.echo(
-            f"sandberth: there is no ConfigMap {namespace}/{names.FLAGS_CONFIGMAP}: all flags have their defaults",
-            err=True,
-        )
+        values = "installed values or defaults" if state.installed_lines else "defaults"
+        where = f"{namespace}/{names.FLAGS_CONFIGMAP}"
+        typer.echo(f"sandberth: there is no ConfigMap {where}: all flags have their {values}", err=True)
     for problem in reading.problems:
         typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
@@ -131,37 +132,42 @@ def show_flags(
 
 def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
     """Return every flag, in the order of the model, as a JSON object."""
-    from sandberth.flags import Flags  # noqa: PLC0415
+    from sandberth.flags import NEEDS_ACCOUNTING, Flags  # noqa: PLC0415
 
     values, defaults, data = reading.flags.by_key(), Flags().by_key(), state.data
     problems = {problem.key: problem for problem in reading.problems}
     flags: list[dict[str, Any]] = []
-    for field in Flags.model_fields.values():
-        key = field.alias or ""
-        source = Source.CONFIGMAP if key in data else Source.INSTALLED if key in reading.installed else Source.DEFAULT
+    for definition in Flags.model_fields.values():
+        key = definition.alias or ""
+        source = Source.CONFIGMAP if key in data else _source_of_absent(key, reading)
         flag: dict[str, Any] = {"key": key, "value": values[key], "default": defaults[key], "source": source.value}
         if problem := problems.get(key):
-            flag |= {"value": _last_good(problem, state.event_messages), "source": Source.LAST_GOOD.value}
+            flag |= {"value": state.last_good.get(key), "source": Source.LAST_GOOD.value}
             flag["problem"] = {"value": problem.value, "message": problem.message}
-        flags.append({**flag, "meaning": field.description})
+        if source is Source.INACTIVE:
+            flag["reason"] = NEEDS_ACCOUNTING
+        flags.append({**flag, "meaning": definition.description})
     return flags
+
+
+def _source_of_absent(key: str, reading: "Reading") -> Source:
+    if key in reading.inactive:
+        return Source.INACTIVE
+    return Source.INSTALLED if key in reading.installed else Source.DEFAULT
 
 
 def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
     source = flag["source"]
     style = {Source.CONFIGMAP: "bold", Source.LAST_GOOD: "red"}.get(Source(source), "")
     value = None if flag["value"] is None else Styled(flag["value"], style)
-    return flag["key"], value, flag["default"], Styled(source, style), flag["meaning"]
+    meaning = f"{flag['meaning']}; {flag['reason']}" if "reason" in flag else flag["meaning"]
+    return flag["key"], value, flag["default"], Styled(source, style), meaning
 
 
 def _reading(state: State) -> "Reading":
     from sandberth.flags import read_configmap  # noqa: PLC0415
 
-    return read_configmap(state.body)
-
-
-def _last_good(problem: "Problem", event_messages: tuple[str, ...]) -> str | None:
-    return next((value for message in event_messages if (value := problem.last_good(message)) is not None), None)
+    return read_configmap(state.body, installed_lines=state.installed_lines)
 
 
 @app.command("set")
@@ -235,13 +241,17 @@ def _apply(
     changes: dict[str, str | None], kubeconfig: Path | None, context: str | None, namespace: str, *, dry_run: bool
 ) -> None:
     """Write and print the changes; None removes a key."""
+    from sandberth.flags import NEEDS_ACCOUNTING  # noqa: PLC0415
+
     before = ask(kubeconfig, context, lambda client: _written(client, namespace, changes, dry_run=dry_run))
     suffix = " (dry run, nothing was changed)" if dry_run else ""
     data = {key: value for key, value in (before.data | changes).items() if value is not None}
-    after = State({**(before.body or {}), "data": data, "binaryData": None})
+    after = replace(before, body={**(before.body or {}), "data": data, "binaryData": None})
     for key in changes:
         was, now = _reported_value(key, before), _reported_value(key, after)
         typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
+    for key in sorted(_reading(after).inactive - _reading(before).inactive):
+        typer.echo(f"sandberth: {key} becomes inactive: {NEEDS_ACCOUNTING}", err=True)
 
 
 def _reported_value(key: str, state: State) -> str:
@@ -249,8 +259,7 @@ def _reported_value(key: str, state: State) -> str:
         return state.data[key]
     reading = _reading(state)
     value = reading.flags.by_key().get(key)
-    source = Source.INSTALLED if key in reading.installed else Source.DEFAULT
-    return "(not set)" if value is None else f"{value} ({source})"
+    return "(not set)" if value is None else f"{value} ({_source_of_absent(key, reading)})"
 
 
 async def _written(client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool) -> State:
@@ -261,7 +270,7 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
     params = {"dryRun": "All"} if dry_run else {}
     path = configmap_path(namespace, names.FLAGS_CONFIGMAP)
     for _ in range(_ATTEMPTS):
-        state = State(await _configmap(client, namespace))
+        state = await _read_configmaps(client, namespace)
         data = {key: value for key, value in changes.items() if value != state.data.get(key)}
         if not data:
             return state
@@ -289,42 +298,31 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
 
 
 async def _state(client: "Client", namespace: str) -> State:
-    """Return the ConfigMap. If a value is invalid, include its Events if they are readable."""
+    """Return the ConfigMap with warnings, and with the values that the operator keeps for invalid ones."""
     from sandberth.doctor.reading import read_stray_flags  # noqa: PLC0415
     from sandberth.doctor.settings import lost_annotation, stray_flags  # noqa: PLC0415
-    from sandberth.kube.errors import ApiError  # noqa: PLC0415
-    from sandberth.kube.listing import list_objects  # noqa: PLC0415
-    from sandberth.kube.paths import path_of  # noqa: PLC0415
+    from sandberth.inspection.lastgood import read_last_good  # noqa: PLC0415
 
-    body = await _configmap(client, namespace)
+    state = await _read_configmaps(client, namespace)
     warnings = [stray_flags(found_in, namespace) for found_in in await read_stray_flags(client, namespace)]
-    warnings += lost_annotation(body)
-    state = State(body, warnings=tuple(f"{each.message}; {each.fix}" for each in warnings))
-    if not _reading(state).problems:
-        return state
-    selector = f"involvedObject.kind=ConfigMap,involvedObject.name={names.FLAGS_CONFIGMAP},reason={names.INVALID_FLAG}"
-    try:
-        events = await list_objects(
-            client, path_of("", "v1", "events", namespace=namespace), {"fieldSelector": selector}
-        )
-    except ApiError as error:
-        if error.status != 403:
-            raise
-        return state
-    events.sort(key=lambda event: int(event["metadata"]["resourceVersion"]), reverse=True)
-    return State(state.body, tuple(str(event.get("message")) for event in events), state.warnings)
+    warnings += lost_annotation(state.body, state.installed_lines)
+    if state.body is not None and (problems := _reading(state).problems):
+        state = replace(state, last_good=await read_last_good(client, state.body, problems))
+    return replace(state, warnings=tuple(f"{each.message}; {each.fix}" for each in warnings))
 
 
-async def _configmap(client: "Client", namespace: str) -> dict[str, Any] | None:
+async def _read_configmaps(client: "Client", namespace: str) -> State:
     from sandberth.kube.errors import ApiError  # noqa: PLC0415
+    from sandberth.kube.installedflags import read_installed_flags  # noqa: PLC0415
     from sandberth.kube.paths import configmap_path  # noqa: PLC0415
 
     try:
-        return await client.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
+        body = await client.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
     except ApiError as error:
-        if error.is_absence:
-            return None
-        raise
+        if not error.is_absence:
+            raise
+        body = None
+    return State(body, await read_installed_flags(client, namespace, body))
 
 
 def _reject_options_before(call: typer.Context) -> None:

@@ -17,6 +17,7 @@ from sandberth.control.cache.access import BLIND_SECONDS
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.flagstatus import publish_flags
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.resync import Resync
 from sandberth.control.cache.streams import NEW
@@ -196,6 +197,7 @@ class Operator:
         self._enqueue_everything()
         LOG.info("At work.")
         self._work = [group.create_task(each.run(), name=type(each).__name__) for each in self._controllers]
+        group.create_task(publish_flags(self.state, self.flags), name="flags")
         group.create_task(self._send_events(), name="events")
         group.create_task(self._watch_the_clock(), name="clock")
 

@@ -60,6 +60,7 @@ class Installation:
     sandboxes: Sequence[Object] | Unread
     rights: Mapping[Right, bool] | Unread
     stray_flags: Sequence[str] = ()  # other namespaces that have a ConfigMap of flags
+    installed_flags: str = ""  # lines of KEY=VALUE
     namespaces: Sequence[Object] = ()
     pools: Sequence[Object] | Unread = ()  # none if their CRD is missing
     scheduler: Object | Unread = _ABSENT

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from sandberth.doctor.finding import Finding, Severity, error, ok, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread
-from sandberth.doctor.shipped import POOL_CRD, POOL_POLICY, Shipped, contained, is_for_pools
+from sandberth.doctor.shipped import POOL_CRD, POOL_POLICY, Shipped, contained, effect_of_lacking
 from sandberth.kube import names
 
 OLDEST_MINOR = 33
@@ -104,8 +104,9 @@ def check_rights(installation: Installation) -> Iterator[Finding]:
         lacking = [right for right, allowed in rights.items() if right.account == account and not allowed]
         if lacking:
             file = "rbac-operator.yaml" if account == names.OPERATOR_SERVICE_ACCOUNT else "rbac-reporter.yaml"
-            judge, so = (warning, ", so warm pools do not work") if all(map(is_for_pools, lacking)) else (error, "")
-            texts = [right.text for right in sorted(lacking, key=is_for_pools)]
+            effects = dict.fromkeys(map(effect_of_lacking, lacking))
+            judge, so = (error, "") if "" in effects else (warning, f", so {' and '.join(effects)}")
+            texts = [right.text for right in sorted(lacking, key=lambda right: bool(effect_of_lacking(right)))]
             yield judge(check, f"{account} may not {some(texts)}{so}", f"{INSTALL}; the roles are in {file}")
         else:
             count = sum(right.account == account for right in rights)

@@ -9,6 +9,7 @@ from sandberth.doctor.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
 from sandberth.kube.client import Client
 from sandberth.kube.errors import ApiError
+from sandberth.kube.installedflags import read_installed_flags
 from sandberth.kube.listing import list_objects
 from sandberth.kube.paths import (
     capacity_path,
@@ -86,6 +87,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         capacities=capacities,
         sandboxes=sandboxes,
         rights=rights,
+        installed_flags=await read_installed_flags(client, namespace, None if isinstance(flags, Unread) else flags),
         stray_flags=await read_stray_flags(client, namespace),
         namespaces=await _namespaces(client, namespace),
         pools=await _pools(client, definitions[POOL_CRD]),

@@ -11,6 +11,7 @@ from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, re
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
 from sandberth.kube.template import HOST_FEATURES, parse_host_features
 
+WITHOUT_CONFIGMAP = "all flags have their installed values or defaults"
 _OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
 
 
@@ -21,7 +22,7 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         yield skipped(check, flags)
         return
     body = None if isinstance(flags, Unread) else flags
-    reading = read_configmap(body)
+    reading = read_configmap(body, installed_lines=installation.installed_flags)
     for problem in reading.problems:
         yield error(
             check,
@@ -30,7 +31,7 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         )
     if reading.warning:
         yield warning(check, reading.warning, f"sandberth flags set {OVERCOMMIT}=PERCENT")
-    yield from lost_annotation(body)
+    yield from lost_annotation(body, installation.installed_flags)
     for namespace in installation.stray_flags:
         yield stray_flags(namespace, installation.namespace)
     for key in reading.unknown:
@@ -40,15 +41,15 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
     if not reading.problems and not reading.unknown:
         yield ok(
             check,
-            "all values are valid" if body is not None else "there is no ConfigMap: all flags have their defaults",
+            "all values are valid" if body is not None else f"there is no ConfigMap: {WITHOUT_CONFIGMAP}",
         )
 
 
-def lost_annotation(body: Object | None) -> Iterator[Finding]:
-    """Warn if accounting is off although no key says so. `kubectl apply` of another file removes the annotation."""
+def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Finding]:
+    """Warn if accounting is off although no key says so. Before 0.2.0 only the annotation had the installed values."""
     if body is None or _OPTIMISTIC in (body.get("data") or {}):
         return
-    reading = read_configmap(body)
+    reading = read_configmap(body, installed_lines=installed_lines)
     if reading.flags.view is View.METRICS and not reading.installed:
         yield warning(
             "flags",

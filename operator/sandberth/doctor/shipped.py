@@ -71,13 +71,18 @@ def _rights_of(role: Object, account: str, namespace: str) -> Iterator[Right]:
                         yield Right(account, verb, group, resource, subresource, name, namespace)
 
 
-def is_for_pools(right: Right) -> bool:
-    """Return whether only warm pools need a permission. Their ConfigMap holds the launcher."""
-    return right.account == names.OPERATOR_SERVICE_ACCOUNT and (
+def effect_of_lacking(right: Right) -> str:
+    """Return what does not work without an optional permission, or "" if Sandberth cannot do without it."""
+    if right.account != names.OPERATOR_SERVICE_ACCOUNT:
+        return ""
+    if right.resource == "configmaps" and right.namespace:
+        return "the flags in force are not published"
+    is_for_pools = (
         right.resource == names.SANDBOXPOOLS
         or (right.verb, right.resource) == ("patch", "pods")
-        or (right.resource == "configmaps" and right.name != names.FLAGS_CONFIGMAP)
+        or (right.resource == "configmaps" and right.name != names.FLAGS_CONFIGMAP)  # the launcher
     )
+    return "warm pools do not work" if is_for_pools else ""
 
 
 def contained(part: Any, whole: Any) -> bool:

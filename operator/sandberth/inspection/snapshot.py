@@ -25,6 +25,7 @@ from sandberth.kube import names
 from sandberth.kube.client import Client, decoded
 from sandberth.kube.errors import ApiError
 from sandberth.kube.informer import Informer
+from sandberth.kube.installedflags import read_installed_flags
 from sandberth.kube.listing import list_objects
 from sandberth.kube.names import Phase
 from sandberth.kube.nodecapacity import Report
@@ -43,7 +44,7 @@ class ClusterSnapshot:
         self.state = State(Settings(namespace=operator_namespace), Api(client, metrics), metrics, rng=Random(seed))
         self.validator = Validator(self.state)
         self.reading = Reading(Flags())
-        self.has_flags = True  # whether the ConfigMap exists
+        self.has_flags = True  # whether the ConfigMap or its installed values exist
         self.now_s = self.state.now_s()
         self._client = client
         self._may_list_pools = True
@@ -165,9 +166,11 @@ class ClusterSnapshot:
             streams.observe_pool(item)
 
     async def _read_flags(self) -> None:
-        body = await self.state.api.get(configmap_path(self.state.settings.namespace, names.FLAGS_CONFIGMAP))
-        self.has_flags = body is not None
-        self.reading = read_configmap(body)
+        namespace = self.state.settings.namespace
+        body = await self.state.api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
+        installed = await read_installed_flags(self._client, namespace, body)
+        self.has_flags = body is not None or bool(installed)
+        self.reading = read_configmap(body, installed_lines=installed)
         self.state.flags = self.reading.flags
 
     def _first_seen_s(self, report: Report) -> float:

@@ -18,6 +18,8 @@ NODECAPACITY_KIND: Final = "NodeCapacity"
 
 NAMESPACE: Final = "sandberth-system"
 FLAGS_CONFIGMAP: Final = "sandberth-flags"
+INSTALLED_FLAGS_CONFIGMAP: Final = "sandberth-installed-flags"
+FLAGS_STATUS_CONFIGMAP: Final = "sandberth-flags-status"  # the values in force, written by the operator
 INVALID_FLAG: Final = "InvalidFlag"  # an Event reason
 LOW_OVERCOMMIT: Final = "LowOvercommit"
 OPERATOR_SERVICE_ACCOUNT: Final = "sandberth-operator"
@@ -40,6 +42,7 @@ WARM_LABEL: Final = f"{PREFIX}warm"  # until the claim: a digest of what a Sandb
 CLAIMED_ANNOTATION: Final = f"{PREFIX}claimed"  # the Pod's own UID, so a copy does not belong to the Sandbox
 PROGRAM_ANNOTATION: Final = f"{PREFIX}program"  # command and variables for the launcher
 RESYNC_ANNOTATION: Final = f"{PREFIX}resync"  # removed soon after the claim, so the kubelet syncs the Pod again
+OBSERVED_VERSION_ANNOTATION: Final = f"{PREFIX}observed-version"  # the resourceVersion of the flags behind a status
 HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"  # of the operator's namespace
 
 

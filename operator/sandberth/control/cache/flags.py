@@ -1,5 +1,6 @@
 """Reads the ConfigMap `sandberth-flags` at each change, replaces all flags at once, and reports invalid ones."""
 
+import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -8,8 +9,19 @@ import kopf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.telemetry.events import About
-from sandberth.flags import KEYS, OVERCOMMIT, Flags, Reading, read_configmap, short
+from sandberth.flags import (
+    INSTALLED_ANNOTATION,
+    KEYS,
+    OVERCOMMIT,
+    Flags,
+    Reading,
+    annotations_of,
+    read_configmap,
+    short,
+)
 from sandberth.kube import names
+from sandberth.kube.installedflags import read_installed_flags
+from sandberth.kube.paths import configmap_path
 
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"
@@ -27,6 +39,9 @@ class FlagSource:
         self._reported: frozenset[tuple[str, str]] = frozenset()
         self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # kind of problem -> number of keys
         self.is_read = False
+        self.configmap: Mapping[str, Any] | None = None  # the version in force
+        self.installed_lines = ""  # the annotation of installed values, kept for when it is lost
+        self.observed = asyncio.Event()  # set whenever the ConfigMap was read
         self._show(state.flags)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
@@ -39,6 +54,15 @@ class FlagSource:
             else:
                 self.observe(event["object"])
 
+    async def read(self) -> None:
+        """Read and apply the ConfigMap. Raises ApiError or Unreachable."""
+        version, api, namespace = self.version, self._state.api, self._state.settings.namespace
+        body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
+        self.installed_lines = self.installed_lines or await read_installed_flags(api.client, namespace, body)
+        if body is not None or self.version == version:  # otherwise it was created during the read
+            self.observe(body)
+        self.observed.set()
+
     def observe(self, body: Mapping[str, Any] | None) -> None:
         """Apply the ConfigMap, or None if it does not exist. Older versions are ignored."""
         if body is not None:
@@ -49,8 +73,11 @@ class FlagSource:
             if version <= self.version:
                 return
             self.version = version
-        reading = read_configmap(body, self._state.flags if self.is_read else None)
-        self.is_read = True
+        self.installed_lines = annotations_of(body).get(INSTALLED_ANNOTATION, self.installed_lines)
+        last_good = self._state.flags if self.is_read else None
+        reading = read_configmap(body, last_good, installed_lines=self.installed_lines)
+        self.configmap, self.is_read = body, True
+        self.observed.set()
         self.wrong = {names.INVALID_FLAG: len(reading.problems), _UNKNOWN_FLAG: len(reading.unknown)}
         self._report_problems(body, reading)
         if reading.flags != self._state.flags:
@@ -60,7 +87,7 @@ class FlagSource:
             self._changed()
 
     def deleted(self, body: Mapping[str, Any]) -> None:
-        """Reset all flags to their defaults, unless a newer ConfigMap was already applied."""
+        """Reset all flags to their installed values or defaults, unless a newer ConfigMap was already applied."""
         metadata = body["metadata"]
         version = int(metadata["resourceVersion"])
         if metadata["name"] != names.FLAGS_CONFIGMAP or metadata["namespace"] != self._state.settings.namespace:
@@ -72,7 +99,8 @@ class FlagSource:
     def _report_problems(self, body: Mapping[str, Any] | None, reading: Reading) -> None:
         in_force = reading.flags.by_key()
         problems = [
-            (names.INVALID_FLAG, problem.key, problem.told(in_force[problem.key])) for problem in reading.problems
+            (names.INVALID_FLAG, problem.key, problem.event_message(in_force[problem.key]))
+            for problem in reading.problems
         ]
         if reading.unknown:
             shown = ", ".join(short(key) for key in reading.unknown[:_UNKNOWN_SHOWN])

@@ -24,7 +24,7 @@ from sandberth.kube.client import decoded
 from sandberth.kube.errors import ApiError
 from sandberth.kube.informer import WentBack
 from sandberth.kube.listing import pages, raw_key
-from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.retries import pause_seconds
 from sandberth.kube.store import Key, Store
 
@@ -101,7 +101,7 @@ class Resync:
         for stream in self._streams:
             await self.until_success(partial(self._list, stream), stream.name)
         await self.until_success(self._list_pools, self._pools.name)
-        await self.until_success(self._read_flags, "the flags")
+        await self.until_success(self._flags.read, "the flags")
 
     async def look_for_pools(self) -> None:
         """Check for the CRD and the permissions of pools while they are missing, until cancelled."""
@@ -141,7 +141,7 @@ class Resync:
             is_round = self._state.now_s() >= next_round_s
             if is_round or _FLAGS in wanted:
                 # kopf does not report a ConfigMap deleted while its watch was broken.
-                await self._try_to_read("the flags", self._read_flags)
+                await self._try_to_read("the flags", self._flags.read)
             if is_round:
                 await self._try_to_read("pods", partial(self._check_access, pod_path()))
             for stream in (*self._streams, self._pools) if self._state.streams.has_pools else self._streams:
@@ -255,12 +255,6 @@ class Resync:
                 else:
                     stream.observe(body)
         return missed
-
-    async def _read_flags(self) -> None:
-        version = self._flags.version
-        body = await self._state.api.get(configmap_path(self._state.settings.namespace, names.FLAGS_CONFIGMAP))
-        if body is not None or self._flags.version == version:  # else it was created during the read
-            self._flags.observe(body)
 
 
 def _deleted(store: Store[Any], present: set[str], version: int) -> list[Key]:

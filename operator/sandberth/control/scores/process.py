@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from contextlib import AsyncExitStack
+from itertools import count
 from typing import Any
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
@@ -25,10 +26,12 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import eventloop, names
 from sandberth.kube.client import Client, decoded
 from sandberth.kube.informer import Informer
+from sandberth.kube.installedflags import read_installed_flags
 from sandberth.kube.kubeconfig import cluster_access
 from sandberth.kube.nodecapacity import readable
 from sandberth.kube.nodes import decode_node
 from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path
+from sandberth.kube.retries import watch_pause
 from sandberth.kube.store import Store, mapping_key
 
 LOG = logging.getLogger(__name__)
@@ -45,8 +48,8 @@ class Extender:
         EventHandlers(state).connect()
         self._scoring = scoring
         self._scorer = Scorer(state, scoring)
-        flags, configmaps = FlagSource(state, self._scorer.flags_changed), Store[dict[str, Any]](mapping_key)
-        configmaps.subscribe(lambda _, new: flags.observe(new))
+        self._flags, configmaps = FlagSource(state, self._scorer.flags_changed), Store[dict[str, Any]](mapping_key)
+        configmaps.subscribe(lambda _, new: self._flags.observe(new))
         by_name = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
         self._informers: list[Informer[Any]] = [
             Informer(client, pod_path(), state.streams.pods, self._scorer.decode_pod),
@@ -64,7 +67,8 @@ class Extender:
 
     async def run(self, stopped: asyncio.Event) -> None:
         """Serve until `stopped` is set. Raises SandberthError if a port is in use or a watch cannot go on."""
-        settings, work = self._state.settings, [self._sweep, *(informer.run for informer in self._informers)]
+        settings = self._state.settings
+        work = [self._sweep, self._watch_flags, *(informer.run for informer in self._informers[:-1])]
         probes = Server(alive=self._liveness_problem, ready=self._readiness_problem, exposition=self._exposition)
         probes.documents = lambda path: self._scorer.history.document(path.partition("/decisions/")[2])
         async with AsyncExitStack() as stack:
@@ -86,6 +90,20 @@ class Extender:
                         task.cancel()
             except* SandberthError as errors:
                 raise errors.exceptions[0] from None
+
+    async def _watch_flags(self) -> None:
+        """Apply the installed values first, because the ConfigMap of the flags may be missing or may lack them."""
+        state = self._state
+        for failures in count(1):
+            try:
+                self._flags.installed_lines = await read_installed_flags(
+                    state.api.client, state.settings.namespace, None
+                )
+                break
+            except SandberthError:
+                await asyncio.sleep(watch_pause(failures, state.rng))
+        self._flags.observe(None)
+        await self._informers[-1].run()
 
     async def _sweep(self) -> None:
         while True:

@@ -1,7 +1,7 @@
 """The operator's requests, each a method with the preconditions that make it safe, counted by verb and resource."""
 
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Mapping
 from typing import Any, TypeVar
 
 from sandberth.control.queue.limiter import Limiter
@@ -68,6 +68,19 @@ class Api:
         namespace, name = body["metadata"]["namespace"], body["metadata"]["name"]
         if await self.get(configmap_path(namespace, name)) is None:
             await self._write("create", "configmaps", self._created(configmap_path(namespace), body))
+
+    async def patch_configmap(
+        self, body: Mapping[str, Any], annotations: Mapping[str, str], data: Mapping[str, str | None] | None = None
+    ) -> dict[str, Any]:
+        """Change annotations and keys of a ConfigMap. Fails with a conflict unless this version is current."""
+        metadata = body["metadata"]
+        patch: dict[str, Any] = {
+            "metadata": {"resourceVersion": metadata["resourceVersion"], "annotations": annotations}
+        }
+        if data:
+            patch["data"] = data
+        path = configmap_path(metadata["namespace"], metadata["name"])
+        return await self._write("patch", "configmaps", self._patched(path, patch))
 
     async def delete_sandbox(self, namespace: str, name: str, uid: str, resource_version: int) -> bool:
         """Delete this version of the Sandbox of this UID; False if it is gone, or has changed."""

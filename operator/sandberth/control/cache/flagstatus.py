@@ -1,0 +1,54 @@
+"""Publishes the flags in force, and restores the annotation of installed values if the ConfigMap has lost it.
+
+Only the leader runs this. The annotation is restored because commands and operators before 0.2.0 read nothing else.
+"""
+
+import asyncio
+import logging
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.flags import FlagSource
+from sandberth.core.errors import SandberthError
+from sandberth.flags import INSTALLED_ANNOTATION, annotations_of
+from sandberth.kube import names
+from sandberth.kube.installedflags import read_optional_configmap
+from sandberth.kube.retries import pause_after
+
+LOG = logging.getLogger(__name__)
+
+
+async def publish_flags(state: State, source: FlagSource) -> None:
+    """Write what differs after each read of the flags, until cancelled."""
+    failures, was_published = 0, True
+    while True:
+        await source.observed.wait()
+        source.observed.clear()
+        try:
+            is_published = await _publish(state, source)
+        except SandberthError as error:
+            LOG.info("The flags in force were not published: %s; retrying.", error)
+            failures += 1
+            await asyncio.sleep(pause_after(error, failures, state.rng))
+            source.observed.set()
+            continue
+        if was_published and not is_published:
+            name = names.FLAGS_STATUS_CONFIGMAP
+            LOG.warning("ConfigMap %s is missing or forbidden. Apply the manifests of this version.", name)
+        failures, was_published = 0, is_published
+
+
+async def _publish(state: State, source: FlagSource) -> bool:
+    """Return False if the status ConfigMap is not installed. The permissions to write come with it."""
+    namespace = state.settings.namespace
+    status = await read_optional_configmap(state.api.client, namespace, names.FLAGS_STATUS_CONFIGMAP)
+    if status is None:
+        return False
+    flags = source.configmap
+    if flags is not None and source.installed_lines and INSTALLED_ANNOTATION not in annotations_of(flags):
+        source.observe(await state.api.patch_configmap(flags, {INSTALLED_ANNOTATION: source.installed_lines}))
+    values, published = state.flags.by_key(), status.get("data") or {}
+    version = "" if source.configmap is None else source.configmap["metadata"]["resourceVersion"]
+    if published != values or annotations_of(status).get(names.OBSERVED_VERSION_ANNOTATION) != version:
+        data = dict.fromkeys(published) | values
+        await state.api.patch_configmap(status, {names.OBSERVED_VERSION_ANNOTATION: version}, data)
+    return True

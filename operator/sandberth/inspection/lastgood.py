@@ -1,0 +1,39 @@
+"""Asks which values the operator uses in place of invalid flags. The ConfigMap of the flags cannot tell that."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from sandberth.flags import Problem, annotations_of
+from sandberth.kube import names
+from sandberth.kube.client import Client
+from sandberth.kube.errors import ApiError
+from sandberth.kube.installedflags import read_optional_configmap
+from sandberth.kube.listing import list_objects
+from sandberth.kube.paths import path_of
+
+
+async def read_last_good(client: Client, flags: Mapping[str, Any], problems: Sequence[Problem]) -> dict[str, str]:
+    """Return the operator's values by key for this version of the ConfigMap, as far as they are known."""
+    namespace, version = flags["metadata"]["namespace"], flags["metadata"]["resourceVersion"]
+    status = await read_optional_configmap(client, namespace, names.FLAGS_STATUS_CONFIGMAP)
+    if status is not None and annotations_of(status).get(names.OBSERVED_VERSION_ANNOTATION) == version:
+        return dict(status.get("data") or {})
+    return await _read_from_events(client, namespace, problems)
+
+
+async def _read_from_events(client: Client, namespace: str, problems: Sequence[Problem]) -> dict[str, str]:
+    """Operators before 0.2.0 publish no status, and name the kept value only in an Event."""
+    selector = f"involvedObject.kind=ConfigMap,involvedObject.name={names.FLAGS_CONFIGMAP},reason={names.INVALID_FLAG}"
+    path = path_of("", "v1", "events", namespace=namespace)
+    try:
+        events = await list_objects(client, path, {"fieldSelector": selector})
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return {}
+    return {
+        problem.key: value
+        for event in sorted(events, key=lambda event: int(event["metadata"]["resourceVersion"]))
+        for problem in problems
+        if (value := problem.last_good(str(event.get("message")))) is not None
+    }

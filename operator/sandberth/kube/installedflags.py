@@ -1,0 +1,28 @@
+"""Finds the installed values of the flags, also after their ConfigMap was replaced or deleted."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from sandberth.flags import INSTALLED_ANNOTATION, annotations_of
+from sandberth.kube import names
+from sandberth.kube.client import Client
+from sandberth.kube.errors import ApiError
+from sandberth.kube.paths import configmap_path
+
+
+async def read_installed_flags(client: Client, namespace: str, flags: Mapping[str, Any] | None) -> str:
+    """Return the installed values as lines of KEY=VALUE. Sends a request only if `flags` has lost its annotation."""
+    if (lines := annotations_of(flags).get(INSTALLED_ANNOTATION)) is not None:
+        return lines
+    body = await read_optional_configmap(client, namespace, names.INSTALLED_FLAGS_CONFIGMAP) or {}
+    return "".join(f"{key}={value}\n" for key, value in sorted((body.get("data") or {}).items()))
+
+
+async def read_optional_configmap(client: Client, namespace: str, name: str) -> dict[str, Any] | None:
+    """Return a ConfigMap, or None if it is absent or forbidden, as it is with the manifests of an earlier release."""
+    try:
+        return await client.get(configmap_path(namespace, name))
+    except ApiError as error:
+        if error.status in {403, 404}:
+            return None
+        raise
