@@ -1,4 +1,4 @@
-"""What counts as being locked out: refusals that last, and nothing else."""
+"""The operator reports lost API access only when requests are rejected for some time."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def access(clock: Clock) -> Access:
 
 
 @pytest.mark.parametrize("error", [FORBIDDEN, ApiError(401, "Unauthorized", "who?")])
-def test_a_refusal_that_lasts_is_trouble_and_names_what_is_refused(
+def test_api_rejection_lasting_15_seconds_is_reported_with_the_resource_name(
     access: Access, clock: Clock, error: ApiError
 ) -> None:
     access.failed("nodes", error)
@@ -39,7 +39,7 @@ def test_a_refusal_that_lasts_is_trouble_and_names_what_is_refused(
     assert access.trouble() == f"reading nodes is rejected: {error}"
 
 
-def test_it_counts_from_the_first_refusal(access: Access, clock: Clock) -> None:
+def test_api_rejection_duration_counts_from_the_first_rejection(access: Access, clock: Clock) -> None:
     access.failed("nodes", FORBIDDEN)
     clock.now_s = 14.0
     access.failed("nodes", FORBIDDEN)
@@ -48,7 +48,7 @@ def test_it_counts_from_the_first_refusal(access: Access, clock: Clock) -> None:
     assert access.trouble() is not None
 
 
-def test_an_answer_ends_it(access: Access, clock: Clock) -> None:
+def test_successful_response_clears_an_earlier_api_rejection(access: Access, clock: Clock) -> None:
     access.failed("nodes", FORBIDDEN)
     clock.now_s = 60.0
 
@@ -58,7 +58,7 @@ def test_an_answer_ends_it(access: Access, clock: Clock) -> None:
     assert not access.is_refused
 
 
-def test_a_server_that_is_away_neither_makes_nor_ends_it(access: Access, clock: Clock) -> None:
+def test_unreachable_api_server_neither_starts_nor_clears_a_rejection(access: Access, clock: Clock) -> None:
     access.failed("nodes", AWAY)
     assert not access.is_refused
 
@@ -69,7 +69,7 @@ def test_a_server_that_is_away_neither_makes_nor_ends_it(access: Access, clock: 
     assert access.trouble() is not None
 
 
-def test_a_server_that_is_busy_ends_it(access: Access, clock: Clock) -> None:
+def test_response_503_clears_an_earlier_api_rejection(access: Access, clock: Clock) -> None:
     access.failed("nodes", FORBIDDEN)
     access.failed("nodes", ApiError(503, "ServiceUnavailable", "later"))
     clock.now_s = 60.0

@@ -1,4 +1,4 @@
-"""The operator's requests: an answer that is no object, from whatever stands in the server's place, is none."""
+"""Tests how the operator's API wrapper handles errors, and responses that are not Kubernetes objects."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
@@ -38,7 +38,7 @@ async def api(server: ScriptedServer) -> AsyncIterator[Api]:
 
 @pytest.mark.parametrize("request_of", REQUESTS.values(), ids=REQUESTS)
 @pytest.mark.parametrize("answer", [{"status": "ok"}, [], "ok", {"metadata": None}, {"metadata": {}}], ids=str)
-async def test_an_answer_that_is_no_object_leaves_the_outcome_open(
+async def test_api_raises_unreachable_if_the_response_is_not_a_kubernetes_object(
     server: ScriptedServer, api: Api, request_of: Callable[[Api], Awaitable[Any]], answer: Any
 ) -> None:
     server.answer(answer)
@@ -47,14 +47,14 @@ async def test_an_answer_that_is_no_object_leaves_the_outcome_open(
         await request_of(api)
 
 
-async def test_an_object_is_returned_as_it_is(server: ScriptedServer, api: Api) -> None:
+async def test_api_get_returns_the_object_unchanged(server: ScriptedServer, api: Api) -> None:
     pod = {"metadata": {"name": "box", "resourceVersion": "7"}, "spec": {"x": 1}}
     server.answer(pod)
 
     assert await api.get(pod_path("team", "box")) == pod
 
 
-async def test_reasons_that_a_webhook_makes_up_are_counted_as_one(server: ScriptedServer) -> None:
+async def test_api_error_metric_labels_unknown_reasons_with_the_status_code(server: ScriptedServer) -> None:
     metrics = Metrics()
     async with Client(server.access) as client:
         api = Api(client, metrics)
@@ -81,11 +81,11 @@ async def test_reasons_that_a_webhook_makes_up_are_counted_as_one(server: Script
         (409, "AlreadyExists", 1.0),
     ],
 )
-async def test_a_busy_answer_to_a_create_lowers_at_once_how_many_may_be_under_way(
+async def test_only_429_or_503_on_a_pod_create_halves_the_create_concurrency_limit(
     server: ScriptedServer, api: Api, code: int, reason: str, share: float
 ) -> None:
     server.answer(status(code, reason), status=code)
-    workers = api.creates.most  # as many as the lane of creates has
+    workers = api.creates.most  # This is the number of workers that create Pods.
 
     with pytest.raises(ApiError):
         await api.create_pod(POD)

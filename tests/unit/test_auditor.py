@@ -1,4 +1,4 @@
-"""The auditor of the fault bench can fail: each thing that must not be is found, and what is right is not."""
+"""The auditor of the fault tests reports each violated invariant, and reports nothing for a correct cluster."""
 
 import time
 from types import SimpleNamespace
@@ -72,7 +72,7 @@ def texts(findings: Any) -> str:
     return "; ".join(str(finding) for finding in findings)
 
 
-def test_one_running_pod_for_each_sandbox_is_right(stage: Any) -> None:
+def test_audit_accepts_a_sandbox_with_one_running_pod(stage: Any) -> None:
     now = Inventory([a_sandbox()], [a_pod()], [a_node()], [])
 
     found = [*audit._one_pod_each(stage, now), *audit._no_pod_alone(now), *audit._nothing_ends_for_ever(now)]
@@ -93,13 +93,13 @@ def test_one_running_pod_for_each_sandbox_is_right(stage: Any) -> None:
         ([a_sandbox(), a_sandbox("left")], [a_pod()], "left was deleted, and is still there"),
     ],
 )
-def test_a_sandbox_without_its_one_pod_is_found(
+def test_audit_reports_a_sandbox_whose_existence_phase_or_pod_is_wrong(
     stage: Any, sandboxes: list[Object], pods: list[Object], text: str
 ) -> None:
     assert text in texts(audit._one_pod_each(stage, Inventory(sandboxes, pods, [], [])))
 
 
-def test_pods_alone_and_deletions_without_an_end_are_found() -> None:
+def test_audit_reports_orphaned_pods_and_unfinished_deletions() -> None:
     dying = a_sandbox(deletionTimestamp="2026-01-01T00:00:00Z")
     now = Inventory([dying], [a_pod(name="alone")], [], [])
 
@@ -115,19 +115,23 @@ def test_pods_alone_and_deletions_without_an_end_are_found() -> None:
         ({"cpu": "1"}, {"pods": "0"}, "Pods"),
     ],
 )
-def test_a_node_above_what_fits_is_found(requests: Object, room: dict[str, str], what: str) -> None:
+def test_audit_reports_a_node_whose_pods_exceed_its_allocatable(
+    requests: Object, room: dict[str, str], what: str
+) -> None:
     now = Inventory([], [a_pod(requests=requests)], [a_node(**room)], [])
 
     assert f"more {what} than fit" in texts(audit._fits(now))
 
 
-def test_room_that_is_still_open_is_found() -> None:
+def test_audit_reports_a_placement_still_in_progress_on_an_idle_cluster() -> None:
     capacity = {"metadata": {"name": "node-0"}, "status": {"view": {"inProgress": 1, "unconfirmed": 0}}}
 
     assert "1 inProgress at rest" in texts(audit._nothing_open(Inventory([], [], [], [capacity])))
 
 
-def test_two_live_pods_at_any_moment_are_found_even_if_one_is_gone_later(stage: Any, history: History) -> None:
+def test_audit_reports_two_simultaneous_pods_of_a_sandbox_even_if_one_is_deleted_later(
+    stage: Any, history: History
+) -> None:
     history._pod(a_pod("p1"), False)
     history._pod(a_pod("p2", version=3), False)
     history._pod(a_pod("p1", version=4), True)
@@ -135,7 +139,7 @@ def test_two_live_pods_at_any_moment_are_found_even_if_one_is_gone_later(stage: 
     assert "doubled: two live Pods of box" in texts(audit._past(stage, {}))
 
 
-def test_one_pod_after_another_is_no_doubling(history: History) -> None:
+def test_audit_does_not_count_the_replacement_of_a_failed_pod_as_a_duplicate(history: History) -> None:
     history._pod(a_pod("p1"), False)
     history._pod(a_pod("p1", version=3, phase="Failed"), False)
     history._pod(a_pod("p2", version=4, attempt=2), False)
@@ -143,7 +147,7 @@ def test_one_pod_after_another_is_no_doubling(history: History) -> None:
     assert history.doubled == {}
 
 
-def test_a_pod_that_goes_unasked_is_found_and_one_that_was_asked_to_is_not(stage: Any, history: History) -> None:
+def test_audit_reports_a_deleted_pod_only_if_the_deletion_was_not_requested(stage: Any, history: History) -> None:
     history._pod(a_pod("p1"), False)
     history._pod(a_pod("p1", version=3), True)
 
@@ -167,7 +171,7 @@ def test_a_pod_that_goes_unasked_is_found_and_one_that_was_asked_to_is_not(stage
         ([], True),
     ],
 )
-def test_only_a_pod_that_the_beds_kubelet_alone_deleted_is_nobodys_fault(
+def test_audit_excuses_an_unrequested_pod_deletion_only_if_kwok_alone_deleted_the_pod(
     stage: Any, history: History, deeds: list[str], found: bool
 ) -> None:
     history._pod(a_pod("p1"), False)
@@ -178,7 +182,7 @@ def test_only_a_pod_that_the_beds_kubelet_alone_deleted_is_nobodys_fault(
     assert bool(texts(audit._past(stage, {"box": done}))) is found
 
 
-def test_an_attempt_that_no_pod_accounts_for_is_found(stage: Any, history: History) -> None:
+def test_audit_reports_an_attempt_number_higher_than_the_number_of_pods_created(stage: Any, history: History) -> None:
     history._pod(a_pod("p1", attempt=3), False)
 
     assert "attempts [3] for 1 Pods" in texts(audit._past(stage, {}))
@@ -210,7 +214,7 @@ def with_metadata(body: Object, **metadata: Any) -> Object:
     return body | {"metadata": body["metadata"] | metadata}
 
 
-def test_a_lost_claim_and_then_a_good_one_are_right(stage: Any, history: History) -> None:
+def test_audit_accepts_a_failed_warm_pod_claim_followed_by_a_successful_claim(stage: Any, history: History) -> None:
     history._pod(a_warm_pod("w2"), False)
     history._sandbox(a_claim("w1"), False)
     history._sandbox(a_claim("w2", attempt=2), False)
@@ -237,7 +241,9 @@ TWO_OWNERS = [{"kind": "Sandbox", "uid": "s-box"}, {"kind": "Sandbox", "uid": "s
         ([a_pod(attempt=3)], "attempts [3] for 1 Pods"),
     ],
 )
-def test_a_wrong_claim_is_found(stage: Any, history: History, pods: list[Object], text: str) -> None:
+def test_audit_reports_a_duplicate_or_inconsistent_warm_pod_claim(
+    stage: Any, history: History, pods: list[Object], text: str
+) -> None:
     history._sandbox(a_claim(), False)
     for pod in pods:
         history._pod(pod, False)
@@ -245,7 +251,7 @@ def test_a_wrong_claim_is_found(stage: Any, history: History, pods: list[Object]
     assert text in texts([*audit._past(stage, {}), *audit._past_claims(history)])
 
 
-def test_a_claim_has_started_only_after_its_last_write(history: History) -> None:
+def test_audit_counts_a_warm_start_as_started_only_after_the_last_write_to_the_claimed_pod(history: History) -> None:
     history._sandbox(a_claim(), False)
     patched = with_metadata(a_claimed_pod(), annotations={RESYNC_ANNOTATION: "due"})
 
@@ -269,14 +275,16 @@ def test_a_claim_has_started_only_after_its_last_write(history: History) -> None
         ),
     ],
 )
-def test_a_pool_must_have_exactly_its_size(pods: list[Object], ready: int, text: str) -> None:
+def test_audit_requires_the_pods_and_status_of_a_pool_to_match_the_pool_size(
+    pods: list[Object], ready: int, text: str
+) -> None:
     pool = {"metadata": {"name": "pool", "uid": "s-pool"}, "spec": {"ready": 1}, "status": {"ready": ready}}
 
     assert texts(audit._pools_are_full(Inventory([], pods, [], [], [pool]))) == text
 
 
 @pytest.mark.parametrize(("cpu", "found"), [("1", True), ("2", False), ("3", True)])
-def test_the_accounting_must_count_warm_and_claimed_pods_once(cpu: str, found: bool) -> None:
+def test_audit_requires_node_capacity_to_count_each_warm_or_claimed_pod_once(cpu: str, found: bool) -> None:
     view = {"accounted": {"cpu": cpu, "memory": "0"}, "sandboxes": 1, "warm": 1}
     capacity = {"metadata": {"name": "node-0"}, "status": {"view": view}}
 
@@ -287,7 +295,7 @@ def samples(*sizes: int, connections: int = 5) -> list[Sample]:
     return [Sample(float(index), size, connections, 0.0) for index, size in enumerate(sizes)]
 
 
-def test_memory_that_grows_is_found_and_noise_is_not() -> None:
+def test_leak_check_reports_growing_memory_but_not_noise() -> None:
     steady = samples(*[100 + index % 3 for index in range(40)])
     growing = samples(*range(100, 140))
 
@@ -297,13 +305,13 @@ def test_memory_that_grows_is_found_and_noise_is_not() -> None:
     assert slope_per_hour(growing) == pytest.approx(3600)
 
 
-def test_connections_that_grow_are_found() -> None:
+def test_leak_check_reports_a_growing_number_of_connections() -> None:
     leaking = [*samples(*[100] * 20), *samples(*[100] * 20, connections=50)]
 
     assert "open connections of operator grew from 5 to 50" in judge("operator", leaking)[0]
 
 
-def test_a_percentile_is_a_value_that_was_seen() -> None:
+def test_percentile_returns_an_observed_value_or_zero_for_no_values() -> None:
     assert percentile([3, 1, 2], 0.5) == 2
     assert percentile([3, 1, 2], 1.0) == 3
     assert percentile([], 0.5) == 0

@@ -1,4 +1,4 @@
-"""Growing pauses."""
+"""Tests exponential backoff with jitter."""
 
 from random import Random
 
@@ -10,13 +10,13 @@ class NoJitter(Random):
         return (a + b) / 2
 
 
-def test_each_pause_is_twice_the_last_up_to_the_longest() -> None:
+def test_backoff_doubles_with_each_failure_up_to_the_maximum() -> None:
     pauses = [pause_seconds(count, NoJitter(), first=1, longest=10) for count in range(1, 8)]
 
     assert pauses == [1, 2, 4, 8, 10, 10, 10]
 
 
-def test_a_pause_differs_by_at_most_a_fifth() -> None:
+def test_backoff_jitter_is_at_most_20_percent() -> None:
     rng = Random(1)
 
     pauses = [pause_seconds(1, rng, first=10) for _ in range(1000)]
@@ -25,6 +25,6 @@ def test_a_pause_differs_by_at_most_a_fifth() -> None:
     assert 11.8 < max(pauses) <= 12
 
 
-def test_neither_no_failure_nor_very_many_break_the_pause() -> None:
+def test_backoff_stays_within_bounds_for_zero_or_very_many_failures() -> None:
     assert pause_seconds(0, NoJitter()) == 1
     assert pause_seconds(10**9, NoJitter(), longest=60) == 60

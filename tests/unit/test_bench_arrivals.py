@@ -5,7 +5,7 @@ from sandberth.bench.arrivals import due_seconds
 from sandberth.bench.parameters import Arrivals
 
 
-def test_a_burst_is_due_at_once() -> None:
+def test_all_arrivals_are_due_at_time_zero_if_no_rate_is_given() -> None:
     assert due_seconds(3, None, Arrivals.EVEN, Random(0)) == [0.0, 0.0, 0.0]
 
 
@@ -13,11 +13,11 @@ def test_even_arrivals_have_equal_gaps() -> None:
     assert due_seconds(4, 2.0, Arrivals.EVEN, Random(0)) == [0.0, 0.5, 1.0, 1.5]
 
 
-def test_poisson_arrivals_rise_keep_the_rate_and_repeat_with_the_seed() -> None:
+def test_poisson_arrivals_are_sorted_match_the_rate_and_are_reproducible_from_the_seed() -> None:
     times = due_seconds(10_000, 50.0, Arrivals.POISSON, Random(1))
 
     assert times == sorted(times)
     assert times == due_seconds(10_000, 50.0, Arrivals.POISSON, Random(1))
     assert 190 < times[-1] < 210
     gaps = [after - before for before, after in pairwise(times)]
-    assert sum(gap > 0.02 for gap in gaps) / len(gaps) < 0.4  # even gaps would all be 0.02
+    assert sum(gap > 0.02 for gap in gaps) / len(gaps) < 0.4  # Evenly spaced arrivals would all be 0.02 s apart.

@@ -10,7 +10,7 @@ from sandberth.kube.errors import ApiError
 
 
 class FakeClient:
-    """Lists these nodes, and nothing else."""
+    """An API client that lists the given nodes and returns 404 for every other resource."""
 
     def __init__(self, *nodes: dict[str, Any]) -> None:
         self.nodes = nodes
@@ -34,7 +34,9 @@ def a_taint(effect: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("labels", "names"), [({}, {"a1", "a2", "b1"}), ({"pool": "a"}, {"a1", "a2"})])
-def test_only_nodes_on_which_a_run_can_land_count(labels: dict[str, str], names: set[str]) -> None:
+def test_node_census_includes_only_schedulable_ready_nodes_that_match_the_selector(
+    labels: dict[str, str], names: set[str]
+) -> None:
     client = FakeClient(
         a_node("a1"),
         a_node("a2", **a_taint("PreferNoSchedule")),

@@ -22,7 +22,7 @@ GOOD = [a_run([a_record("a"), a_record("b", node="node-2")]), a_run([a_record("c
 
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Parameters]:
-    """What the command asked for; the runs themselves are replaced by good ones, and with seed 13 by a lost object."""
+    """Record the parameters of each run and return canned results. With seed 13, one object never becomes ready."""
     found: list[Parameters] = []
 
     def run(parameters: Parameters, _access: Any, _display: Any, show: Any, _pids: Any, *, clean: bool) -> Surroundings:
@@ -46,7 +46,7 @@ def run(*arguments: str) -> tuple[int, str, str]:
     return answer.exit_code, answer.stdout, answer.stderr
 
 
-def test_a_good_run_prints_both_targets_and_saves_figures_objects_and_picture(
+def test_successful_bench_prints_results_and_saves_summary_records_and_plots(
     asked: list[Parameters], tmp_path: Path
 ) -> None:
     pytest.importorskip("matplotlib")
@@ -64,7 +64,7 @@ def test_a_good_run_prints_both_targets_and_saves_figures_objects_and_picture(
     assert len((folder / "bench.jsonl").read_text().splitlines()) == 3
 
 
-def test_every_option_reaches_the_run(asked: list[Parameters], tmp_path: Path) -> None:
+def test_bench_options_are_passed_to_the_run_as_parameters(asked: list[Parameters], tmp_path: Path) -> None:
     options = (
         "--target pod --count 7 --rate 2.5 --arrivals poisson --concurrency 3 --lifetime exp:2 --namespace here "
         "--nodes-selector pool=x,zone=y --memory 1Gi --image i --repeat 2 --singles 4 --probes 5 "
@@ -98,7 +98,9 @@ def test_every_option_reaches_the_run(asked: list[Parameters], tmp_path: Path) -
     ]
 
 
-def test_a_lost_object_is_exit_code_1_and_the_figures_are_saved(asked: list[Parameters], tmp_path: Path) -> None:
+def test_bench_exits_with_1_and_saves_results_if_an_object_misses_the_deadline(
+    asked: list[Parameters], tmp_path: Path
+) -> None:
     code, _, errors = run("--output-dir", str(tmp_path), "--seed", "13")
 
     assert code == 1
@@ -106,13 +108,13 @@ def test_a_lost_object_is_exit_code_1_and_the_figures_are_saved(asked: list[Para
     assert json.loads((tmp_path / "bench.json").read_text())["runs"][0]["lost"] == 1
 
 
-def test_json_is_the_file(asked: list[Parameters], tmp_path: Path) -> None:
+def test_bench_json_output_equals_the_saved_json_file(asked: list[Parameters], tmp_path: Path) -> None:
     _, output, _ = run("--output-dir", str(tmp_path), "--output", "json")
 
     assert json.loads(output) == json.loads((tmp_path / "bench.json").read_text())
 
 
-def test_without_matplotlib_the_run_succeeds_and_says_how_to_get_the_picture(
+def test_bench_without_matplotlib_succeeds_and_prints_the_install_command(
     asked: list[Parameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "matplotlib", None)
@@ -149,7 +151,7 @@ def test_without_matplotlib_the_run_succeeds_and_says_how_to_get_the_picture(
         "--bed x --flag best-of-k-sample-size=0",
     ],
 )
-def test_bad_usage_is_exit_code_2_before_anything_starts(asked: list[Parameters], arguments: str) -> None:
+def test_bench_exits_with_2_on_invalid_options_before_any_run_starts(asked: list[Parameters], arguments: str) -> None:
     assert run(*arguments.split())[0] == 2
     assert asked == []
 
@@ -168,17 +170,17 @@ def test_bad_usage_is_exit_code_2_before_anything_starts(asked: list[Parameters]
         ("--background", "9-1"),
     ],
 )
-def test_what_is_wrong_with_an_option_is_told_with_its_name(asked: list[Parameters], option: str, value: str) -> None:
+def test_bench_error_for_an_invalid_value_names_the_option(asked: list[Parameters], option: str, value: str) -> None:
     code, _, errors = run("--bed", "x", option, value)
 
     assert (code, asked) == (2, [])
     assert f"Invalid value for '{option}'" in " ".join(errors.replace("│", " ").split())
 
 
-def test_a_cluster_that_does_not_answer_is_one_line_and_exit_code_1(
+def test_bench_prints_one_error_line_and_exits_with_1_if_the_cluster_is_unreachable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with socket.socket() as held:  # bound and not listening: every connection is refused
+    with socket.socket() as held:  # The socket is bound but does not listen, so connections are refused.
         held.bind(("127.0.0.1", 0))
         cluster = {"name": "c", "cluster": {"server": f"http://127.0.0.1:{held.getsockname()[1]}"}}
         context = {"name": "c", "context": {"cluster": "c"}}
@@ -192,7 +194,7 @@ def test_a_cluster_that_does_not_answer_is_one_line_and_exit_code_1(
     assert len(errors.splitlines()) == 1
 
 
-def test_a_line_of_the_objects_tells_the_run_and_all_stages() -> None:
+def test_bench_jsonl_record_identifies_the_run_and_has_a_field_for_every_stage() -> None:
     line = json.loads(lines(GOOD[0]).splitlines()[0])
 
     assert (line["target"], line["kind"], line["repeat"], line["name"]) == ("sandbox", "burst", 0, "a")
@@ -201,7 +203,7 @@ def test_a_line_of_the_objects_tells_the_run_and_all_stages() -> None:
     assert (line["placed"], line["gone"], line["node"]) == (0.1, None, "node-1")
 
 
-def test_the_picture_is_the_same_for_the_same_runs_and_needs_no_object_to_be_placed(tmp_path: Path) -> None:
+def test_bench_plot_is_reproducible_even_with_empty_runs_and_unplaced_objects(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     runs: list[Run] = [*GOOD, a_run([a_record(placed=None, node="")], kind="singles"), a_run([])]
 
@@ -210,7 +212,7 @@ def test_the_picture_is_the_same_for_the_same_runs_and_needs_no_object_to_be_pla
     assert [path.read_bytes() for path in first] == [path.read_bytes() for path in second]
 
 
-def test_help_loads_nothing_slow() -> None:
+def test_bench_help_imports_no_slow_library() -> None:
     slow = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography", "yaml", "uvloop")
     script = (
         "import sys; from typer.testing import CliRunner; from sandberth.cli.root import app\n"
@@ -233,7 +235,9 @@ def test_help_loads_nothing_slow() -> None:
         ("--target warm --probes 1", "--probes run in"),
     ],
 )
-def test_options_that_would_not_use_the_pool_are_rejected(asked: list[Parameters], options: str, message: str) -> None:
+def test_bench_rejects_options_that_do_not_fit_the_warm_pool_settings(
+    asked: list[Parameters], options: str, message: str
+) -> None:
     code, _, errors = run(*options.split())
 
     assert (code, asked) == (2, [])

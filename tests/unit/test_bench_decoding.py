@@ -14,7 +14,7 @@ def a_pod(spec: dict[str, Any], status: dict[str, Any] | None = None, **metadata
     return json.dumps({"metadata": METADATA | metadata, "spec": spec, "status": status or {}}).encode()
 
 
-def test_a_pod_is_reduced_to_what_milestones_need() -> None:
+def test_decode_pod_extracts_identity_owners_node_state_and_total_cpu_request() -> None:
     status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
     containers = [{"resources": {"requests": {"cpu": "100m"}}}, {"resources": {"requests": {"cpu": 1}}}, {}]
 
@@ -23,29 +23,29 @@ def test_a_pod_is_reduced_to_what_milestones_need() -> None:
     assert seen == SeenPod("u", "here", "n", 7, ("o",), "node-1", running=True, ready=True, millicores=1100)
 
 
-def test_a_nominal_size_goes_before_requests() -> None:
+def test_decode_pod_prefers_the_nominal_cpu_annotation_to_container_requests() -> None:
     containers = [{"resources": {"requests": {"cpu": "25m"}}}]
     annotations = {"sandberth.dev/nominal-cpu": "100m"}
 
     assert decode_pod(a_pod({"containers": containers}, annotations=annotations)).millicores == 100
 
 
-def test_a_size_of_the_whole_pod_goes_before_its_containers() -> None:
+def test_decode_pod_prefers_pod_level_requests_to_container_requests() -> None:
     spec = {"resources": {"requests": {"cpu": "3"}}, "containers": [{"resources": {"requests": {"cpu": "1"}}}]}
 
     assert decode_pod(a_pod(spec)).millicores == 3000
 
 
-def test_an_object_keeps_its_status() -> None:
+def test_decode_object_keeps_the_status() -> None:
     seen = decode_object(json.dumps({"metadata": METADATA, "spec": {}, "status": {"phase": "X"}}).encode())
 
     assert seen == SeenObject("u", "here", "n", 7, {"phase": "X"})
 
 
-def test_what_is_no_object_is_refused() -> None:
+def test_decode_object_rejects_a_body_with_empty_metadata() -> None:
     with pytest.raises(msgspec.ValidationError):
         decode_object(b'{"metadata": {}}')
 
 
-def test_the_answer_to_a_create_gives_the_uid() -> None:
+def test_created_uid_is_read_from_the_create_response() -> None:
     assert created_uid(json.dumps({"metadata": METADATA, "kind": "Box"}).encode()) == "u"

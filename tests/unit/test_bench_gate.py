@@ -1,4 +1,4 @@
-"""What the benchmark gate lets through."""
+"""Tests which measurements pass the benchmark gate."""
 
 import copy
 from typing import Any
@@ -28,7 +28,7 @@ def failing(sandbox: dict[str, Any]) -> list[str]:
     return [each.name for each in verdicts({"sandbox": sandbox, "pod": POD}) if not each.holds]
 
 
-def test_what_was_measured_passes() -> None:
+def test_benchmark_gate_passes_the_baseline_measurements() -> None:
     assert failing(SANDBOX) == []
 
 
@@ -57,7 +57,7 @@ def test_what_was_measured_passes() -> None:
         (("rates", "placed"), 100.0, "placed a second, to Pods bound"),
     ],
 )
-def test_each_figure_that_gets_worse_is_named(path: tuple[str, ...], value: float, name: str) -> None:
+def test_benchmark_gate_names_the_measurement_that_regressed(path: tuple[str, ...], value: float, name: str) -> None:
     run: dict[str, Any] = copy.deepcopy(SANDBOX)
     inner = run
     for key in path[:-1]:

@@ -1,4 +1,4 @@
-"""The namespace of a benchmark, against a small API server that knows who may do what."""
+"""Tests how the benchmark prepares its namespace, using a fake API client."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ FORBIDDEN = ApiError(403, "Forbidden", "you may not")
 
 
 class FakeClient:
-    """Answers by path with what `answers` hold, the last of them for ever; a new namespace has its account."""
+    """Returns the `answers` for each path in order and repeats the last. The default ServiceAccount exists."""
 
     def __init__(self, *namespace: Any, refusal: ApiError | None = None, **items: list[dict[str, Any]]) -> None:
         self.answers: dict[str, list[Any]] = {HERE: [*namespace], ACCOUNT: [{}]}
@@ -73,14 +73,14 @@ ON_ITS_WAY_OUT = {"metadata": GOING}
         (FakeClient(THERE, refusal=FORBIDDEN), False),
         (FakeClient(None), True),
         (FakeClient(ON_ITS_WAY_OUT, ON_ITS_WAY_OUT, None), True),
-        (FakeClient(None, THERE), False),  # somebody was quicker
+        (FakeClient(None, THERE), False),  # Another client created the namespace first.
     ],
 )
-def test_only_a_namespace_that_is_missing_is_made(client: FakeClient, made: bool) -> None:
+def test_bench_creates_its_namespace_only_if_missing(client: FakeClient, made: bool) -> None:
     assert prepared(client) is made
 
 
-def test_who_may_not_make_the_missing_namespace_is_told() -> None:
+def test_bench_reports_a_forbidden_namespace_creation() -> None:
     with pytest.raises(BenchError, match="namespace here cannot be created: you may not"):
         prepared(FakeClient(None, refusal=FORBIDDEN))
 
@@ -95,17 +95,19 @@ def test_who_may_not_make_the_missing_namespace_is_told() -> None:
         ([OURS], [], "holds 1 objects of another benchmark"),
     ],
 )
-def test_a_namespace_in_which_anybody_lives_is_refused(pods: list[Any], sandboxes: list[Any], complaint: str) -> None:
+def test_bench_rejects_a_namespace_that_already_contains_pods_or_sandboxes(
+    pods: list[Any], sandboxes: list[Any], complaint: str
+) -> None:
     with pytest.raises(BenchError, match=complaint):
         prepared(FakeClient(THERE, pods=pods, sandboxes=sandboxes))
 
 
-def test_pods_that_follow_an_object_that_is_gone_are_no_obstacle() -> None:
+def test_bench_accepts_a_namespace_with_only_terminating_pods_of_deleted_owners() -> None:
     assert not prepared(FakeClient(THERE, pods=[OWNED | GOING]))
 
 
 @pytest.mark.parametrize("trouble", [FORBIDDEN, asyncio.CancelledError(), None])
-def test_a_new_namespace_goes_again_when_no_pod_can_be_made_in_it(
+def test_bench_deletes_only_a_namespace_it_created_if_waiting_for_the_service_account_fails(
     trouble: BaseException | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(namespaces, "_TIMEOUT_SECONDS", 0)

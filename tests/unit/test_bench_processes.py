@@ -13,17 +13,19 @@ from sandberth.bench.processes import cpu_seconds, find_processes, resident_byte
 
 @pytest.fixture
 def child() -> Iterator[subprocess.Popen[bytes]]:
-    """A process that waits, with a name that nothing else has."""
+    """Start a sleeping process with a unique name."""
     name = f"sleeper-{os.getpid()}"
     process = subprocess.Popen([name, "-c", "import time; time.sleep(60)"], executable=sys.executable)
     while not Path(f"/proc/{process.pid}/cmdline").read_bytes():
-        time.sleep(0.001)  # Popen returns a moment before the kernel has the new command line
+        time.sleep(0.001)  # Popen returns shortly before /proc shows the new command line.
     yield process
     process.kill()
     process.wait()
 
 
-def test_a_process_is_found_by_name_by_pid_and_where_it_is_known(child: subprocess.Popen[bytes]) -> None:
+def test_find_processes_resolves_names_explicit_pids_and_already_known_processes(
+    child: subprocess.Popen[bytes],
+) -> None:
     name = f"sleeper-{os.getpid()}"
 
     assert find_processes([name], {}) == {name: child.pid}
@@ -32,12 +34,12 @@ def test_a_process_is_found_by_name_by_pid_and_where_it_is_known(child: subproce
 
 
 @pytest.mark.parametrize("wanted", ["no-such-process-anywhere", "x=999999999", "x=y"])
-def test_a_process_that_is_not_there_is_refused(wanted: str) -> None:
+def test_find_processes_rejects_a_missing_process_or_an_invalid_pid(wanted: str) -> None:
     with pytest.raises(BenchError, match="--process"):
         find_processes([wanted], {})
 
 
-def test_one_that_lives_has_time_and_memory_and_one_that_ended_is_left_out() -> None:
+def test_cpu_and_memory_readings_cover_live_processes_and_omit_missing_ones() -> None:
     pids = {"me": os.getpid(), "nobody": 999_999_999}
 
     assert cpu_seconds(pids).keys() == resident_bytes(pids).keys() == {"me"}

@@ -28,14 +28,14 @@ def conditions(kind: str, status: str) -> dict[str, Any]:
         ("status.pod.up=true", {"pod": "none"}, False),
     ],
 )
-def test_a_rule_holds_exactly_where_the_status_says_so(text: str, status: Any, holds: bool) -> None:
+def test_readiness_rule_holds_only_for_a_matching_status(text: str, status: Any, holds: bool) -> None:
     rule = parse_readiness(text)
 
     assert rule is not None
     assert rule.holds(status) is holds
 
 
-def test_none_asks_no_status() -> None:
+def test_readiness_none_parses_to_no_rule_and_auto_to_the_default_rule() -> None:
     assert parse_readiness("none") is None
     assert parse_readiness("auto") == Readiness()
 
@@ -43,6 +43,6 @@ def test_none_asks_no_status() -> None:
 @pytest.mark.parametrize(
     "text", ["", "Ready", "condition:", "status", "status.x", "status=1", "status..x=1", "spec.x=1"]
 )
-def test_what_is_no_rule_is_refused(text: str) -> None:
+def test_malformed_readiness_rule_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="not one of auto"):
         parse_readiness(text)

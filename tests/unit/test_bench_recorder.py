@@ -40,7 +40,7 @@ def an_object(name: str = "a", uid: str = "uid-a", status: Any = None) -> SeenOb
     return SeenObject(uid, "here", name, 1, status)
 
 
-def test_every_stage_has_the_time_at_which_it_was_first_seen(recorder: Recorder, clock: Clock) -> None:
+def test_recorder_stores_the_time_at_which_each_stage_was_first_seen(recorder: Recorder, clock: Clock) -> None:
     record = created(recorder)
     for clock.now, pod in (
         (1.0, a_pod()),
@@ -56,7 +56,7 @@ def test_every_stage_has_the_time_at_which_it_was_first_seen(recorder: Recorder,
     assert recorder.ran == recorder.settled == 1
 
 
-def test_an_object_has_not_run_before_its_pod_runs_and_its_status_says_so(recorder: Recorder) -> None:
+def test_recorder_does_not_count_a_ready_object_as_run_until_its_pod_is_running(recorder: Recorder) -> None:
     record = created(recorder)
 
     recorder.object_seen(an_object(status=READY))
@@ -66,7 +66,7 @@ def test_an_object_has_not_run_before_its_pod_runs_and_its_status_says_so(record
     assert recorder.has_run(record)
 
 
-def test_without_a_rule_of_readiness_a_running_pod_is_enough(clock: Clock) -> None:
+def test_recorder_counts_a_running_pod_as_run_if_there_is_no_readiness_rule(clock: Clock) -> None:
     recorder = Recorder(clock, None)
     record = created(recorder)
 
@@ -77,7 +77,7 @@ def test_without_a_rule_of_readiness_a_running_pod_is_enough(clock: Clock) -> No
     assert record.ready is None
 
 
-def test_a_pod_is_its_owners_whatever_its_name(recorder: Recorder) -> None:
+def test_recorder_matches_a_pod_by_owner_uid_regardless_of_the_pod_name(recorder: Recorder) -> None:
     record = created(recorder)
 
     recorder.pod_seen(a_pod("other-name", owners=("uid-a",), node="node-2"))
@@ -85,9 +85,7 @@ def test_a_pod_is_its_owners_whatever_its_name(recorder: Recorder) -> None:
     assert record.node == "node-2"
 
 
-def test_a_pod_that_comes_before_the_answer_with_its_owners_uid_is_claimed_later(
-    recorder: Recorder, clock: Clock
-) -> None:
+def test_recorder_matches_a_pod_seen_before_the_create_response_of_its_owner(recorder: Recorder, clock: Clock) -> None:
     record = recorder.expect("a", 0.0)
     recorder.submitted(record)
     clock.now = 1.0
@@ -100,7 +98,7 @@ def test_a_pod_that_comes_before_the_answer_with_its_owners_uid_is_claimed_later
 
 
 @pytest.mark.parametrize("name", ["a", "a-x7k2p", "a-5d8f-x7k2p"])
-def test_a_pod_without_our_uid_belongs_to_the_object_whose_name_it_continues(recorder: Recorder, name: str) -> None:
+def test_recorder_matches_a_pod_with_an_unknown_owner_by_name_prefix(recorder: Recorder, name: str) -> None:
     record = created(recorder)
     created(recorder, "a-b", "uid-ab")
 
@@ -109,7 +107,7 @@ def test_a_pod_without_our_uid_belongs_to_the_object_whose_name_it_continues(rec
     assert record.node == "node-3"
 
 
-def test_the_longest_name_wins(recorder: Recorder) -> None:
+def test_recorder_matches_a_pod_to_the_object_with_the_longest_name_prefix(recorder: Recorder) -> None:
     short, long = created(recorder, "a", "1"), created(recorder, "a-b", "2")
 
     recorder.pod_seen(a_pod("a-b-x"))
@@ -117,7 +115,7 @@ def test_the_longest_name_wins(recorder: Recorder) -> None:
     assert (short.pods, long.pods) == (0, 1)
 
 
-def test_pods_of_nobody_change_nothing(recorder: Recorder) -> None:
+def test_recorder_ignores_unrelated_pods_and_objects(recorder: Recorder) -> None:
     record = created(recorder)
 
     recorder.pod_seen(a_pod("stranger"))
@@ -129,7 +127,7 @@ def test_pods_of_nobody_change_nothing(recorder: Recorder) -> None:
     assert recorder.ran == 0
 
 
-def test_two_pods_at_once_are_doubled_and_one_after_another_replaced(recorder: Recorder) -> None:
+def test_recorder_flags_simultaneous_pods_as_duplicates_but_not_a_replacement_pod(recorder: Recorder) -> None:
     doubled, replaced = created(recorder, "a", "1"), created(recorder, "b", "2")
 
     recorder.pod_seen(a_pod("a", "p1"))
@@ -142,7 +140,9 @@ def test_two_pods_at_once_are_doubled_and_one_after_another_replaced(recorder: R
     assert (replaced.doubled, replaced.pods) == (False, 2)
 
 
-def test_an_object_is_gone_with_the_last_of_its_pods_in_any_order(recorder: Recorder, clock: Clock) -> None:
+def test_recorder_marks_an_object_gone_once_both_object_and_pod_are_deleted_in_either_order(
+    recorder: Recorder, clock: Clock
+) -> None:
     first, second = created(recorder, "a", "1"), created(recorder, "b", "2")
     recorder.pod_seen(a_pod("a", "p1"))
     recorder.pod_seen(a_pod("b", "p2"))
@@ -159,7 +159,7 @@ def test_an_object_is_gone_with_the_last_of_its_pods_in_any_order(recorder: Reco
     assert recorder.counts["gone"] == 2
 
 
-def test_where_objects_are_pods_the_pod_is_ready_and_goes_itself(clock: Clock) -> None:
+def test_recorder_takes_readiness_and_deletion_from_the_pod_if_the_target_is_a_plain_pod(clock: Clock) -> None:
     recorder = Recorder(clock, Readiness(), is_pod=True)
     record = created(recorder)
 
@@ -170,7 +170,7 @@ def test_where_objects_are_pods_the_pod_is_ready_and_goes_itself(clock: Clock) -
     assert record.ready == record.gone == 0.0
 
 
-def test_a_refused_object_is_settled_and_has_not_run(recorder: Recorder) -> None:
+def test_recorder_counts_a_rejected_create_as_settled_but_not_as_run(recorder: Recorder) -> None:
     record = recorder.expect("a", 0.0)
 
     recorder.refused(record, "403 Forbidden")
@@ -178,7 +178,7 @@ def test_a_refused_object_is_settled_and_has_not_run(recorder: Recorder) -> None
     assert (recorder.settled, recorder.ran, record.error) == (1, 0, "403 Forbidden")
 
 
-def test_a_repeated_create_counts_from_its_first_try(recorder: Recorder, clock: Clock) -> None:
+def test_recorder_keeps_the_first_submission_time_if_a_create_is_retried(recorder: Recorder, clock: Clock) -> None:
     record = recorder.expect("a", 0.0)
     recorder.submitted(record)
     clock.now = 5.0
@@ -188,7 +188,7 @@ def test_a_repeated_create_counts_from_its_first_try(recorder: Recorder, clock: 
     assert (record.submitted, record.tries) == (0.0, 2)
 
 
-def test_the_listener_hears_of_every_new_stage_once(recorder: Recorder) -> None:
+def test_recorder_calls_the_listener_once_for_each_new_stage(recorder: Recorder) -> None:
     heard: list[str] = []
     recorder.listener = lambda record: heard.append(record.name)
     created(recorder)
@@ -196,11 +196,11 @@ def test_the_listener_hears_of_every_new_stage_once(recorder: Recorder) -> None:
     recorder.pod_seen(a_pod(node="node-1"))
     recorder.pod_seen(a_pod(node="node-1"))
 
-    assert heard == ["a"] * 4  # submitted, created, pod_created, placed
+    assert heard == ["a"] * 4  # The four stages are submitted, created, pod_created and placed.
 
 
 @pytest.mark.parametrize("response_first", [True, False])
-def test_a_pod_that_ran_before_the_create_is_a_warm_start_at_its_claim(
+def test_recorder_counts_an_already_running_pod_as_a_warm_start_at_the_time_of_the_claim(
     recorder: Recorder, clock: Clock, response_first: bool
 ) -> None:
     recorder.pod_seen(a_pod("pool-1", owners=("pool",), running=True))
@@ -217,7 +217,9 @@ def test_a_pod_that_ran_before_the_create_is_a_warm_start_at_its_claim(
 @pytest.mark.parametrize(
     ("order", "warm"), [("pod create status", True), ("create pod status", False), ("create status pod", False)]
 )
-def test_a_claim_gets_the_pod_that_its_status_names(clock: Clock, order: str, warm: bool) -> None:
+def test_recorder_matches_the_pod_named_in_the_object_status_in_any_event_order(
+    clock: Clock, order: str, warm: bool
+) -> None:
     recorder = Recorder(clock, Readiness(), named_in_status=True)
     pod = a_pod("pool-x", owners=("between",), running=True)
     steps = {

@@ -16,7 +16,7 @@ from tests.unit.bench_builders import a_pod
 
 
 class SlowCluster:
-    """Has every object run a moment after its create; it plays both the client and the watches."""
+    """A fake API client and watch that reports a Pod shortly after each object is created."""
 
     left = 0
     node = "node-1"
@@ -32,7 +32,9 @@ class SlowCluster:
         pass
 
 
-def test_trying_a_target_out_takes_as_much_patience_as_was_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trial_run_waits_for_the_configured_deadline_not_the_single_object_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(runs, "_SINGLE_SECONDS", 0)
     cluster = cast("Any", SlowCluster())
     stage = Stage(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
@@ -41,7 +43,9 @@ def test_trying_a_target_out_takes_as_much_patience_as_was_asked_for(monkeypatch
     assert asyncio.run(try_out(stage, target, 0)) == ""
 
 
-async def test_a_missing_scheduler_is_reported_long_before_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_trial_run_reports_a_missing_scheduler_without_waiting_for_the_deadline(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = cast("Any", SlowCluster())
     stage = Stage(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, scheduler="sandberth")
@@ -54,7 +58,7 @@ async def test_a_missing_scheduler_is_reported_long_before_the_deadline(monkeypa
         await try_out(stage, target, 1)
 
 
-async def test_a_pod_without_requests_counts_with_the_size_that_was_drawn_for_it() -> None:
+async def test_pod_without_requests_is_recorded_with_the_cpu_size_chosen_by_the_benchmark() -> None:
     cluster = cast("Any", SlowCluster())
     cluster.recorder = Recorder(lambda: 0.0, None, is_pod=False)
     record = cluster.recorder.expect("a", 0.0)

@@ -1,4 +1,4 @@
-"""Creates and deletes against a scripted client."""
+"""Tests the benchmark's create and delete requests, using a scripted API client."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ CUT = Unreachable("POST", "/", OSError("cut"))
 
 
 class ScriptedClient:
-    """Answers creates and deletes in order, then with success; counts how many are under way at once."""
+    """Gives the scripted responses in order, then succeeds. It records the peak number of concurrent creates."""
 
     def __init__(self, *answers: Answer) -> None:
         self.answers = list(answers)
@@ -78,7 +78,7 @@ def a_sender(client: ScriptedClient) -> tuple[Sender, Recorder]:
         ([NO_LOGIN] * 5, 5, "the login program ended with exit code 1"),
     ],
 )
-async def test_a_create_is_repeated_where_that_may_help_and_never_lost_sight_of(
+async def test_sender_retries_a_create_only_on_transient_errors_and_records_the_outcome(
     answers: list[Answer], tries: int, error: str
 ) -> None:
     sender, recorder = a_sender(ScriptedClient(*answers))
@@ -91,7 +91,7 @@ async def test_a_create_is_repeated_where_that_may_help_and_never_lost_sight_of(
     assert sender.sent["POST", "sandboxes"] == tries
 
 
-async def test_no_more_than_the_wanted_number_is_under_way() -> None:
+async def test_sender_creates_all_objects_within_the_concurrency_limit() -> None:
     client = ScriptedClient()
     sender, recorder = a_sender(client)
     jobs = [(recorder.expect(f"o{number}", 0.0), "1") for number in range(40)]
@@ -102,7 +102,7 @@ async def test_no_more_than_the_wanted_number_is_under_way() -> None:
     assert sorted(client.names) == sorted(f"o{number}" for number in range(40))
 
 
-async def test_nothing_is_sent_before_it_is_due() -> None:
+async def test_sender_does_not_create_an_object_before_its_due_time() -> None:
     sender, recorder = a_sender(ScriptedClient())
     began = time.monotonic()
     record = recorder.expect("late", 0.05)
@@ -124,5 +124,7 @@ async def test_nothing_is_sent_before_it_is_due() -> None:
         ([NO_LOGIN] * 5, False),
     ],
 )
-async def test_a_delete_is_repeated_and_what_is_not_there_is_fine(answers: list[Answer], gone: bool) -> None:
+async def test_delete_object_retries_transient_errors_and_treats_404_as_success(
+    answers: list[Answer], gone: bool
+) -> None:
     assert await delete_object(cast("Client", ScriptedClient(*answers)), SANDBOXES, "here", "a") is gone

@@ -7,20 +7,20 @@ from sandberth.bench.summary import Reading, Readings, failures, summarize
 from tests.unit.bench_builders import a_record, a_run
 
 
-def test_a_good_run_has_rates_latencies_and_no_failure() -> None:
+def test_summary_of_a_successful_run_has_rates_latencies_and_no_failures() -> None:
     records = [a_record(f"o{number}", begin=number / 10) for number in range(10)]
 
     figures = summarize(a_run(records))
 
     assert (figures["asked"], figures["created"], figures["ran"], figures["lost"]) == (10, 10, 10, 0)
-    assert figures["rates"]["placed"] == pytest.approx(10 / 1.0)  # from 0 to the last, created at 0.9 and placed at 1.0
+    assert figures["rates"]["placed"] == pytest.approx(10 / 1.0)  # The last of the ten is placed after 1.0 s.
     assert figures["latency_seconds"]["created_to_placed"]["p99"] == pytest.approx(0.1)
     assert figures["latency_seconds"]["running_to_ready"]["n"] == 10
     assert figures["latency_seconds"]["deleted_to_gone"] is None
     assert failures(figures) == []
 
 
-def test_a_watch_that_is_ahead_of_the_answer_is_a_negative_latency_and_stays_one() -> None:
+def test_summary_keeps_a_negative_latency_if_the_watch_event_precedes_the_create_response() -> None:
     figures = summarize(a_run([a_record(created=0.15)]))
 
     assert figures["latency_seconds"]["created_to_placed"]["p50"] == pytest.approx(-0.05)
@@ -36,7 +36,9 @@ def test_a_watch_that_is_ahead_of_the_answer_is_a_negative_latency_and_stays_one
         ({"doubled": True}, "1 had two Pods at once"),
     ],
 )
-def test_every_kind_of_loss_is_a_failure(changes: dict[str, Any], what: str) -> None:
+def test_summary_reports_late_rejected_unanswered_and_duplicated_objects_as_failures(
+    changes: dict[str, Any], what: str
+) -> None:
     figures = summarize(a_run([a_record("good"), a_record("bad", **changes)]))
 
     (line,) = failures(figures)
@@ -52,23 +54,23 @@ def test_every_kind_of_loss_is_a_failure(changes: dict[str, Any], what: str) -> 
         ({"ready": None}, "--ready-when"),
     ],
 )
-def test_where_all_are_stuck_the_failure_says_where(changes: dict[str, Any], hint: str) -> None:
+def test_failure_message_names_the_stage_at_which_all_objects_are_stuck(changes: dict[str, Any], hint: str) -> None:
     (line,) = failures(summarize(a_run([a_record(**changes)])))
 
     assert hint in line
 
 
-def test_what_is_left_after_the_deletion_is_a_failure() -> None:
+def test_objects_remaining_after_cleanup_are_reported_as_a_failure() -> None:
     assert "3 objects or Pods were still there" in failures(summarize(a_run([a_record()], left=3)))[0]
 
 
-def test_without_a_rule_of_readiness_a_running_object_has_run() -> None:
+def test_summary_counts_a_running_object_as_run_if_there_is_no_readiness_rule() -> None:
     figures = summarize(a_run([a_record(ready=None)], needs_ready=False))
 
     assert (figures["ran"], figures["lost"]) == (1, 0)
 
 
-def test_costs_are_for_each_created_object_and_leave_out_the_reading_in_between() -> None:
+def test_costs_are_per_created_object_and_exclude_the_cost_of_taking_measurements() -> None:
     readings = Readings(
         start=Reading({"api": 1.0, "ended": 5.0}, Counter({("POST", "pods"): 1}), Counter()),
         ran=Reading({"api": 2.0}, Counter({("POST", "pods"): 5, ("POST", "sandboxes"): 2}), own(POST=2)),
@@ -86,7 +88,7 @@ def test_costs_are_for_each_created_object_and_leave_out_the_reading_in_between(
     assert figures["requests"]["whole_life"]["writes"] == 2.0
 
 
-def test_requests_that_may_not_be_read_are_none() -> None:
+def test_summary_has_no_request_counts_if_api_server_metrics_are_unavailable() -> None:
     reading = Reading({})
 
     figures = summarize(a_run([a_record()], readings=Readings(reading, reading, reading, reading)))

@@ -25,7 +25,7 @@ SERVED: dict[str, Any] = {
 
 
 class FakeClient:
-    """Serves discovery, and answers every create with `refusal`, if there is one."""
+    """Serves API discovery, and raises `refusal` for every create if that error is given."""
 
     def __init__(self, served: dict[str, Any] | None = None, refusal: ApiError | None = None) -> None:
         self.served = SERVED if served is None else served
@@ -53,7 +53,7 @@ def a_file(folder: Path, text: str, name: str = "box.yaml") -> str:
     return str(path)
 
 
-def test_sandbox_and_pod_have_the_same_size_and_nodes() -> None:
+def test_sandbox_and_pod_targets_get_the_same_resources_and_node_selector() -> None:
     sandbox, pod = found(Parameters(targets=("sandbox", "pod"), memory="1Gi", node_labels={"pool": "x"}))
 
     spec = sandbox.body("here", "a", "2")["spec"]
@@ -66,7 +66,7 @@ def test_sandbox_and_pod_have_the_same_size_and_nodes() -> None:
     assert "nodeName" not in body["spec"]
 
 
-def test_scored_pods_differ_from_plain_ones_only_in_their_scheduler() -> None:
+def test_scored_pod_target_differs_from_the_pod_target_only_in_scheduler_name() -> None:
     targets = found(Parameters(targets=("scored-pod", "pod"), no_requests=True))
 
     scored, plain = (each.body("here", "a", "2")["spec"] for each in targets)
@@ -75,7 +75,7 @@ def test_scored_pods_differ_from_plain_ones_only_in_their_scheduler() -> None:
     assert plain["containers"][0]["resources"] == {}
 
 
-def test_a_file_keeps_all_but_its_name_and_namespace(tmp_path: Path) -> None:
+def test_file_target_gets_a_new_name_namespace_and_label_and_keeps_other_fields(tmp_path: Path) -> None:
     text = (
         BOX + "metadata: {generateName: x-, namespace: there, labels: {a: b}, annotations: {c: d}}\nspec: {size: 1}\n"
     )
@@ -93,7 +93,7 @@ def test_a_file_keeps_all_but_its_name_and_namespace(tmp_path: Path) -> None:
     }
 
 
-def test_a_file_of_pods_is_recognised_as_pods(tmp_path: Path) -> None:
+def test_file_target_of_kind_pod_is_recognised_as_a_pod(tmp_path: Path) -> None:
     (target,) = found(Parameters(targets=(a_file(tmp_path, "apiVersion: v1\nkind: Pod\n"),)))
 
     assert target.is_pod
@@ -115,7 +115,7 @@ def test_a_file_of_pods_is_recognised_as_pods(tmp_path: Path) -> None:
         ("apiVersion: v1\nkind: List\nitems: []\n", "items"),
     ],
 )
-def test_what_is_wrong_with_a_file_names_the_field(tmp_path: Path, text: str, field: str) -> None:
+def test_error_for_an_invalid_target_file_names_the_file_and_the_field(tmp_path: Path, text: str, field: str) -> None:
     with pytest.raises(TemplateError) as caught:
         load_template(Path(a_file(tmp_path, text)))
 
@@ -131,17 +131,19 @@ def test_what_is_wrong_with_a_file_names_the_field(tmp_path: Path, text: str, fi
         ("apiVersion: example.com/v1\nkind: Rack\n", "kind: Rack is cluster-scoped"),
     ],
 )
-def test_what_the_cluster_does_not_serve_is_said_by_field(tmp_path: Path, text: str, what: str) -> None:
+def test_error_for_an_unserved_or_cluster_scoped_target_kind_names_the_field(
+    tmp_path: Path, text: str, what: str
+) -> None:
     with pytest.raises(TemplateError, match=what):
         found(Parameters(targets=(a_file(tmp_path, text),)))
 
 
-def test_a_cluster_without_sandberth_is_said_to_be_one() -> None:
+def test_sandbox_target_fails_if_sandberth_is_not_installed() -> None:
     with pytest.raises(BenchError, match="not installed"):
         found(Parameters(), FakeClient({}))
 
 
-def test_two_targets_of_one_name_are_refused(tmp_path: Path) -> None:
+def test_two_targets_with_the_same_name_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "more").mkdir()
     targets = (a_file(tmp_path, BOX), a_file(tmp_path / "more", BOX))
 
@@ -149,7 +151,7 @@ def test_two_targets_of_one_name_are_refused(tmp_path: Path) -> None:
         found(Parameters(targets=targets))
 
 
-def test_the_servers_refusal_names_the_field(tmp_path: Path) -> None:
+def test_error_for_a_target_rejected_in_a_dry_run_names_the_file_and_the_field(tmp_path: Path) -> None:
     (target,) = found(Parameters(targets=(a_file(tmp_path, BOX),)))
     details = {"causes": [{"field": "spec.size", "message": "Required value"}]}
     client = FakeClient(refusal=ApiError(422, "Invalid", "long text", details=details))
@@ -169,12 +171,12 @@ def test_the_servers_refusal_names_the_field(tmp_path: Path) -> None:
         ("[]", "is not a Kubernetes object"),
     ],
 )
-def test_a_wrong_pool_file_is_rejected_with_the_field(tmp_path: Path, text: str, message: str) -> None:
+def test_error_for_an_invalid_pool_file_names_the_file_and_the_problem(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(TemplateError, match=f"pool.yaml: {message}"):
         found(Parameters(targets=(a_file(tmp_path, BOX),), pool_file=a_file(tmp_path, text, "pool.yaml")))
 
 
-def test_only_files_get_the_pool_of_a_file(tmp_path: Path) -> None:
+def test_pool_file_applies_only_to_file_targets(tmp_path: Path) -> None:
     text = f"{BOX}metadata: {{name: a}}\n---\n{BOX}metadata: {{name: b}}\nspec: {{replicas: 1}}"
 
     targets = found(Parameters(("sandbox", a_file(tmp_path, BOX)), pool_file=a_file(tmp_path, text, "pool.yaml")))
@@ -182,6 +184,6 @@ def test_only_files_get_the_pool_of_a_file(tmp_path: Path) -> None:
     assert [[part.name for part in each.pool] for each in targets] == [[], ["a", "b"]]
 
 
-def test_warm_starts_need_the_crd_of_pools() -> None:
+def test_warm_target_fails_if_the_sandboxpool_crd_is_missing() -> None:
     with pytest.raises(BenchError, match="does not serve SandboxPools"):
         found(Parameters(targets=("warm",)))

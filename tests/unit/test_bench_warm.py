@@ -1,4 +1,4 @@
-"""The figures of warm starts."""
+"""Tests the benchmark's measurements of warm starts."""
 
 from collections import Counter
 
@@ -12,7 +12,9 @@ from tests.unit.bench_builders import a_record, a_run
 @pytest.mark.parametrize(
     ("warm", "of_sandboxes", "writes"), [(True, True, 3), (False, True, None), (True, False, None)]
 )
-def test_writes_per_claim_exclude_the_refill_or_are_unknown(warm: bool, of_sandboxes: bool, writes: int | None) -> None:
+def test_writes_per_claim_exclude_pool_refills_and_are_given_only_for_all_warm_sandbox_runs(
+    warm: bool, of_sandboxes: bool, writes: int | None
+) -> None:
     refill = {("POST", "pods"): 2, ("PATCH", "pods/status"): 2, ("PATCH", "sandboxpools/status"): 1}
     start = Reading(requests=Counter({("PATCH", "pods"): 10}))
     end = Reading(requests=Counter({("PUT", "sandboxes/status"): 2, ("PATCH", "pods"): 14, **refill}))
@@ -23,7 +25,7 @@ def test_writes_per_claim_exclude_the_refill_or_are_unknown(warm: bool, of_sandb
     assert (figures["warm"], figures["writes_per_claim"]) == (1 + warm, writes)
 
 
-def test_a_run_that_never_uses_its_pool_fails() -> None:
+def test_run_with_a_pool_fails_if_no_start_was_warm() -> None:
     assert "none started warm" in failures(summarize(a_run([a_record()], has_pool=True)))[0]
 
 
@@ -36,11 +38,11 @@ def test_a_run_that_never_uses_its_pool_fails() -> None:
         ("", None),
     ],
 )
-def test_only_the_greeting_counts_as_first_output(log: str, seconds: float | None) -> None:
+def test_first_output_time_is_taken_only_from_the_expected_log_line(log: str, seconds: float | None) -> None:
     assert first_output_at(log) == seconds
 
 
-def test_a_program_without_output_counts_as_late() -> None:
+def test_start_without_output_counts_as_infinitely_slow_in_the_summary() -> None:
     starts = [Start("a", 0, 0.1, warm=True), Start("b", 0, 3.0), Start("c", 0, problem="lost")]
 
     assert summary(starts) == (

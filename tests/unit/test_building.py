@@ -1,4 +1,4 @@
-"""From a Sandbox to the body of its Pod."""
+"""Tests how the Pod manifest is built from a Sandbox."""
 
 import copy
 from typing import Any
@@ -26,10 +26,10 @@ def _pod(spec: dict[str, Any], *, overcommit_percent: int = 400, **metadata: Any
     )
 
 
-# --- the body ---
+# --- Pod metadata and spec ---
 
 
-def test_the_pod_has_the_name_the_owner_and_the_marks_of_its_attempt() -> None:
+def test_built_pod_has_the_sandbox_name_owner_reference_attempt_label_and_node() -> None:
     pod = _pod(an_image(cpu="1500m"))
 
     assert pod["metadata"] == {
@@ -49,7 +49,7 @@ def test_the_pod_has_the_name_the_owner_and_the_marks_of_its_attempt() -> None:
     assert pod["spec"]["nodeName"] == "node-a"
 
 
-def test_labels_of_the_template_win_over_those_of_the_sandbox_and_kubectls_annotation_stays_behind() -> None:
+def test_template_metadata_overrides_sandbox_metadata_and_kubectl_annotation_is_not_copied() -> None:
     spec = a_template()
     spec["podTemplate"]["metadata"] = {"labels": {"a": "pod"}, "annotations": {"n": "pod"}}
 
@@ -65,7 +65,7 @@ def test_labels_of_the_template_win_over_those_of_the_sandbox_and_kubectls_annot
     assert not any("kubectl" in key for key in annotations)
 
 
-def test_what_is_sandberths_cannot_be_overridden_by_labels_or_annotations() -> None:
+def test_sandbox_metadata_cannot_override_reserved_pod_labels_and_annotations() -> None:
     pod = _pod(
         an_image(),
         labels={names.ATTEMPT_LABEL: "forged"},
@@ -77,14 +77,14 @@ def test_what_is_sandberths_cannot_be_overridden_by_labels_or_annotations() -> N
     assert pod["metadata"]["annotations"][names.NOMINAL_CPU_ANNOTATION] == "1"
 
 
-def test_a_template_without_a_nominal_size_leaves_it_to_the_requests_that_the_server_sets() -> None:
+def test_pod_has_no_nominal_size_annotations_if_a_template_sandbox_sets_no_resources() -> None:
     annotations = _pod(a_template({"resources": {"requests": {"cpu": "1"}}}))["metadata"]["annotations"]
 
     assert names.NOMINAL_CPU_ANNOTATION not in annotations
     assert names.NOMINAL_MEMORY_ANNOTATION not in annotations
 
 
-def test_a_template_with_a_nominal_size_says_it() -> None:
+def test_pod_has_nominal_size_annotations_if_a_template_sandbox_sets_resources() -> None:
     annotations = _pod(a_template() | {"resources": {"cpu": "2", "memory": "4Gi"}})["metadata"]["annotations"]
 
     assert annotations[names.NOMINAL_CPU_ANNOTATION] == "2"
@@ -103,7 +103,9 @@ def test_a_template_with_a_nominal_size_says_it() -> None:
         ("1e3", 10_000, "10"),
     ],
 )
-def test_the_cpu_request_of_an_image_is_divided_by_overcommitment(cpu: str, percent: int, request_cpu: str) -> None:
+def test_cpu_request_of_an_image_sandbox_is_divided_by_the_overcommit_ratio(
+    cpu: str, percent: int, request_cpu: str
+) -> None:
     (container,) = _pod(an_image(cpu=cpu), overcommit_percent=percent)["spec"]["containers"]
 
     assert container["resources"]["requests"]["cpu"] == request_cpu
@@ -111,7 +113,7 @@ def test_the_cpu_request_of_an_image_is_divided_by_overcommitment(cpu: str, perc
     assert container["resources"]["requests"]["memory"] == "1Gi"
 
 
-def test_the_requests_of_a_template_stand_as_they_are() -> None:
+def test_container_resources_of_a_pod_template_are_not_changed() -> None:
     resources = {"requests": {"cpu": "2"}, "limits": {"cpu": "4"}}
 
     (container,) = _pod(a_template({"resources": resources}))["spec"]["containers"]
@@ -119,7 +121,7 @@ def test_the_requests_of_a_template_stand_as_they_are() -> None:
     assert container["resources"] == resources
 
 
-def test_the_rarer_resources_of_an_image_are_requested_and_limited() -> None:
+def test_ephemeral_storage_and_extended_resources_become_both_requests_and_limits() -> None:
     rarer = {"ephemeralStorage": "5Gi", "extended": {"example.com/gpu": "2"}}
 
     (container,) = _pod(an_image(resources=rarer))["spec"]["containers"]
@@ -129,7 +131,7 @@ def test_the_rarer_resources_of_an_image_are_requested_and_limited() -> None:
         assert amounts["example.com/gpu"] == "2"
 
 
-def test_the_shorthand_fields_of_an_image_go_to_the_pod_and_absent_ones_do_not() -> None:
+def test_optional_fields_of_an_image_sandbox_appear_in_the_pod_only_if_set() -> None:
     spec = _pod(
         an_image(
             command=["a"],
@@ -159,7 +161,7 @@ def test_the_shorthand_fields_of_an_image_go_to_the_pod_and_absent_ones_do_not()
     }
 
 
-def test_building_changes_nothing_in_the_sandbox() -> None:
+def test_build_pod_does_not_modify_the_sandbox() -> None:
     sandbox = a_sandbox(a_template(initContainers=[{"name": "i", "image": "b"}], nodeSelector={"a": "b"}))
     before = copy.deepcopy(sandbox)
     requirements = requirements_of(sandbox.spec)
@@ -169,10 +171,10 @@ def test_building_changes_nothing_in_the_sandbox() -> None:
     assert sandbox == before
 
 
-# --- secured by default ---
+# --- Security defaults ---
 
 
-def test_a_bare_image_is_restricted() -> None:
+def test_image_sandbox_gets_secure_pod_defaults() -> None:
     spec = base_pod_spec(a_sandbox(an_image()).spec)
 
     assert spec["automountServiceAccountToken"] is False
@@ -181,7 +183,7 @@ def test_a_bare_image_is_restricted() -> None:
     assert spec["containers"][0]["securityContext"] == ROOT
 
 
-def test_a_template_gets_only_what_it_leaves_open() -> None:
+def test_pod_template_gets_secure_defaults_only_for_unset_fields() -> None:
     spec = base_pod_spec(
         a_sandbox(
             a_template(
@@ -216,7 +218,7 @@ def test_a_template_gets_only_what_it_leaves_open() -> None:
         (None, RESTRICTED),
     ],
 )
-def test_what_a_container_says_of_its_security_stands(given: Any, expected: dict[str, Any]) -> None:
+def test_explicit_container_security_context_overrides_the_defaults(given: Any, expected: dict[str, Any]) -> None:
     spec = base_pod_spec(a_sandbox(a_template({"securityContext": given})).spec)
 
     assert spec["containers"][0]["securityContext"] == expected
@@ -236,7 +238,7 @@ def test_a_windows_pod_gets_no_seccomp_profile() -> None:
         {"securityContext": ["text"]},
     ],
 )
-def test_what_makes_no_sense_is_left_for_the_server_to_name(pod: dict[str, Any]) -> None:
+def test_malformed_template_fields_are_passed_on_unchanged_for_the_api_server_to_reject(pod: dict[str, Any]) -> None:
     spec = {"podTemplate": {"spec": {"containers": [{"name": "main"}], **pod}}}
 
     built = base_pod_spec(a_sandbox(spec).spec)

@@ -1,4 +1,4 @@
-"""What a Sandbox asks of a node, before the server has seen its Pod."""
+"""Tests how resource and node requirements are derived from a Sandbox before its Pod exists."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 GIB = 2**30
 
 
-def test_an_image_asks_for_its_nominal_size_and_divides_its_cpu() -> None:
+def test_image_sandbox_requests_its_nominal_memory_and_its_cpu_divided_by_overcommit() -> None:
     requirements = requirements_of(a_sandbox(an_image(cpu="1e3", memory="128974848000m")).spec)
 
     assert requirements.nominal == Resources(1_000_000, 128_974_848)
@@ -23,7 +23,7 @@ def test_an_image_asks_for_its_nominal_size_and_divides_its_cpu() -> None:
     assert requirements.requests_at(400).memory_bytes == 128_974_848
 
 
-def test_a_template_asks_for_its_effective_request_where_it_gives_no_size() -> None:
+def test_nominal_size_of_a_template_sandbox_defaults_to_the_effective_pod_requests() -> None:
     template = a_template({"resources": {"requests": {"cpu": "1"}, "limits": {"memory": "2Gi"}}})
 
     requirements = requirements_of(a_sandbox(template).spec)
@@ -35,7 +35,7 @@ def test_a_template_asks_for_its_effective_request_where_it_gives_no_size() -> N
     assert half.requests.size == Resources(1_000, 2 * GIB)
 
 
-def test_the_overhead_of_a_runtime_class_is_counted_once() -> None:
+def test_runtime_class_overhead_is_counted_once_even_if_the_template_repeats_it() -> None:
     overhead = {"cpu": "250m", "memory": "1Gi"}
     runtime_class = RuntimeClass(None, {"podFixed": overhead})
     resources = {"resources": {"requests": {"cpu": "1"}}}
@@ -47,7 +47,7 @@ def test_the_overhead_of_a_runtime_class_is_counted_once() -> None:
     assert added.nominal == Resources(1_250, GIB)
 
 
-def test_selectors_of_template_and_placement_are_one() -> None:
+def test_node_selectors_of_template_and_placement_are_merged() -> None:
     spec = a_template(nodeSelector={"a": "1"}) | {
         "placement": {"nodeSelector": {"b": "2"}, "preferredNode": "node-b", "architecture": "arm64"}
     }
@@ -60,7 +60,7 @@ def test_selectors_of_template_and_placement_are_one() -> None:
     assert base_pod_spec(a_sandbox(spec).spec)["nodeSelector"] == {"a": "1", "b": "2"}
 
 
-def test_selectors_that_contradict_name_both_places() -> None:
+def test_error_for_conflicting_node_selectors_names_both_fields() -> None:
     spec = a_template(nodeSelector={"a": "1"}) | {"placement": {"nodeSelector": {"a": "2"}}}
 
     with pytest.raises(PodSpecError, match=r"nodeSelector: podTemplate\.spec asks for a=1, spec\.placement for a=2"):
@@ -79,7 +79,7 @@ def test_selectors_that_contradict_name_both_places() -> None:
         (a_template({"resources": {"limits": {"example.com/gpu": "-1"}}}), "example.com/gpu is negative"),
     ],
 )
-def test_a_template_that_cannot_be_counted_is_named(spec: dict[str, Any], named: str) -> None:
+def test_error_for_invalid_template_resources_or_selectors_names_the_problem(spec: dict[str, Any], named: str) -> None:
     with pytest.raises(PodSpecError) as caught:
         requirements_of(a_sandbox(spec).spec)
 
@@ -89,7 +89,7 @@ def test_a_template_that_cannot_be_counted_is_named(spec: dict[str, Any], named:
 
 @pytest.mark.parametrize("place", ["template", "placement"])
 @pytest.mark.parametrize("selector", [["a"], "a=b", 5])
-def test_a_malformed_selector_is_an_error_that_names_it(selector: Any, place: str) -> None:
+def test_error_for_a_malformed_node_selector_names_the_field(selector: Any, place: str) -> None:
     other = {"b": "2"} if place == "placement" else {}
     spec = a_template(nodeSelector=selector) | {"placement": {"nodeSelector": other}}
 

@@ -1,4 +1,4 @@
-"""Remaking a NodeCapacity: only for the Node that is there now, never on the word of a cache."""
+"""A NodeCapacity is recreated only after the API server confirms that the cached Node still exists."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.unit.fake_api import Bench, Object
 
 
 class CapacityApi:
-    """The Node as the server has it, and what was written."""
+    """A fake API that returns one Node and records the writes to its NodeCapacity."""
 
     def __init__(self, node_uid: str | None) -> None:
         self.node_uid = node_uid
@@ -36,7 +36,7 @@ class CapacityApi:
         pytest.param(None, [], id="the Node is gone"),
     ],
 )
-async def test_a_capacity_of_another_node_is_remade_for_the_node_that_is_there(
+async def test_nodecapacity_with_another_owner_is_recreated_only_if_the_cached_node_is_current(
     node_uid: str | None, expected: list[str]
 ) -> None:
     bench = Bench()

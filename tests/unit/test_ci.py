@@ -1,4 +1,4 @@
-"""What CI runs: one script for any machine, and the same commands side by side on GitHub."""
+"""Tests the CI script and the GitHub workflows, which run the same commands in parallel jobs."""
 
 import os
 import re
@@ -28,7 +28,7 @@ def commands_of(*targets):
 
 
 def run_ci(folder: Path, *, docker: str, make: str = 'echo "$@"') -> subprocess.CompletedProcess[str]:
-    """Run a copy of the script with a `make` and a `docker` that are these shell scripts."""
+    """Run a copy of the CI script, with `make` and `docker` replaced by the given shell scripts."""
     (folder / ".ci").mkdir()
     shutil.copy(ROOT / ".ci" / "run", folder / ".ci" / "run")
     for name, script in (("make", make), ("docker", docker)):
@@ -40,7 +40,7 @@ def run_ci(folder: Path, *, docker: str, make: str = 'echo "$@"') -> subprocess.
     return subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_the_tests_on_real_kubelets_run_where_docker_answers(tmp_path: Path) -> None:
+def test_ci_runs_all_steps_including_kind_tests_if_docker_is_available(tmp_path: Path) -> None:
     done = run_ci(tmp_path, docker="exit 0")
 
     assert (done.returncode, done.stderr) == (0, "")
@@ -50,7 +50,7 @@ def test_the_tests_on_real_kubelets_run_where_docker_answers(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("docker", ["exit 1", "echo Cannot connect to the Docker daemon >&2; exit 1"])
-def test_without_docker_it_says_in_one_line_what_is_left_out(tmp_path: Path, docker: str) -> None:
+def test_ci_skips_kind_tests_with_a_one_line_notice_if_docker_is_unavailable(tmp_path: Path, docker: str) -> None:
     done = run_ci(tmp_path, docker=docker)
 
     assert (done.returncode, done.stderr) == (0, LEFT_OUT)
@@ -58,7 +58,7 @@ def test_without_docker_it_says_in_one_line_what_is_left_out(tmp_path: Path, doc
 
 
 @pytest.mark.parametrize("failing", ["test-programs", "check", "test-kind-up", "test-newest", "bench-gate"])
-def test_what_fails_ends_it(tmp_path: Path, failing: str) -> None:
+def test_ci_stops_at_a_failed_setup_check_or_final_step(tmp_path: Path, failing: str) -> None:
     done = run_ci(tmp_path, docker="exit 0", make=f'echo "$1"; test "$1" != {failing}')
 
     assert done.returncode != 0
@@ -66,7 +66,7 @@ def test_what_fails_ends_it(tmp_path: Path, failing: str) -> None:
 
 
 @pytest.mark.parametrize("failing", ["test", "test-rest", "test-kind"])
-def test_all_suites_run_even_if_one_fails(tmp_path: Path, failing: str) -> None:
+def test_ci_runs_the_remaining_test_suites_after_a_suite_fails(tmp_path: Path, failing: str) -> None:
     done = run_ci(tmp_path, docker="exit 0", make=f'echo "$1"; test "$1" != {failing}')
 
     assert done.returncode != 0
@@ -74,11 +74,11 @@ def test_all_suites_run_even_if_one_fails(tmp_path: Path, failing: str) -> None:
     assert "bench-gate" not in done.stdout
 
 
-def test_github_runs_the_same_commands():
+def test_github_workflow_runs_the_same_make_targets_as_the_ci_script():
     on_github = [step.get("run", "") for job in workflow("ci.yml")["jobs"].values() for step in job["steps"]]
     targets = set(re.findall(r"^ *make ([a-z-]+)", (ROOT / ".ci" / "run").read_text(), re.MULTILINE))
 
-    parts = {"test-programs", "test-kind-up", "test-kind-down"}  # of `make test-rest` and `make test-kind`
+    parts = {"test-programs", "test-kind-up", "test-kind-down"}  # `make test-rest` and `test-kind` include these.
     assert sorted(run.removeprefix("make ") for run in on_github if run.startswith("make ")) == sorted(targets - parts)
     assert targets > parts
 
@@ -103,21 +103,21 @@ def test_make_test_and_test_rest_together_run_each_test_of_test_all_once(folder,
     assert runs("test") + runs("test-rest") == runs("test-all") == by_test_all
 
 
-def test_make_test_installs_no_system_package_and_no_program_of_the_other_tests():
+def test_make_test_installs_neither_system_packages_nor_helm():
     installers = re.compile(r"\.ci/\w+|programs helm")
 
     assert installers.findall(commands_of("test")) == []
     assert {".ci/chromium", "programs helm"} <= set(installers.findall(commands_of("test-all")))
 
 
-def test_github_builds_the_image_with_the_command_of_the_readme_and_buildkit():
+def test_github_workflow_builds_the_image_with_the_readme_command_and_buildkit():
     (step,) = [step for step in workflow("ci.yml")["jobs"]["image"]["steps"] if "docker build" in step.get("run", "")]
 
     assert step["run"] in (ROOT / "README.md").read_text().splitlines()
     assert step["env"] == {"DOCKER_BUILDKIT": "1"}
 
 
-def test_every_job_names_the_version_of_its_runner():
+def test_every_github_job_pins_its_ubuntu_runner_version():
     jobs = [job for file in (ROOT / ".github/workflows").iterdir() for job in workflow(file.name)["jobs"].values()]
 
     assert jobs

@@ -1,4 +1,4 @@
-"""The command line: one line on stderr for what went wrong, exit code 2 for bad usage and 1 for a failure."""
+"""The CLI prints each error as one line on stderr. It exits with 2 for invalid usage and with 1 for a failure."""
 
 import json
 import os
@@ -64,7 +64,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
         ["wait", ""],
     ],
 )
-def test_bad_usage_is_one_line_and_exit_code_2(arguments: list[str]) -> None:
+def test_cli_usage_error_prints_one_line_and_exits_with_2(arguments: list[str]) -> None:
     result = run(*arguments)
 
     assert result.returncode == 2
@@ -86,11 +86,11 @@ def test_bad_usage_is_one_line_and_exit_code_2(arguments: list[str]) -> None:
         ("what-if", "--selector"),
     ],
 )
-def test_a_duration_or_selector_that_is_none_is_told_with_the_name_of_its_option(command: str, option: str) -> None:
+def test_error_for_an_invalid_duration_or_selector_names_the_option(command: str, option: str) -> None:
     assert f"sandberth: Invalid value for '{option}'" in run(*command.split(), option, "soon").stderr
 
 
-def test_no_name_in_an_error_breaks_the_line_or_writes_to_the_terminal() -> None:
+def test_cli_error_message_neutralises_newlines_and_terminal_escape_sequences() -> None:
     result = run("list", "--kubeconfig", "/no\nwhere\x1b]0;title\x07")
 
     assert result.returncode == 1
@@ -101,7 +101,7 @@ def test_no_name_in_an_error_breaks_the_line_or_writes_to_the_terminal() -> None
 @pytest.mark.parametrize(
     "command", ["operator", "flags", "bench", "top", "explain box", "what-if", "list", "wait box", "doctor"]
 )
-def test_a_kubeconfig_that_is_not_there_is_one_line_and_exit_code_1(command: str) -> None:
+def test_missing_kubeconfig_prints_one_error_line_and_exits_with_1(command: str) -> None:
     result = run(*command.split(), "--kubeconfig", "/nowhere/kubeconfig")
 
     assert result.returncode == 1
@@ -110,7 +110,7 @@ def test_a_kubeconfig_that_is_not_there_is_one_line_and_exit_code_1(command: str
 
 
 def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
-    """Yield the words of every command that does something by itself."""
+    """Yield the path of every command that can be run, such as ("cluster", "up")."""
     below: dict[str, Any] = getattr(command, "commands", {})
     if path and (not below or command.invoke_without_command):
         yield path
@@ -119,7 +119,7 @@ def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ..
 
 
 @pytest.mark.parametrize("words", list(commands(get_command(app))), ids=" ".join)
-def test_every_command_says_what_it_does_and_shows_an_example_that_is_good_usage(words: tuple[str, ...]) -> None:
+def test_help_of_every_command_has_an_example_that_uses_that_command(words: tuple[str, ...]) -> None:
     command: Any = get_command(app)
     for word in words:
         command = command.commands[word]
@@ -131,19 +131,19 @@ def test_every_command_says_what_it_does_and_shows_an_example_that_is_good_usage
 
 
 @pytest.mark.parametrize("arguments", [[], ["cluster"], ["flags"], ["list"], ["doctor"]])
-def test_help_answers(arguments: list[str]) -> None:
+def test_help_option_prints_usage_and_exits_with_0(arguments: list[str]) -> None:
     result = run(*arguments, "--help")
 
     assert result.returncode == 0
     assert "Usage: sandberth" in result.stdout
 
 
-def test_version_is_the_packages_own() -> None:
+def test_version_command_and_option_print_the_package_version() -> None:
     assert run("version", "--client").stdout == run("--version").stdout == f"sandberth {__version__}\n"
     assert json.loads(run("version", "--client", "--output", "json").stdout) == {"client": __version__}
 
 
-def test_a_letter_that_the_locale_lacks_is_spelt_out() -> None:
+def test_cli_output_escapes_characters_that_the_locale_cannot_encode() -> None:
     print_it = (
         "import sys, typer; from sandberth.cli import root; root.app = lambda **_: typer.echo('✗ é'); root.main()"
     )
@@ -154,7 +154,7 @@ def test_a_letter_that_the_locale_lacks_is_spelt_out() -> None:
     assert done.stdout == b"\\u2717 \xe9\n", done.stderr.decode()
 
 
-def test_version_without_a_cluster_is_that_of_the_client_and_a_note() -> None:
+def test_version_command_without_a_kubeconfig_prints_the_client_version_and_a_warning() -> None:
     result = run("version", "--kubeconfig", "/nowhere/kubeconfig", "--output", "json")
 
     assert result.returncode == 0
@@ -162,7 +162,7 @@ def test_version_without_a_cluster_is_that_of_the_client_and_a_note() -> None:
     assert "/nowhere/kubeconfig" in result.stderr
 
 
-def test_a_server_that_is_not_there_is_one_line_that_names_it(tmp_path: Path) -> None:
+def test_unreachable_api_server_gives_one_error_line_with_the_server_url(tmp_path: Path) -> None:
     kubeconfig = tmp_path / "kubeconfig"
     kubeconfig.write_text(
         "{current-context: c, contexts: [{name: c, context: {cluster: c}}], "
@@ -177,18 +177,18 @@ def test_a_server_that_is_not_there_is_one_line_that_names_it(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("0", 0.0), ("0s", 0.0), ("15", 15.0), ("15s", 15.0), ("1m", 60.0)])
-def test_a_lease_lasts_as_long_as_it_says_and_0_is_no_election(text: str, seconds: float) -> None:
+def test_lease_duration_option_accepts_zero_plain_seconds_and_units(text: str, seconds: float) -> None:
     assert lease_seconds(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["1s", "500ms", "11m", "-5", "soon", ""])
-def test_a_lease_that_is_too_short_too_long_or_none_is_refused(text: str) -> None:
+def test_lease_duration_option_rejects_too_short_too_long_and_malformed_values(text: str) -> None:
     with pytest.raises(typer.BadParameter):
         lease_seconds(text)
 
 
 @pytest.mark.parametrize("words", ["box", "sandbox/box", "sandbox box", "Sandboxes.sandberth.dev/box"])
-def test_a_sandbox_is_named_as_kubectl_has_it(words: str) -> None:
+def test_sandbox_name_argument_accepts_the_same_forms_as_kubectl(words: str) -> None:
     assert name_of(words.split()) == "box"
 
 

@@ -1,4 +1,4 @@
-"""Sizes, paths, ports and commands as people type them."""
+"""Tests how the CLI parses sizes, paths, ports and commands."""
 
 import os
 from contextlib import suppress
@@ -63,24 +63,24 @@ def cases(table):
 
 
 @pytest.mark.parametrize(("parse", "text", "expected"), cases(ACCEPTED))
-def test_usual_spellings_work(parse, text, expected):
+def test_argument_parsers_accept_common_spellings_of_sizes_ports_and_paths(parse, text, expected):
     assert parse(text) == expected
 
 
 @pytest.mark.parametrize(("parse", "text", "cause"), cases(REJECTED))
-def test_errors_name_the_cause(parse, text, cause):
+def test_argument_parser_errors_name_the_cause(parse, text, cause):
     with pytest.raises((typer.BadParameter, FileError), match=cause):
         parse(text)
 
 
 @given(st.text() | st.text("019.:/\\ -eCmMgGiB~"))
-def test_no_text_crashes_a_parser(text):
+def test_argument_parsers_raise_only_usage_or_file_errors_for_arbitrary_text(text):
     for parse in ACCEPTED | REJECTED:
         with suppress(typer.BadParameter, FileError):
             parse(text)
 
 
-def test_a_variable_without_a_value_comes_from_the_environment():
+def test_env_option_without_a_value_takes_the_value_from_the_local_environment():
     assert variables_of(["A=b=c", "B=", "C", "D"], {"B": "no", "C": "mine"}) == {"A": "b=c", "B": "", "C": "mine"}
 
 
@@ -94,7 +94,7 @@ def test_a_variable_without_a_value_comes_from_the_environment():
         ("image -- --keep --help", "--keep --help", False),
     ],
 )
-def test_options_of_the_program_stay_with_it(monkeypatch, line, command, keep):
+def test_run_command_separates_its_own_options_from_those_of_the_container_command(monkeypatch, line, command, keep):
     seen = []
     monkeypatch.setattr(running, "run", lambda _, options: seen.append((" ".join(options.command), options.keep)))
     monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
@@ -115,11 +115,11 @@ def test_options_of_the_program_stay_with_it(monkeypatch, line, command, keep):
         ("cp a:x b:y", "exactly one"),
     ],
 )
-def test_wrong_usage_is_rejected_before_any_request(line, cause):
+def test_run_exec_and_cp_reject_invalid_usage_before_any_request(line, cause):
     with pytest.raises(typer.BadParameter, match=cause):
         app([line.split()[0], "--kubeconfig", os.devnull, *line.split()[1:]], standalone_mode=False)
 
 
 @pytest.mark.parametrize(("logged", "attached"), [(b"a\nb\n", b"b\n$ "), (b"a\n", b"b\n$ "), (b"", b"a\nb\n$ ")])
-def test_output_in_both_the_log_and_the_terminal_appears_once(logged, attached):
+def test_output_present_in_both_the_log_and_the_attach_stream_is_shown_once(logged, attached):
     assert joined(logged, attached) == b"a\nb\n$ "

@@ -1,4 +1,4 @@
-"""`sandberth wait` against a scripted server: what it says where the time is over before the stream has begun."""
+"""Tests `sandberth wait` against a scripted server, with early timeouts and quickly deleted Sandboxes."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ BOX = {
 }
 
 
-async def test_a_sandbox_that_was_listed_is_not_said_to_be_gone_where_the_time_ends_before_the_stream_begins() -> None:
+async def test_wait_timeout_before_the_watch_starts_reports_the_listed_sandbox_phase() -> None:
     async with scripted_server() as server, Client(server.access) as client:
 
         async def never(request: web.Request) -> web.StreamResponse:
@@ -33,7 +33,9 @@ async def test_a_sandbox_that_was_listed_is_not_said_to_be_gone_where_the_time_e
 
 
 @pytest.mark.parametrize(("phase", "is_met"), [("Succeeded", True), ("Failed", False)])
-async def test_a_sandbox_that_is_removed_as_soon_as_it_has_ended_has_ended(phase: str, *, is_met: bool) -> None:
+async def test_wait_uses_the_final_phase_of_a_sandbox_deleted_right_after_finishing(
+    phase: str, *, is_met: bool
+) -> None:
     running: dict[str, Any] = {**BOX, "status": {"phase": "Running"}}
     ended = {"metadata": BOX["metadata"] | {"resourceVersion": "11"}, "spec": {}, "status": {"phase": phase}}
     gone = {**ended, "metadata": ended["metadata"] | {"resourceVersion": "12"}}

@@ -1,4 +1,4 @@
-"""The API client against a scripted server: what each answer, and each missing answer, turns into."""
+"""Tests how the API client handles responses, errors and timeouts, using a scripted server."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -29,7 +29,7 @@ async def client(server: ScriptedServer) -> AsyncIterator[Client]:
         yield opened
 
 
-def test_path_of_names_collections_objects_and_subresources() -> None:
+def test_path_of_builds_paths_for_collections_objects_and_subresources() -> None:
     assert path_of("", "v1", "pods") == "/api/v1/pods"
     assert path_of("", "v1", "pods", namespace="team", name="one") == POD
     assert (
@@ -38,11 +38,11 @@ def test_path_of_names_collections_objects_and_subresources() -> None:
     )
 
 
-def test_path_of_quotes_what_would_leave_its_place() -> None:
+def test_path_of_escapes_url_special_characters_in_names() -> None:
     assert path_of("", "v1", "pods", namespace="a/b", name="c?d#e") == "/api/v1/namespaces/a%2Fb/pods/c%3Fd%23e"
 
 
-async def test_get_returns_the_object_and_tells_who_asks(server: ScriptedServer, client: Client) -> None:
+async def test_get_returns_the_object_and_sends_the_user_agent(server: ScriptedServer, client: Client) -> None:
     server.answer({"kind": "Pod"})
 
     found = await client.get(POD)
@@ -52,7 +52,9 @@ async def test_get_returns_the_object_and_tells_who_asks(server: ScriptedServer,
     assert server.seen[0].path == POD
 
 
-async def test_parameters_arrive_unchanged_whatever_they_hold(server: ScriptedServer, client: Client) -> None:
+async def test_query_parameters_with_special_characters_reach_the_server_unchanged(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(b"{}")
     token = "a+b/c=&d %20é"
 
@@ -61,7 +63,7 @@ async def test_parameters_arrive_unchanged_whatever_they_hold(server: ScriptedSe
     assert dict(server.seen[0].query) == {"continue": token, "limit": "500"}
 
 
-async def test_post_put_and_patch_send_their_body_and_type(server: ScriptedServer, client: Client) -> None:
+async def test_post_put_and_patch_send_their_body_and_content_type(server: ScriptedServer, client: Client) -> None:
     for _ in range(4):
         server.answer({})
 
@@ -76,7 +78,9 @@ async def test_post_put_and_patch_send_their_body_and_type(server: ScriptedServe
     assert server.seen[0].query["fieldValidation"] == "Strict"
 
 
-async def test_delete_names_the_uid_that_it_means(server: ScriptedServer, client: Client) -> None:
+async def test_delete_sends_the_uid_precondition_and_the_propagation_policy(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer({"kind": "Status", "status": "Success"})
 
     await client.delete(POD, uid="u-1", propagation="Background")
@@ -97,8 +101,8 @@ async def test_delete_names_the_uid_that_it_means(server: ScriptedServer, client
         (422, "Invalid", True),
         (404, "NotFound", True),
         (413, "RequestEntityTooLarge", True),
-        (418, "", True),  # a webhook may deny with any code and no reason
-        (500, "Forbidden", True),  # the reason decides, not the code
+        (418, "", True),  # A webhook may deny a request with any code and without a reason.
+        (500, "Forbidden", True),  # The reason takes precedence over the status code.
         (409, "Conflict", False),
         (429, "TooManyRequests", False),
         (403, "ServerTimeout", False),
@@ -107,7 +111,7 @@ async def test_delete_names_the_uid_that_it_means(server: ScriptedServer, client
         (401, "Unauthorized", False),
     ],
 )
-async def test_a_status_is_either_a_refusal_or_transient(
+async def test_api_error_is_classified_as_either_a_definite_refusal_or_transient(
     server: ScriptedServer, client: Client, code: int, reason: str, refused: bool
 ) -> None:
     server.answer(status(code, reason), status=code)
@@ -120,7 +124,7 @@ async def test_a_status_is_either_a_refusal_or_transient(
     assert raised.value.is_transient is not refused
 
 
-async def test_already_exists_is_no_conflict(server: ScriptedServer, client: Client) -> None:
+async def test_already_exists_error_is_not_classified_as_a_conflict(server: ScriptedServer, client: Client) -> None:
     server.answer(status(409, "AlreadyExists", name="one"), status=409)
 
     with pytest.raises(ApiError) as raised:
@@ -131,7 +135,9 @@ async def test_already_exists_is_no_conflict(server: ScriptedServer, client: Cli
     assert raised.value.details == {"name": "one"}
 
 
-async def test_the_pause_asked_for_is_kept(server: ScriptedServer, client: Client) -> None:
+async def test_api_error_takes_retry_after_seconds_from_the_header_or_the_status_details(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(status(429, "TooManyRequests"), status=429, headers={"Retry-After": "7"})
     server.answer(status(500, "ServerTimeout", retryAfterSeconds=3), status=500)
     server.answer(b"busy", status=503, headers={"Retry-After": "Wed, 21 Oct 2026 07:28:00 GMT"})
@@ -145,7 +151,9 @@ async def test_the_pause_asked_for_is_kept(server: ScriptedServer, client: Clien
     assert pauses == [7, 3, None]
 
 
-async def test_an_answer_that_is_no_status_keeps_its_text(server: ScriptedServer, client: Client) -> None:
+async def test_api_error_keeps_the_text_of_a_response_that_is_not_a_status_object(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(b"<html>upstream went away</html>", status=502)
 
     with pytest.raises(ApiError, match="upstream went away") as raised:
@@ -154,7 +162,7 @@ async def test_an_answer_that_is_no_status_keeps_its_text(server: ScriptedServer
     assert raised.value.reason == ""
 
 
-async def test_a_redirect_is_an_error_and_is_not_followed(server: ScriptedServer, client: Client) -> None:
+async def test_http_redirect_raises_an_api_error_and_is_not_followed(server: ScriptedServer, client: Client) -> None:
     server.answer(b"", status=302, headers={"Location": "/elsewhere"})
 
     with pytest.raises(ApiError):
@@ -163,20 +171,20 @@ async def test_a_redirect_is_an_error_and_is_not_followed(server: ScriptedServer
     assert len(server.seen) == 1
 
 
-async def test_a_success_that_is_no_json_leaves_the_outcome_unknown(server: ScriptedServer, client: Client) -> None:
+async def test_successful_response_that_is_not_json_raises_unreachable(server: ScriptedServer, client: Client) -> None:
     server.answer(b"<html>login</html>")
 
     with pytest.raises(Unreachable):
         await client.post(POD, {})
 
 
-async def test_nobody_listening_is_unreachable() -> None:
+async def test_refused_connection_raises_unreachable() -> None:
     async with Client(ClusterAccess("http://127.0.0.1:9")) as client:
         with pytest.raises(Unreachable, match="POST /api/v1"):
             await client.post(POD, {})
 
 
-async def test_a_host_and_a_token_that_can_be_none_are_unreachable(server: ScriptedServer) -> None:
+async def test_malformed_host_or_token_raises_unreachable_without_sending_a_request(server: ScriptedServer) -> None:
     for access in (ClusterAccess("http://a..b"), ClusterAccess(server.url, tokens=StaticToken("one\ntwo"))):
         async with Client(access) as client:
             with pytest.raises(Unreachable):
@@ -185,7 +193,7 @@ async def test_a_host_and_a_token_that_can_be_none_are_unreachable(server: Scrip
     assert not server.seen
 
 
-async def test_a_server_that_does_not_answer_is_unreachable(server: ScriptedServer) -> None:
+async def test_request_timeout_raises_unreachable(server: ScriptedServer) -> None:
     server.watch(then="hang")
 
     async with Client(server.access, timeout_seconds=0.05) as client:
@@ -193,7 +201,7 @@ async def test_a_server_that_does_not_answer_is_unreachable(server: ScriptedServ
             await client.get(POD, {"watch": "hangs"})
 
 
-async def test_a_connection_cut_before_the_answer_is_unreachable(server: ScriptedServer, client: Client) -> None:
+async def test_connection_reset_during_the_response_raises_unreachable(server: ScriptedServer, client: Client) -> None:
     server.watch(b'{"kind"', then="reset")
 
     with pytest.raises(Unreachable):
@@ -216,7 +224,7 @@ async def test_an_expired_token_is_read_again_and_the_request_repeated(server: S
     assert server.bodies == [{"n": 1}, {"n": 1}]
 
 
-async def test_the_same_token_is_not_tried_twice(server: ScriptedServer) -> None:
+async def test_request_is_not_retried_after_401_if_the_token_is_unchanged(server: ScriptedServer) -> None:
     server.answer(status(401, "Unauthorized"), status=401)
 
     async with Client(ClusterAccess(server.url, tokens=StaticToken("old"))) as client:
@@ -235,10 +243,10 @@ async def lines_of(client: Client, idle_seconds: float = 60.0) -> AsyncIterator[
 
 async def collect(source: AsyncIterator[bytes], lines: list[bytes]) -> None:
     async for item in source:
-        lines.append(item)  # noqa: PERF401 - a comprehension would lose them with the error
+        lines.append(item)  # noqa: PERF401 - a comprehension would lose the lines if an error is raised
 
 
-async def test_watch_lines_do_not_depend_on_how_the_bytes_arrive(server: ScriptedServer, client: Client) -> None:
+async def test_watch_reassembles_lines_split_across_chunks(server: ScriptedServer, client: Client) -> None:
     server.watch(b'{"n":1}\n{"n"', b":2", b"}\n", b'{"n":3}\n{"n":4}\n')
 
     lines = [line async for line in lines_of(client)]
@@ -256,13 +264,15 @@ async def test_a_watch_line_may_be_megabytes_long(server: ScriptedServer, client
     assert lines == [b"short", huge, b"short"]
 
 
-async def test_a_line_without_its_end_is_dropped(server: ScriptedServer, client: Client) -> None:
+async def test_watch_drops_an_incomplete_last_line(server: ScriptedServer, client: Client) -> None:
     server.watch(b"whole\nbroken")
 
     assert [line async for line in lines_of(client)] == [b"whole"]
 
 
-async def test_a_watch_cut_inside_a_line_gives_the_whole_lines_first(server: ScriptedServer, client: Client) -> None:
+async def test_watch_reset_in_mid_line_yields_the_complete_lines_then_raises_unreachable(
+    server: ScriptedServer, client: Client
+) -> None:
     server.watch(b"whole\nbroken", then="reset")
     lines: list[bytes] = []
 
@@ -272,10 +282,10 @@ async def test_a_watch_cut_inside_a_line_gives_the_whole_lines_first(server: Scr
     assert lines == [b"whole"]
 
 
-async def test_a_silent_watch_is_unreachable_after_its_idle_time(server: ScriptedServer, client: Client) -> None:
+async def test_silent_watch_raises_unreachable_after_the_idle_timeout(server: ScriptedServer, client: Client) -> None:
     lines: list[bytes] = []
 
-    for idle_seconds in (0.1, 1.0, 10.0):  # a stalled machine may not hear the line in the shortest
+    for idle_seconds in (0.1, 1.0, 10.0):  # On a slow machine the line may arrive after a short timeout.
         server.watch(b"whole\n", then="hang")
         with pytest.raises(Unreachable):
             await collect(lines_of(client, idle_seconds), lines)
@@ -285,7 +295,7 @@ async def test_a_silent_watch_is_unreachable_after_its_idle_time(server: Scripte
     assert lines == [b"whole"]
 
 
-async def test_a_watch_refused_with_410_says_that_it_is_gone(server: ScriptedServer, client: Client) -> None:
+async def test_watch_rejected_with_410_raises_an_error_marked_as_gone(server: ScriptedServer, client: Client) -> None:
     server.watches.append(document(status(410, "Expired"), status=410))
 
     with pytest.raises(ApiError) as raised:
@@ -294,7 +304,7 @@ async def test_a_watch_refused_with_410_says_that_it_is_gone(server: ScriptedSer
     assert raised.value.gone
 
 
-async def test_many_requests_share_the_pool(server: ScriptedServer) -> None:
+async def test_concurrent_requests_stay_within_the_connection_limit(server: ScriptedServer) -> None:
     for _ in range(50):
         server.answer({})
 

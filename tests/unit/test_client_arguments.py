@@ -1,4 +1,4 @@
-"""Mistakes in calls of the Python client are named before any request is sent."""
+"""The Python client reports invalid arguments before it sends any request."""
 
 from datetime import UTC, datetime
 
@@ -38,23 +38,23 @@ def body(**fields):
         ("timeout", "10s"),
     ],
 )
-async def test_a_wrong_argument_is_named(client, argument, value):
+async def test_error_for_an_invalid_sandbox_argument_names_the_argument(client, argument, value):
     with pytest.raises(InvalidSandbox, match=f"{argument}: must be"):
         await client.sandbox(**SIZE | {argument: value}).__aenter__()
 
 
-async def test_an_empty_name_does_not_delete_the_whole_collection(client):
+async def test_delete_rejects_an_empty_name_instead_of_deleting_all_sandboxes(client):
     with pytest.raises(ValueError, match="name must not be"):
         await client.delete("")
 
 
-def test_none_means_not_given_and_any_collection_is_a_list():
+def test_sandbox_arguments_treat_none_as_unset_and_any_iterable_as_a_list():
     assert body(**dict.fromkeys(SandboxFields.__annotations__) | SIZE) == body(**SIZE)
     assert body(ports=["8080"], args=iter("ab")) == body(ports=range(8080, 8081), args=("a", "b"))
 
 
 @pytest.mark.parametrize(("named", "chosen"), [("agent", "agent"), ("absent", "proxy")])
-def test_the_default_container_is_that_of_kubectl(named, chosen):
+def test_default_container_follows_the_kubectl_annotation_or_is_the_first_container(named, chosen):
     annotations = {"kubectl.kubernetes.io/default-container": named}
     spec = {"containers": [{"name": "proxy"}, {"name": "agent"}]}
 

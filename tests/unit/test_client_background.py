@@ -1,4 +1,4 @@
-"""The event loop behind the blocking Client: who may call it, and what an interruption leaves behind."""
+"""Tests the event loop behind the blocking Client with threads, interrupts, closing and forks."""
 
 import asyncio
 import multiprocessing
@@ -63,7 +63,7 @@ async def three() -> int:
     return 3
 
 
-def test_a_call_returns_or_raises_what_the_coroutine_does() -> None:
+def test_background_loop_passes_on_the_result_or_exception_of_a_coroutine() -> None:
     async def fail() -> None:
         raise ZeroDivisionError
 
@@ -77,7 +77,7 @@ def test_a_call_returns_or_raises_what_the_coroutine_does() -> None:
     loop.close(nothing)
 
 
-async def test_it_works_where_an_event_loop_runs_already_as_in_a_notebook() -> None:
+async def test_background_loop_works_in_a_thread_that_already_runs_an_event_loop() -> None:
     loop = BackgroundLoop()
 
     assert loop.call(three()) == 3
@@ -85,7 +85,7 @@ async def test_it_works_where_an_event_loop_runs_already_as_in_a_notebook() -> N
     loop.close(nothing)
 
 
-def test_calls_from_many_threads_run_at_once() -> None:
+def test_background_loop_runs_calls_from_several_threads_concurrently() -> None:
     loop = BackgroundLoop()
     everybody = threading.Barrier(4, timeout=30)
 
@@ -103,7 +103,7 @@ def test_calls_from_many_threads_run_at_once() -> None:
     loop.close(nothing)
 
 
-def test_closing_ends_the_calls_of_other_threads_and_lets_them_tidy_up() -> None:
+def test_closing_the_background_loop_cancels_calls_of_other_threads_and_runs_their_cleanup() -> None:
     loop = BackgroundLoop()
     under_way, seen = threading.Event(), list[str]()
 
@@ -138,7 +138,7 @@ def test_closing_ends_the_calls_of_other_threads_and_lets_them_tidy_up() -> None
     ["os.kill(os.getpid(), signal.SIGINT)", "await asyncio.sleep(0.1); signal.raise_signal(signal.SIGINT)"],
     ids=["to the process", "to the loop's thread"],
 )
-def test_ctrl_c_waits_for_what_has_to_be_tidied_up(interrupt: str) -> None:
+def test_ctrl_c_waits_for_the_cleanup_of_the_running_coroutine(interrupt: str) -> None:
     program = INTERRUPTED.format(interrupt=interrupt)
     done = subprocess.run(
         [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
@@ -147,7 +147,7 @@ def test_ctrl_c_waits_for_what_has_to_be_tidied_up(interrupt: str) -> None:
     assert done.stdout == "tidied up\ninterrupted\n", done.stderr
 
 
-def test_threads_that_outlive_the_main_one_can_still_delete_what_they_made() -> None:
+def test_background_loop_still_resolves_host_names_after_the_main_thread_exits() -> None:
     done = subprocess.run(
         [sys.executable, "-c", OUTLIVING], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
     )
@@ -155,11 +155,11 @@ def test_threads_that_outlive_the_main_one_can_still_delete_what_they_made() -> 
     assert done.stdout == "found\n", done.stderr
 
 
-def test_a_call_that_is_cancelled_before_its_thread_begins_is_not_made(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_executor_skips_a_call_cancelled_before_its_thread_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     begin: list[Callable[[], None]] = []
 
     class Later:
-        """A thread that begins when the test says so."""
+        """A fake thread whose target runs only when the test calls it."""
 
         def __init__(self, *, target: Callable[[], None], **_: object) -> None:
             self.start = lambda: begin.append(target)
@@ -174,7 +174,7 @@ def test_a_call_that_is_cancelled_before_its_thread_begins_is_not_made(monkeypat
     assert made == []
 
 
-def test_a_call_from_its_own_loop_is_refused_rather_than_stuck() -> None:
+def test_blocking_call_from_inside_the_background_loop_raises_instead_of_deadlocking() -> None:
     loop = BackgroundLoop()
 
     async def inside() -> None:
@@ -185,7 +185,7 @@ def test_a_call_from_its_own_loop_is_refused_rather_than_stuck() -> None:
     loop.close(nothing)
 
 
-def test_a_client_that_is_dropped_closes_its_connections_and_ends_its_thread() -> None:
+def test_garbage_collected_client_closes_its_connections_and_stops_its_thread() -> None:
     client = Client(access=ClusterAccess("http://127.0.0.1:9"))
     connection = client._loop.call(client._async._requests.connection())
     thread, session = client._loop._thread, connection._session
@@ -207,7 +207,7 @@ def test_a_client_may_be_used_again_after_it_was_closed() -> None:
             client.list()
 
     for _ in range(2):
-        threads = [threading.Thread(target=ask) for _ in range(80)]  # more than go out at once
+        threads = [threading.Thread(target=ask) for _ in range(80)]  # This exceeds the client's concurrency limit.
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -217,7 +217,7 @@ def test_a_client_may_be_used_again_after_it_was_closed() -> None:
         client.close()
 
 
-def test_a_client_that_was_never_used_has_nothing_to_close() -> None:
+def test_closing_an_unused_client_starts_no_thread() -> None:
     client = Client(access=ClusterAccess("http://127.0.0.1:9"))
 
     client.close()
@@ -226,7 +226,7 @@ def test_a_client_that_was_never_used_has_nothing_to_close() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_a_client_does_not_survive_a_fork() -> None:
+def test_client_raises_an_error_when_used_in_a_forked_child() -> None:
     client = Client(access=ClusterAccess("http://127.0.0.1:9"))
     client._loop.call(three())
 

@@ -1,4 +1,4 @@
-"""Batches stop when they are cancelled."""
+"""A batch of jobs stops when it is cancelled."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from sandberth.client.batches import run_all
 from sandberth.client.tasks import cancel
 
 
-async def test_an_error_in_a_jobs_cleanup_does_not_hide_the_cancellation():
+async def test_batch_stays_cancelled_if_a_job_raises_during_cleanup():
     started = asyncio.Queue()
 
     async def job(item):

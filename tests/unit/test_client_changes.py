@@ -1,4 +1,4 @@
-"""What a slow reader of a watch is told: where each Sandbox has come to, and nothing twice."""
+"""A slow reader of a watch gets the latest state of each Sandbox, without duplicate events."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ async def told(changes: Changes) -> list[tuple[str, str, int]]:
     return found
 
 
-async def test_what_happened_while_nobody_read_is_told_as_one_change_in_the_order_of_the_first() -> None:
+async def test_unread_watch_events_are_merged_per_sandbox_in_order_of_first_event() -> None:
     changes = Changes()
     known = a_state("known", 1)
     changes.put(None, a_state("new", 2))
@@ -38,7 +38,9 @@ async def test_what_happened_while_nobody_read_is_told_as_one_change_in_the_orde
 
 
 @given(steps=st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=30), reads=st.sets(st.integers(0, 30)))
-async def test_whoever_follows_the_changes_knows_what_is_there(steps: list[tuple[str, bool]], reads: set[int]) -> None:
+async def test_applying_merged_watch_events_reproduces_the_current_set_of_sandboxes(
+    steps: list[tuple[str, bool]], reads: set[int]
+) -> None:
     changes, there, known = Changes(), dict[str, Body](), dict[str, int]()
 
     async def read() -> None:

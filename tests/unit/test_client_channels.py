@@ -1,4 +1,4 @@
-"""The wire format of commands in containers, and how they are found again to be killed."""
+"""Tests the wire format of exec, and how a running command is tagged so that it can be killed later."""
 
 import json
 import shutil
@@ -17,7 +17,7 @@ def failure(reason: str, message: str = "", **details: Any) -> bytes:
     return json.dumps(document).encode()
 
 
-def test_input_goes_out_in_pieces_and_its_end_after_it() -> None:
+def test_exec_stdin_is_split_into_bounded_messages_and_has_a_close_message() -> None:
     pieces = list(input_messages(b"x" * 70_000))
 
     assert {piece[0] for piece in pieces} == {0}
@@ -26,7 +26,7 @@ def test_input_goes_out_in_pieces_and_its_end_after_it() -> None:
     assert end_of_input() == b"\xff\x00"
 
 
-def test_words_of_a_command_keep_their_order() -> None:
+def test_exec_query_lists_command_arguments_in_order_with_container_and_streams() -> None:
     query = query_of(["echo", "a b", "echo"], "main", stdin=True)
 
     assert [value for name, value in query if name == "command"] == ["echo", "a b", "echo"]
@@ -34,7 +34,7 @@ def test_words_of_a_command_keep_their_order() -> None:
     assert ("stdin", "true") not in query_of(["x"], "", stdin=False)
 
 
-def test_the_status_at_the_end_tells_the_exit_code() -> None:
+def test_exec_exit_code_is_read_from_the_final_status_message() -> None:
     nonzero = failure("NonZeroExitCode", causes=[{"reason": "ExitCode", "message": "3"}])
 
     assert exit_code_of(b'{"status": "Success"}') == 0
@@ -51,7 +51,7 @@ def test_the_status_at_the_end_tells_the_exit_code() -> None:
         ('exec: "/": is a directory', 126),
     ],
 )
-def test_what_cannot_be_started_has_the_exit_code_of_a_shell(message: str, code: int) -> None:
+def test_command_that_cannot_start_gets_shell_exit_code_126_or_127(message: str, code: int) -> None:
     with pytest.raises(NotStarted) as raised:
         exit_code_of(failure("InternalError", message))
 
@@ -59,21 +59,21 @@ def test_what_cannot_be_started_has_the_exit_code_of_a_shell(message: str, code:
 
 
 @pytest.mark.parametrize("content", [failure("InternalError", "container not found"), b"not JSON", b"[]"])
-def test_any_other_end_is_an_error(content: bytes) -> None:
+def test_unrecognised_exec_status_raises_a_generic_exec_error(content: bytes) -> None:
     with pytest.raises(ExecError) as raised:
         exit_code_of(content)
 
     assert not isinstance(raised.value, NotStarted)
 
 
-def test_a_command_is_marked_by_a_variable_where_env_can_do_it() -> None:
+def test_command_is_tagged_with_an_environment_variable_unless_env_would_misparse_it() -> None:
     assert marked(["echo", "x"], "m1", {"A": "b"}) == ["env", "SANDBERTH_EXEC=m1", "A=b", "echo", "x"]
     assert not can_be_marked(["a=b"])
     assert not can_be_marked(["--help"])
 
 
 @pytest.mark.skipif(shutil.which("env") is None, reason="there is no env here")
-def test_killing_ends_a_marked_process_with_its_children_and_nothing_else() -> None:
+def test_kill_command_ends_only_the_tagged_process_and_its_children() -> None:
     tree = ["sh", "-c", "sleep 600 & echo begun; sleep 600"]
     processes = [
         subprocess.Popen(marked(tree, mark, {}), stdout=subprocess.PIPE, text=True, start_new_session=True)
@@ -89,7 +89,7 @@ def test_killing_ends_a_marked_process_with_its_children_and_nothing_else() -> N
         one, another = processes
         assert one.wait(30) == -9
         assert one.stdout is not None
-        assert one.stdout.read() == ""  # at the end only once the child in the background has gone too
+        assert one.stdout.read() == ""  # The pipe closes only after the background child has exited too.
         assert another.poll() is None
     finally:
         subprocess.run(killing("mark-of-another"), check=False, timeout=60)

@@ -1,4 +1,4 @@
-"""What the API server's refusals become: fields with what is wrong with each."""
+"""Tests how rejections by the API server are turned into one error message for each field."""
 
 import pytest
 
@@ -13,7 +13,7 @@ def invalid(message: str, *causes: tuple[str, str]) -> ApiError:
     return ApiError(422, "Invalid", message, details={"causes": listed})
 
 
-def test_every_field_is_named_once_with_all_that_is_wrong() -> None:
+def test_validation_errors_are_grouped_by_field_without_duplicates() -> None:
     error = invalid(
         "all of it",
         ("spec.resources.cpu", 'Invalid value: "lots": cpu must be a quantity'),
@@ -39,15 +39,15 @@ def test_every_field_is_named_once_with_all_that_is_wrong() -> None:
         ('admission webhook "w.example.com" denied the request: no: not today', {"": "no: not today"}),
     ],
 )
-def test_what_admission_says_is_told_without_who_said_it(text: str, fields: dict[str, str]) -> None:
+def test_admission_denial_message_omits_the_policy_or_webhook_prefix(text: str, fields: dict[str, str]) -> None:
     assert fields_of(ApiError(403, "Forbidden", text)) == fields
 
 
-def test_a_missing_right_is_no_denial_by_admission() -> None:
+def test_rbac_error_is_not_treated_as_an_admission_denial() -> None:
     assert denial_of(ApiError(403, "Forbidden", 'User "u" cannot create resource "sandboxes"')) is None
 
 
-def test_an_answer_without_fields_keeps_its_text() -> None:
+def test_api_error_without_field_causes_keeps_its_message() -> None:
     error = ApiError(400, "BadRequest", 'strict decoding error: unknown field "spec.imagee"')
 
     assert fields_of(error) == {"": 'strict decoding error: unknown field "spec.imagee"'}

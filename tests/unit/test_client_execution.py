@@ -1,4 +1,4 @@
-"""Commands and logs against a scripted server: what real kubelets do only by accident."""
+"""Tests exec and logs against a scripted server, for faults that a real kubelet cannot produce on demand."""
 
 import asyncio
 import json
@@ -46,7 +46,7 @@ async def sandbox(server: ScriptedServer) -> AsyncIterator[AsyncSandbox]:
 def kubelet(
     *messages: bytes, protocol: str = V5, then: Callable[[web.WebSocketResponse], Awaitable[None]] | None = None
 ) -> Any:
-    """Answer an exec: these messages, then what `then` does, then the end."""
+    """Return an exec handler that sends the messages, calls `then`, and closes the websocket."""
 
     async def answer(request: web.Request) -> web.StreamResponse:
         socket = web.WebSocketResponse(protocols=[protocol])
@@ -62,7 +62,7 @@ def kubelet(
 
 
 def commands(server: ScriptedServer) -> list[list[str]]:
-    """Return the commands that were asked for."""
+    """Return the command of each exec request that the server received."""
     return [request.query.getall("command") for request in server.seen if "command" in request.query]
 
 
@@ -71,7 +71,9 @@ async def until_closed(socket: web.WebSocketResponse) -> None:
         pass
 
 
-async def test_output_is_kept_apart_and_put_together(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_separates_stdout_from_stderr_and_reassembles_split_characters(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     server.requests.append(kubelet(b"\x01a\xc3", b"\x02oh", b"\x01\xa9\n", b"\x01", SUCCESS))
 
     result = await sandbox.exec(["printf", "x"])
@@ -83,7 +85,7 @@ async def test_output_is_kept_apart_and_put_together(server: ScriptedServer, san
     assert server.seen[-1].query["container"] == "sandbox"
 
 
-async def test_an_image_without_env_is_tried_without_once_and_for_all(
+async def test_exec_stops_using_the_env_program_once_the_image_is_found_to_lack_it(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
     server.requests.extend([kubelet(b"\x03" + NO_ENV), kubelet(SUCCESS), kubelet(SUCCESS)])
@@ -96,7 +98,9 @@ async def test_an_image_without_env_is_tried_without_once_and_for_all(
         await sandbox.exec(["true"], env={"A": "b"})
 
 
-async def test_input_and_its_end_arrive(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_sends_all_of_stdin_followed_by_the_close_message(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     seen: list[bytes] = []
 
     async def read(socket: web.WebSocketResponse) -> None:
@@ -114,7 +118,9 @@ async def test_input_and_its_end_arrive(server: ScriptedServer, sandbox: AsyncSa
     assert seen[-1] == b"\xff\x00"
 
 
-async def test_a_server_that_cannot_end_input_is_not_fed(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_over_protocol_v4_rejects_stdin_but_runs_commands_without_stdin(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     server.requests.extend([kubelet(protocol=V4, then=until_closed), kubelet(SUCCESS)])
     server.requests.append(kubelet(b"\x01works", SUCCESS, protocol=V4))
 
@@ -124,7 +130,9 @@ async def test_a_server_that_cannot_end_input_is_not_fed(server: ScriptedServer,
     assert (await sandbox.exec(["echo"])).stdout == "works"
 
 
-async def test_a_connection_that_breaks_leaves_the_end_unknown(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_raises_interrupted_if_the_connection_ends_before_the_exit_status(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     async def cut(socket: web.WebSocketResponse) -> None:
         transport = server.seen[-1].transport
         assert transport is not None
@@ -138,10 +146,10 @@ async def test_a_connection_that_breaks_leaves_the_end_unknown(server: ScriptedS
 
 
 @pytest.mark.parametrize(("answer", "killed"), [(SUCCESS, True), (b"\x03" + NO_ENV, False)])
-async def test_out_of_time_the_command_is_killed_by_its_mark(
+async def test_exec_timeout_tries_to_kill_the_command_and_reports_whether_that_succeeded(
     server: ScriptedServer, sandbox: AsyncSandbox, answer: bytes, *, killed: bool
 ) -> None:
-    for seconds in (0.2, 2.0, 20.0):  # a stalled machine may hear nothing in the shortest
+    for seconds in (0.2, 2.0, 20.0):  # On a slow machine the output may arrive after a short timeout.
         server.requests.extend([kubelet(b"\x01begun", then=until_closed), kubelet(answer)])
         with pytest.raises(ExecTimeout) as raised:
             await sandbox.exec(["sleep", "600"], timeout=seconds)
@@ -153,7 +161,9 @@ async def test_out_of_time_the_command_is_killed_by_its_mark(
     assert killing[-1] == started[1]
 
 
-async def test_too_much_output_and_a_cancel_kill_it_too(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_kills_the_command_on_too_much_output_or_on_cancellation(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     server.requests.extend([kubelet(b"\x01" + b"x" * 100, then=until_closed), kubelet(SUCCESS)])
     with pytest.raises(OutputTooLarge):
         await sandbox.exec(["yes"], max_output_bytes=99)
@@ -170,7 +180,7 @@ async def test_too_much_output_and_a_cancel_kill_it_too(server: ScriptedServer, 
     assert argv[3][-1] == argv[2][1]
 
 
-async def test_a_command_out_of_time_inside_anothers_block_is_the_one_that_is_told(
+async def test_exec_timeout_inside_a_process_block_reports_the_inner_command(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
     answers = (kubelet(SUCCESS), kubelet(then=until_closed), kubelet(b"\x01begun", then=until_closed))
@@ -184,13 +194,13 @@ async def test_a_command_out_of_time_inside_anothers_block_is_the_one_that_is_to
 
 
 @pytest.mark.parametrize("follows", [status(403, "Forbidden", "because"), None])
-async def test_what_goes_wrong_with_a_command_does_not_tell_its_environment(
+async def test_exec_error_does_not_reveal_environment_values(
     server: ScriptedServer, sandbox: AsyncSandbox, follows: dict[str, Any] | None
 ) -> None:
     secret = "hunter2"
     server.answer(status(403, "Forbidden", "because"), status=403)
     if follows is None:
-        server.requests += [broken, broken]  # aiohttp asks once more
+        server.requests += [broken, broken]  # aiohttp retries the request once.
     else:
         server.answer(follows, status=403)
 
@@ -206,7 +216,7 @@ async def broken(request: web.Request) -> web.StreamResponse:
     return web.Response()
 
 
-async def test_an_answer_that_is_none_does_not_tell_a_commands_environment_either(
+async def test_exec_error_for_a_malformed_http_response_does_not_reveal_environment_values(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
     secret = "hunter2"
@@ -225,9 +235,11 @@ async def test_an_answer_that_is_none_does_not_tell_a_commands_environment_eithe
     assert secret not in "".join(traceback.format_exception(caught.value))
 
 
-async def test_a_refused_exec_tells_why(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_rejected_exec_raises_an_error_with_the_message_of_the_api_server(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     for code, reason in ((403, "Forbidden"), (400, "BadRequest")):
-        for _ in range(2):  # the second time without an upgrade: the first answer's text cannot be read
+        for _ in range(2):  # A failed upgrade hides the error text, so the client repeats it as a plain request.
             server.answer(status(code, reason, "because"), status=code)
 
     with pytest.raises(Forbidden, match="pods/exec in namespace default is not allowed: because"):
@@ -236,31 +248,35 @@ async def test_a_refused_exec_tells_why(server: ScriptedServer, sandbox: AsyncSa
         await sandbox.exec(["true"])
 
 
-async def test_a_server_that_is_busy_for_a_moment_is_asked_again(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_is_retried_after_a_429_response(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
     server.answer(status(429, "TooManyRequests"), status=429)
-    server.answer(NO_WEBSOCKET, status=400)  # it is not busy any more
+    server.answer(NO_WEBSOCKET, status=400)  # The server is no longer overloaded.
     server.requests.append(kubelet(b"\x01hello", SUCCESS))
 
     assert (await sandbox.exec(["true"])).stdout == "hello"
 
 
-async def test_a_proxy_that_passes_no_websocket_on_is_named(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_error_blames_a_proxy_if_the_websocket_upgrade_is_dropped(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     server.answer(NO_WEBSOCKET, status=400).answer(NO_WEBSOCKET, status=400)
 
     with pytest.raises(Unreachable, match="a proxy does not forward websockets"):
         await sandbox.exec(["true"])
 
 
-async def test_a_node_that_begins_no_command_has_no_running_container(
+async def test_exec_raises_not_running_if_the_websocket_upgrade_fails_with_500(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
-    server.answer(b"", status=500).answer(NO_WEBSOCKET, status=400)  # as real ones do where the program has ended
+    server.answer(b"", status=500).answer(NO_WEBSOCKET, status=400)  # A real node does this after the container exits.
 
     with pytest.raises(SandboxNotRunning):
         await sandbox.exec(["true"])
 
 
-async def test_a_container_that_is_gone_is_not_running(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_exec_raises_not_running_if_the_container_is_not_found(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     gone = {"status": "Failure", "reason": "InternalError", "message": 'container not found ("sandbox")'}
     server.requests.append(kubelet(b"\x03" + json.dumps(gone).encode()))
 
@@ -268,12 +284,12 @@ async def test_a_container_that_is_gone_is_not_running(server: ScriptedServer, s
         await sandbox.exec(["true"])
 
 
-async def test_a_text_is_no_command(sandbox: AsyncSandbox) -> None:
+async def test_exec_rejects_a_command_given_as_a_single_string(sandbox: AsyncSandbox) -> None:
     with pytest.raises(TypeError, match="list of words"):
         await sandbox.exec("echo x")
 
 
-async def test_lines_of_a_log_do_not_depend_on_how_the_bytes_arrive(
+async def test_followed_log_reassembles_lines_split_across_chunks(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
     server.requests.append(stream(server, b"one\ntw", b"o\n\nthr\xc3", b"\xa9e", then="end"))
@@ -282,13 +298,15 @@ async def test_lines_of_a_log_do_not_depend_on_how_the_bytes_arrive(
     assert dict(server.seen[-1].query) == {"container": "sandbox", "follow": "true"}
 
 
-async def test_a_log_that_breaks_off_says_so(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_followed_log_raises_unreachable_if_the_connection_is_reset(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     server.requests.append(stream(server, b"one\ntwo", then="reset"))
     lines: list[str] = []
 
     async def read() -> None:
         async for line in sandbox.logs(follow=True):
-            lines.append(line)  # noqa: PERF401 - a comprehension would lose them with the error
+            lines.append(line)  # noqa: PERF401 - a comprehension would lose the lines if an error is raised
 
     with pytest.raises(Unreachable):
         await read()
@@ -296,7 +314,9 @@ async def test_a_log_that_breaks_off_says_so(server: ScriptedServer, sandbox: As
     assert lines == ["one"]
 
 
-async def test_a_log_before_the_start_is_not_running(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
+async def test_logs_raise_not_running_before_the_container_starts(
+    server: ScriptedServer, sandbox: AsyncSandbox
+) -> None:
     server.answer(status(400, "BadRequest", "is waiting to start"), status=400)
 
     with pytest.raises(SandboxNotRunning, match="waiting to start"):

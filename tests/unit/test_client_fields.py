@@ -1,4 +1,4 @@
-"""What the keyword arguments of the Python client make of a Sandbox."""
+"""Tests how the Python client builds a Sandbox manifest from keyword arguments."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -44,7 +44,7 @@ def body_of(**fields: Any) -> dict[str, Any]:
     return sandbox_body("lab", "box", given, now=NOW)
 
 
-def test_every_field_of_the_crd_can_be_given() -> None:
+def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
     body = sandbox_body("lab", "box", EVERYTHING, now=NOW)
 
     spec = Sandbox.from_object(body).spec
@@ -57,24 +57,24 @@ def test_every_field_of_the_crd_can_be_given() -> None:
     assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": {"a": "1"}}
 
 
-def test_what_is_not_given_is_left_to_the_api_server() -> None:
+def test_omitted_arguments_are_left_out_of_the_sandbox_spec() -> None:
     assert body_of()["spec"] == {"image": "busybox", "resources": {"cpu": 1, "memory": "1Gi"}}
 
 
 @pytest.mark.parametrize("template", [{"containers": [{"name": "a"}]}, {"spec": {"containers": [{"name": "a"}]}}])
-def test_a_template_is_a_pod_spec_or_has_one(template: dict[str, Any]) -> None:
+def test_template_argument_accepts_a_pod_spec_or_a_pod_template(template: dict[str, Any]) -> None:
     body = sandbox_body("lab", "box", {"template": template}, now=NOW)
 
     assert body["spec"] == {"podTemplate": {"spec": {"containers": [{"name": "a"}]}}}
 
 
-def test_variables_may_be_given_as_a_container_has_them() -> None:
+def test_env_argument_accepts_kubernetes_env_var_objects() -> None:
     source = {"name": "KEY", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}
 
     assert body_of(env=[source])["spec"]["env"] == [source]
 
 
-def test_an_instant_is_sent_in_utc() -> None:
+def test_shutdown_time_is_sent_in_utc() -> None:
     end = datetime.fromisoformat("2030-01-01T02:00:00+02:00")
 
     assert body_of(shutdown_time=end)["spec"]["lifetime"] == {"shutdownTime": "2030-01-01T00:00:00Z"}
@@ -88,19 +88,19 @@ def test_an_instant_is_sent_in_utc() -> None:
         ({"shutdown_time": NOW, "shutdown_after": 1}, "shutdown_time"),
     ],
 )
-def test_what_cannot_be_sent_is_refused_by_its_name(fields: dict[str, Any], field: str) -> None:
+def test_error_for_an_invalid_command_or_shutdown_time_names_the_field(fields: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidSandbox) as raised:
         body_of(**fields)
 
     assert list(raised.value.fields) == [field]
 
 
-def test_an_argument_that_there_is_not_is_named_with_those_there_are() -> None:
+def test_error_for_an_unknown_argument_lists_the_valid_arguments() -> None:
     with pytest.raises(TypeError, match=r"imagee is not a field of a Sandbox; the fields are .*image, "):
         body_of(imagee="x")
 
 
-def test_a_name_that_no_kubelet_could_start_is_refused() -> None:
+def test_sandbox_name_too_long_for_the_kubelet_is_rejected() -> None:
     longest = MAX_PATH_LENGTH - len("lab")
     sandbox_body("lab", "x" * longest, {}, now=NOW)
 
@@ -108,6 +108,6 @@ def test_a_name_that_no_kubelet_could_start_is_refused() -> None:
         sandbox_body("lab", "x" * (longest + 1), {}, now=NOW)
 
 
-def test_names_differ() -> None:
+def test_generated_sandbox_names_are_unique_and_keep_the_prefix() -> None:
     assert len({a_name("box") for _ in range(1000)}) == 1000
     assert a_name("box").startswith("box-")

@@ -11,7 +11,7 @@ from sandberth import AsyncClient
 from sandberth.kube.kubeconfig import ClusterAccess
 
 
-def test_the_blocking_client_is_up_to_date() -> None:
+def test_generated_blocking_client_is_up_to_date() -> None:
     assert TARGET.read_text() == blocking_client(), "run `make reference`"
 
 

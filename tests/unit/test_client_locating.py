@@ -1,4 +1,4 @@
-"""Commands and logs after a warm start, against a scripted server."""
+"""Tests how exec and logs find the right Pod after a warm start, using a scripted server."""
 
 import asyncio
 import json
@@ -50,16 +50,16 @@ async def sandbox(server, client):
     return await client.get("box")
 
 
-async def test_a_pod_is_used_only_once_the_sandbox_owns_it(server, sandbox):
+async def test_logs_are_read_from_a_warm_pod_only_once_the_sandbox_owns_that_pod(server, sandbox):
     server.answer(a_pod("pool")).answer(warm()).answer(a_pod("another")).answer(warm(None, "Pending"))
     server.answer(warm("pool-2")).answer(a_pod()).answer(b"mine")
 
     assert await sandbox.logs() == "mine"
     assert used(server) == ["pool-2/log"]
-    assert sandbox.pod_name == "pool-1"  # like all properties, it changes only with wait and refresh
+    assert sandbox.pod_name == "pool-1"  # Only wait() and refresh() update the properties of a Sandbox.
 
 
-async def test_after_a_lost_claim_a_command_waits_for_the_cold_start(server, sandbox):
+async def test_exec_waits_for_the_cold_start_after_a_failed_warm_pod_claim(server, sandbox):
     server.answer(status(404, "NotFound"), status=404).answer(a_sandbox(phase="Starting"))
     server.answer(a_sandbox(phase="Running")).requests.append(kubelet(SUCCESS))
 
@@ -69,7 +69,7 @@ async def test_after_a_lost_claim_a_command_waits_for_the_cold_start(server, san
 
 
 @pytest.mark.parametrize("phase", ["", "Running"])
-async def test_a_state_from_before_the_claim_finds_the_warm_pod(server, client, phase):
+async def test_logs_find_the_warm_pod_even_if_the_sandbox_was_read_before_the_claim(server, client, phase):
     server.answer(a_sandbox(phase=phase))
     if phase:
         server.answer(status(404, "NotFound"), status=404)
@@ -81,7 +81,7 @@ async def test_a_state_from_before_the_claim_finds_the_warm_pod(server, client, 
 
 
 @pytest.mark.parametrize(("later", "text"), [(warm(phase="Failed"), "has no Pod"), (warm(uid="u-2"), "recreated")])
-async def test_waiting_ends_with_the_sandbox(server, sandbox, later, text):
+async def test_exec_stops_waiting_for_a_pod_if_the_sandbox_fails_or_is_recreated(server, sandbox, later, text):
     server.answer(a_pod("u-2")).answer(later).answer(a_pod("u-2"))
 
     with pytest.raises(SandboxNotFound, match=text):
@@ -89,7 +89,7 @@ async def test_waiting_ends_with_the_sandbox(server, sandbox, later, text):
     assert used(server) == []
 
 
-async def test_a_missing_pod_is_explained_by_the_end_of_the_sandbox(server, client):
+async def test_logs_error_for_a_missing_pod_says_that_the_sandbox_has_ended(server, client):
     server.answer(a_sandbox(phase="Running")).answer(status(404, "NotFound"), status=404)
     server.answer(a_sandbox(phase="Succeeded"))
 
@@ -97,7 +97,7 @@ async def test_a_missing_pod_is_explained_by_the_end_of_the_sandbox(server, clie
         await (await client.get("box")).logs()
 
 
-async def test_waiting_ends_after_the_request_timeout(server):
+async def test_logs_stop_waiting_for_an_owned_pod_after_the_request_timeout(server):
     for _ in range(20):
         server.answer(warm()).answer(a_pod("pool"))
 
@@ -106,7 +106,7 @@ async def test_waiting_ends_after_the_request_timeout(server):
             await (await client.get("box")).logs()
 
 
-async def test_a_cancelled_wait_kills_nothing(server, sandbox):
+async def test_exec_cancelled_while_waiting_for_a_pod_sends_no_kill_command(server, sandbox):
     server.answer(a_pod("another"))
     running = asyncio.create_task(sandbox.exec(["true"]))
     await server.until_seen(3)
@@ -118,7 +118,7 @@ async def test_a_cancelled_wait_kills_nothing(server, sandbox):
     assert used(server) == []
 
 
-async def test_a_role_that_cannot_read_the_pod_is_told_what_it_lacks(server, sandbox):
+async def test_logs_error_names_the_missing_permission_to_get_pods(server, sandbox):
     server.answer(status(403, "Forbidden"), status=403)
 
     with pytest.raises(Forbidden, match="get pods in namespace default"):
@@ -128,7 +128,9 @@ async def test_a_role_that_cannot_read_the_pod_is_told_what_it_lacks(server, san
 @pytest.mark.parametrize(
     ("program", "container", "prefix"), [(EXECUTABLE, None, LAUNCHER), (EXECUTABLE, "proxy", []), ("sleep", None, [])]
 )
-async def test_only_the_container_with_the_launcher_uses_it(server, sandbox, program, container, prefix):
+async def test_exec_uses_the_warm_start_launcher_only_in_the_container_that_runs_it(
+    server, sandbox, program, container, prefix
+):
     server.answer(a_pod(program=program)).requests.extend([kubelet(then=until_closed), kubelet(SUCCESS)])
 
     with pytest.raises(ExecTimeout, match="was killed"):
@@ -140,7 +142,9 @@ async def test_only_the_container_with_the_launcher_uses_it(server, sandbox, pro
 
 
 @pytest.mark.parametrize(("probe", "code", "repeated"), [(NO_ENV, 0, [[*LAUNCHER, "job"]]), ([SUCCESS], 127, [])])
-async def test_a_command_is_repeated_only_if_the_image_really_lacks_env(server, sandbox, probe, code, repeated):
+async def test_exit_code_127_is_retried_without_the_env_program_only_if_the_image_lacks_it(
+    server, sandbox, probe, code, repeated
+):
     for messages in (NO_ENV, probe, [SUCCESS]):
         server.answer(a_pod()).requests.append(kubelet(*messages))
 

@@ -1,4 +1,4 @@
-"""Requests of the Python client against a scripted server: what is tried again, and what the answers become."""
+"""Tests the retries, errors and watches of the Python client, using a scripted server."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -43,14 +43,14 @@ async def client(server: ScriptedServer) -> AsyncIterator[AsyncClient]:
 
 
 async def cut(request: web.Request) -> web.StreamResponse:
-    """Close the connection without an answer."""
+    """Close the connection without sending a response."""
     assert request.transport is not None
     request.transport.close()
     return web.Response()
 
 
 def the_made_one(server: ScriptedServer, *, by_us: bool) -> Any:
-    """Answer with a Sandbox that this client has made, or somebody else."""
+    """Return a handler that responds with a Sandbox created by this client or, if not `by_us`, by kubectl."""
 
     async def send(request: web.Request) -> web.StreamResponse:
         manager = server.seen[0].query["fieldManager"] if by_us else "kubectl"
@@ -59,7 +59,7 @@ def the_made_one(server: ScriptedServer, *, by_us: bool) -> Any:
     return send
 
 
-async def test_a_create_whose_answer_was_lost_finds_what_it_has_made(
+async def test_create_retried_after_a_lost_response_returns_the_sandbox_it_created(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     taken = document(status(409, "AlreadyExists"), status=409)
@@ -72,16 +72,16 @@ async def test_a_create_whose_answer_was_lost_finds_what_it_has_made(
     assert server.bodies[0] == server.bodies[1]
 
 
-async def test_a_name_that_somebody_else_has_is_taken(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_create_raises_already_exists_if_another_client_created_the_sandbox(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     server.requests.extend([document(status(409, "AlreadyExists"), status=409), the_made_one(server, by_us=False)])
 
     with pytest.raises(AlreadyExists, match="default/box already"):
         await client.create(name="box", **SMALL)
 
 
-async def test_a_busy_server_is_asked_again_and_a_definite_no_is_not(
-    server: ScriptedServer, client: AsyncClient
-) -> None:
+async def test_client_retries_429_and_500_but_not_403(server: ScriptedServer, client: AsyncClient) -> None:
     server.answer(status(429, "TooManyRequests"), status=429).answer(status(500, "InternalError"), status=500)
     server.answer(a_sandbox())
     server.answer(status(403, "Forbidden"), status=403)
@@ -94,18 +94,22 @@ async def test_a_busy_server_is_asked_again_and_a_definite_no_is_not(
     assert len(server.seen) == 4
 
 
-async def test_requests_end_at_their_deadline(server: ScriptedServer) -> None:
+async def test_create_stops_retrying_at_the_request_timeout_and_notes_the_unknown_outcome(
+    server: ScriptedServer,
+) -> None:
     for _ in range(20):
         server.answer(status(503, "ServiceUnavailable"), status=503)
 
     async with AsyncClient(access=server.access, request_timeout=0.5) as client:
-        with pytest.raises((ApiError, Unreachable), match=r"503|Timeout") as raised:  # the latter on a stalled machine
+        with pytest.raises((ApiError, Unreachable), match=r"503|Timeout") as raised:  # A slow machine may time out.
             await client.create(name="box", **SMALL)
 
     assert raised.value.__notes__ == ["Whether Sandbox default/box was created is unknown."]
 
 
-async def test_a_server_that_says_nothing_is_unreachable_at_the_deadline(server: ScriptedServer) -> None:
+async def test_get_raises_unreachable_if_the_server_does_not_respond_within_the_request_timeout(
+    server: ScriptedServer,
+) -> None:
     async def hang(_: web.Request) -> web.StreamResponse:
         await server.hang()
         return web.Response()
@@ -125,7 +129,7 @@ async def test_a_server_that_says_nothing_is_unreachable_at_the_deadline(server:
         (status(404, "NotFound", name="box"), 404, SandboxNotFound),
     ],
 )
-async def test_a_cluster_without_sandboxes_is_not_a_missing_sandbox(
+async def test_get_distinguishes_a_missing_crd_from_a_missing_sandbox(
     server: ScriptedServer, client: AsyncClient, answer: Any, code: int, error: type[Exception]
 ) -> None:
     server.answer(answer, status=code)
@@ -134,7 +138,9 @@ async def test_a_cluster_without_sandboxes_is_not_a_missing_sandbox(
         await client.get("box")
 
 
-async def test_a_missing_namespace_is_told_as_that(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_create_reports_a_missing_namespace_rather_than_a_missing_crd(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     server.answer(status(404, "NotFound", 'namespaces "lab" not found', name="lab"), status=404)
 
     with pytest.raises(ApiError, match="lab") as raised:
@@ -143,7 +149,9 @@ async def test_a_missing_namespace_is_told_as_that(server: ScriptedServer, clien
     assert not isinstance(raised.value, NotServed)
 
 
-async def test_what_the_server_finds_wrong_is_a_field(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_create_turns_a_422_response_into_invalid_sandbox_with_field_errors(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     causes = [{"field": "spec.resources.cpu", "message": "too much"}]
     server.answer(status(422, "Invalid", causes=causes), status=422)
 
@@ -154,7 +162,9 @@ async def test_what_the_server_finds_wrong_is_a_field(server: ScriptedServer, cl
     assert isinstance(raised.value, ValueError)
 
 
-async def test_a_list_whose_place_was_lost_begins_anew(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_list_restarts_from_the_first_page_if_the_continue_token_expires(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     first = a_page(1, a_sandbox(name="old"))
     first["metadata"]["continue"] = "page 2"
     server.answer(first).answer(status(410, "Expired"), status=410).answer(a_page(9, a_sandbox(), a_sandbox(name="b")))
@@ -166,13 +176,13 @@ async def test_a_list_whose_place_was_lost_begins_anew(server: ScriptedServer, c
     assert server.seen[0].query["labelSelector"] == "a=b,c=d"
 
 
-async def test_one_that_lost_its_node_has_the_whole_time_again_to_find_another(
+async def test_placement_timeout_of_a_wait_restarts_when_a_running_sandbox_becomes_pending(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     async def changes(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)
-        await asyncio.sleep(2.5)  # it runs for longer than the limit
+        await asyncio.sleep(2.5)  # The Sandbox runs for longer than `placed_within`.
         await response.write(line("MODIFIED", a_sandbox(10, "Pending")))
         await asyncio.sleep(0.1)
         await response.write(line("MODIFIED", a_sandbox(11, "Succeeded")))
@@ -187,7 +197,7 @@ async def test_one_that_lost_its_node_has_the_whole_time_again_to_find_another(
     assert sandbox.phase == "Succeeded"
 
 
-async def test_the_time_of_a_request_begins_when_it_has_its_place(
+async def test_request_timeout_excludes_time_queued_behind_the_concurrency_limit(
     server: ScriptedServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def late(request: web.Request) -> web.StreamResponse:
@@ -203,9 +213,11 @@ async def test_the_time_of_a_request_begins_when_it_has_its_place(
     assert len(found) == 4
 
 
-async def test_a_login_that_is_refused_is_told_soon_and_renewed_once_for_all(server: ScriptedServer) -> None:
+async def test_concurrent_401_responses_renew_the_token_once_and_persistent_401_fails_quickly(
+    server: ScriptedServer,
+) -> None:
     class Login:
-        """A login program that gives another token each time."""
+        """A fake credential plugin that returns a new token each time it is run."""
 
         def __init__(self) -> None:
             self.runs = 1
@@ -241,7 +253,9 @@ async def test_a_login_that_is_refused_is_told_soon_and_renewed_once_for_all(ser
     assert len(server.seen) - before < 20
 
 
-async def test_what_a_create_without_an_answer_may_have_made_goes_by_its_made_up_name(server: ScriptedServer) -> None:
+async def test_sandbox_context_manager_deletes_by_generated_name_if_the_create_times_out(
+    server: ScriptedServer,
+) -> None:
     async def hang(_: web.Request) -> web.StreamResponse:
         await server.hang()
         return web.Response()
@@ -258,12 +272,14 @@ async def test_what_a_create_without_an_answer_may_have_made_goes_by_its_made_up
     assert server.seen[1].path.endswith(server.bodies[0]["metadata"]["name"])
 
 
-async def test_a_wait_looks_again_after_every_gap(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_wait_rereads_the_sandbox_after_a_watch_expires_and_resumes_from_bookmarks(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     server.answer(a_sandbox(5)).answer(a_page(9)).answer(a_sandbox(6))
     gone = line("ERROR", status(410, "Expired"))
-    server.watch(line("MODIFIED", a_sandbox(10, "Starting")), gone)  # then the place is lost:
+    server.watch(line("MODIFIED", a_sandbox(10, "Starting")), gone)  # The watch expires, so the client lists again.
     server.answer(a_page(20)).answer(a_sandbox(18, "Running"))
-    server.watch(line("BOOKMARK", {"metadata": {"resourceVersion": "30"}}))  # ends: goes on where it was
+    server.watch(line("BOOKMARK", {"metadata": {"resourceVersion": "30"}}))  # The next watch resumes at 30.
     server.watch(line("MODIFIED", a_sandbox(31, "Running", ready=True)))
     sandbox = await client.get("box")
 
@@ -274,7 +290,7 @@ async def test_a_wait_looks_again_after_every_gap(server: ScriptedServer, client
     assert watched == ["9", "20", "30"]
 
 
-async def test_other_sandboxes_do_not_wake_a_wait_and_a_successor_of_the_name_ends_it(
+async def test_wait_ignores_other_sandboxes_and_fails_if_the_sandbox_is_recreated(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     server.answer(a_sandbox(5)).answer(a_page(9)).answer(a_sandbox(6))
@@ -288,7 +304,7 @@ async def test_other_sandboxes_do_not_wake_a_wait_and_a_successor_of_the_name_en
         await sandbox.wait("ready", timeout=20)
 
 
-async def test_a_late_watch_tells_nothing_of_who_had_the_name_before(
+async def test_wait_ignores_stale_events_of_an_earlier_sandbox_with_the_same_name(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     server.answer(a_sandbox(25)).answer(a_page(9)).answer(a_sandbox(25))
@@ -304,7 +320,7 @@ async def test_a_late_watch_tells_nothing_of_who_had_the_name_before(
     assert sandbox.manifest["metadata"]["resourceVersion"] == "26"
 
 
-async def test_the_watch_is_of_one_name_until_another_is_waited_for(
+async def test_watch_filters_by_name_until_a_second_sandbox_is_waited_for(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     server.answer(a_sandbox(5)).answer(a_sandbox(6, name="other", uid="u-2"))
@@ -312,7 +328,7 @@ async def test_the_watch_is_of_one_name_until_another_is_waited_for(
     server.answer(a_page(9)).answer(a_sandbox(5)).answer(a_sandbox(6, name="other", uid="u-2"))
 
     first = asyncio.create_task(box.wait("ready", timeout=20))
-    await server.until_seen(5)  # two gets, list, watch, and a look
+    await server.until_seen(5)  # The server sees two gets, a list, a watch, and one more get for the wait.
     server.watch(
         line("MODIFIED", a_sandbox(10, "Running", ready=True)),
         line("MODIFIED", a_sandbox(11, "Running", ready=True, name="other", uid="u-2")),
@@ -324,13 +340,13 @@ async def test_the_watch_is_of_one_name_until_another_is_waited_for(
     assert watches == [("metadata.name=box", "9"), (None, "9")]
 
 
-async def test_one_watch_serves_all_who_wait_and_ends_with_the_last(
+async def test_concurrent_waits_share_one_watch_that_stops_with_the_last_wait(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     server.answer(a_sandbox(5)).answer(a_page(9)).answer(a_sandbox(6)).answer(a_sandbox(6))
     sandbox = await client.get("box")
     waits = [asyncio.create_task(sandbox.wait("ready", timeout=20)) for _ in range(2)]
-    await server.until_seen(5)  # get, list, watch, and a look for each
+    await server.until_seen(5)  # The server sees a get, a list, a watch, and one more get for each wait.
     assert len(server.queries(watch=True)) == 1
 
     for wait in waits:
@@ -340,7 +356,7 @@ async def test_one_watch_serves_all_who_wait_and_ends_with_the_last(
     assert client._follower._task is None
 
 
-async def test_a_watch_that_is_not_allowed_ends_every_wait(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_wait_raises_forbidden_if_the_watch_is_not_allowed(server: ScriptedServer, client: AsyncClient) -> None:
     server.answer(a_sandbox(5)).answer(a_page(9)).answer(a_sandbox(6))
     server.watches.append(document(status(403, "Forbidden"), status=403))
     sandbox = await client.get("box")
@@ -351,7 +367,7 @@ async def test_a_watch_that_is_not_allowed_ends_every_wait(server: ScriptedServe
     assert raised.value.verb == "watch"
 
 
-async def test_a_block_that_is_cancelled_while_it_creates_deletes_what_comes_of_it(
+async def test_sandbox_context_manager_cancelled_during_create_deletes_the_new_sandbox(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
     answered = asyncio.Event()
@@ -378,7 +394,9 @@ async def test_a_block_that_is_cancelled_while_it_creates_deletes_what_comes_of_
     assert server.bodies[1]["preconditions"] == {"uid": "u-1"}
 
 
-async def test_a_failed_deletion_does_not_hide_why_the_block_ended(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_sandbox_context_manager_keeps_the_original_exception_if_the_delete_fails(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     server.answer(a_sandbox()).answer(status(403, "Forbidden"), status=403)
 
     with pytest.raises(ZeroDivisionError) as raised:
@@ -389,7 +407,9 @@ async def test_a_failed_deletion_does_not_hide_why_the_block_ended(server: Scrip
     assert "could not be deleted" in note
 
 
-async def test_what_is_kept_is_not_deleted(server: ScriptedServer, client: AsyncClient) -> None:
+async def test_sandbox_context_manager_does_not_delete_the_sandbox_if_keep_is_set(
+    server: ScriptedServer, client: AsyncClient
+) -> None:
     server.answer(a_sandbox())
 
     async with client.sandbox(name="box", until=None, keep=True, **SMALL) as sandbox:
@@ -398,7 +418,7 @@ async def test_what_is_kept_is_not_deleted(server: ScriptedServer, client: Async
     assert [request.method for request in server.seen] == ["POST"]
 
 
-async def test_a_client_does_not_change_its_event_loop(client: AsyncClient) -> None:
+async def test_async_client_raises_an_error_when_used_from_another_event_loop(client: AsyncClient) -> None:
     def elsewhere() -> None:
         with pytest.raises(RuntimeError, match="event loop"):
             asyncio.run(client.delete("box"))

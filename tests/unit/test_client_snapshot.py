@@ -1,4 +1,4 @@
-"""When a Sandbox has come to what is waited for, and what is said when it has not."""
+"""Tests when a Sandbox has reached the milestone of a wait, and which error is raised when it has not."""
 
 from typing import Any
 
@@ -51,12 +51,14 @@ FAILED = condition("Finished", holds=True, reason="Failed", message="the program
         (a_snapshot("Terminating", PLACED), ("placed",)),
     ],
 )
-def test_milestones_come_in_their_order(snapshot: Snapshot, reached: tuple[Milestone, ...]) -> None:
+def test_reached_milestones_follow_the_sandbox_phase_and_conditions(
+    snapshot: Snapshot, reached: tuple[Milestone, ...]
+) -> None:
     assert tuple(each for each in MILESTONES if snapshot.has_come_to(each)) == reached
 
 
 @pytest.mark.parametrize("milestone", ["placed", "running", "ready"])
-def test_a_failure_ends_every_wait_but_that_for_the_end(milestone: Milestone) -> None:
+def test_failed_sandbox_raises_for_every_milestone_except_finished(milestone: Milestone) -> None:
     failed = a_snapshot("Failed", PLACED, FAILED)
 
     with pytest.raises(SandboxFailed, match="lab/box failed: Failed, the program ended with exit code 3") as raised:
@@ -67,7 +69,7 @@ def test_a_failure_ends_every_wait_but_that_for_the_end(milestone: Milestone) ->
 
 
 @pytest.mark.parametrize(("said_of", "raises"), [(2, True), (1, False)])
-def test_a_spec_that_can_be_no_pod_ends_the_wait_unless_it_was_corrected(said_of: int, *, raises: bool) -> None:
+def test_invalid_pod_condition_fails_a_wait_only_for_the_current_generation(said_of: int, *, raises: bool) -> None:
     refused = condition("Placed", holds=False, reason="InvalidPod", message="spec.x: no", observedGeneration=said_of)
     snapshot = a_snapshot("Pending", refused)
 
@@ -79,7 +81,7 @@ def test_a_spec_that_can_be_no_pod_ends_the_wait_unless_it_was_corrected(said_of
 
 
 @pytest.mark.parametrize("milestone", ["placed", "running", "ready", "finished"])
-def test_without_a_node_the_lateness_counts_why(milestone: Milestone) -> None:
+def test_timeout_error_of_an_unplaced_sandbox_gives_the_reason_and_rejected_node_counts(milestone: Milestone) -> None:
     refused = condition("Placed", holds=False, reason="NoEligibleNode", message="0 of 3 nodes")
     snapshot = a_snapshot("Pending", refused, placement={"rejected": {"Cordoned": 3}})
 
@@ -91,11 +93,11 @@ def test_without_a_node_the_lateness_counts_why(milestone: Milestone) -> None:
     assert str(late) == "Sandbox lab/box has no node after 5 s: NoEligibleNode, 0 of 3 nodes"
 
 
-def test_before_the_operator_has_looked_the_lateness_says_that() -> None:
+def test_timeout_error_says_so_if_the_operator_has_written_no_status() -> None:
     assert "the operator has written no status yet" in str(a_snapshot().lateness("placed", 1))
 
 
-def test_on_a_node_the_lateness_tells_what_keeps_it_from_being_ready() -> None:
+def test_timeout_error_of_a_placed_sandbox_gives_the_reason_for_not_being_ready() -> None:
     waiting = condition("Ready", holds=False, reason="ImagePullFailed", message="no such image")
 
     late = a_snapshot("Starting", PLACED, waiting, nodeName="n1").lateness("ready", 5)
@@ -104,16 +106,16 @@ def test_on_a_node_the_lateness_tells_what_keeps_it_from_being_ready() -> None:
     assert str(late) == "Sandbox lab/box is not ready after 5 s but Starting on n1: ImagePullFailed, no such image"
 
 
-def test_one_that_does_not_end_is_just_late() -> None:
+def test_timeout_waiting_for_a_running_sandbox_to_finish_is_a_plain_sandbox_timeout() -> None:
     assert type(a_snapshot("Running", PLACED, READY).lateness("finished", 5)) is SandboxTimeout
 
 
-def test_a_status_of_the_future_is_no_reason_to_wait() -> None:
+def test_unknown_sandbox_phase_raises_an_error_that_the_client_is_outdated() -> None:
     with pytest.raises(SandberthError, match="older than the operator"):
         a_snapshot("Hibernating").has_come_to("ready")
 
 
-def test_the_first_container_is_the_one_that_is_meant() -> None:
+def test_default_container_is_the_first_of_the_template_or_else_named_sandbox() -> None:
     template = {"spec": {"containers": [{"name": "first"}, {"name": "second"}]}}
 
     assert a_snapshot().container == "sandbox"
@@ -121,7 +123,7 @@ def test_the_first_container_is_the_one_that_is_meant() -> None:
 
 
 @pytest.mark.parametrize("milestone", ["running", "ready"])
-def test_one_that_succeeded_was_placed_and_is_finished_but_cannot_be_used(milestone):
+def test_succeeded_sandbox_counts_as_placed_and_finished_but_raises_for_running_and_ready(milestone):
     snapshot = a_snapshot(
         "Succeeded", PLACED, condition("Finished", holds=True, reason="Completed") | {"message": "exit code 0"}
     )

@@ -34,7 +34,7 @@ def modules(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def builds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where a fake Go on PATH writes one line a build."""
+    """Put a fake `go` on PATH, and return the file to which it appends one line for each build."""
     log = tmp_path / "builds"
     a_go(tmp_path / "path", FAKE_GO)
     monkeypatch.setenv("PATH", f"{tmp_path / 'path'}:/usr/bin:/bin")
@@ -55,7 +55,7 @@ def rewrite(file: Path, change: Callable[[str], str]) -> None:
     file.write_text(change(file.read_text()))
 
 
-def test_the_key_names_the_module_and_is_the_same_for_a_copy(tmp_path: Path) -> None:
+def test_build_cache_key_starts_with_the_module_name_and_is_independent_of_the_path(tmp_path: Path) -> None:
     copy = tmp_path / "k8s"
     shutil.copytree(MODULES / "k8s", copy)
 
@@ -71,7 +71,7 @@ def test_the_key_names_the_module_and_is_the_same_for_a_copy(tmp_path: Path) -> 
         ("k8s/go.mod", lambda text: text.replace("v1.36.3", "v1.36.4")),
     ],
 )
-def test_a_changed_module_changes_its_own_key_and_no_other(
+def test_changing_a_go_module_changes_only_its_own_build_cache_key(
     modules: Path, file: str, change: Callable[[str], str]
 ) -> None:
     before = {module.name: cache_key(module) for module in modules.iterdir()}
@@ -82,7 +82,7 @@ def test_a_changed_module_changes_its_own_key_and_no_other(
     assert {name for name in before if before[name] != after[name]} == {file.partition("/")[0]}
 
 
-def test_moving_a_line_from_one_file_to_another_changes_the_key(modules: Path) -> None:
+def test_moving_a_line_from_go_sum_to_go_mod_changes_the_build_cache_key(modules: Path) -> None:
     module = modules / "etcd"
     before = cache_key(module)
     moved = (module / "go.sum").read_text()
@@ -93,7 +93,7 @@ def test_moving_a_line_from_one_file_to_another_changes_the_key(modules: Path) -
     assert cache_key(module) != before
 
 
-def test_every_program_is_of_a_module_that_is_there_and_pinned() -> None:
+def test_every_cluster_program_belongs_to_a_go_module_with_a_go_sum() -> None:
     modules = {program.module for program in building.PROGRAMS.values()}
 
     assert modules == {file.parent.name for file in MODULES.glob("*/go.sum")}
@@ -109,7 +109,7 @@ def test_programs_are_built_once_and_then_taken_from_the_cache(builds: Path) -> 
     assert builds.read_text().count("built") == 3
 
 
-def test_a_build_stays_in_the_callers_session_and_can_be_killed_as_a_group(builds: Path) -> None:
+def test_go_build_runs_in_its_own_process_group_within_the_callers_session(builds: Path) -> None:
     rewrite(builds.with_name("path") / "go", lambda script: script.replace('echo "built"', "cat /proc/$$/stat"))
 
     ensure_built(["kwok"], QuietProgress())
@@ -118,7 +118,7 @@ def test_a_build_stays_in_the_callers_session_and_can_be_killed_as_a_group(build
     assert (group, int(session)) == (pid, os.getsid(0))
 
 
-def test_a_failed_build_leaves_its_log_and_no_program(builds: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_go_build_keeps_its_log_and_leaves_no_binary(builds: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BROKEN", "yes")
 
     with pytest.raises(ClusterError, match=r"building etcd failed; .*etcd\.build\.log"):
@@ -129,7 +129,9 @@ def test_a_failed_build_leaves_its_log_and_no_program(builds: Path, monkeypatch:
     assert log.read_text() == "no space left\n"
 
 
-def test_a_go_that_is_too_old_is_passed_over_and_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_find_go_skips_an_outdated_go_and_names_its_version_in_the_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     old = a_go(tmp_path / "path", "#!/bin/sh\necho go1.22.1\n")
     monkeypatch.setenv("PATH", str(old.parent))
     monkeypatch.setattr(sys, "executable", str(tmp_path / "venv" / "python"))
@@ -143,7 +145,7 @@ def test_a_go_that_is_too_old_is_passed_over_and_named(tmp_path: Path, monkeypat
     assert find_go((1, 26, 0)) == beside_python
 
 
-def test_the_toolchain_check_says_in_one_line_what_is_missing(
+def test_toolchain_check_fails_with_one_line_only_if_go_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -167,12 +169,12 @@ def test_the_toolchain_check_says_in_one_line_what_is_missing(
         ("linux", "x86_64", "2.6.32-754.el6", r"needs Linux 3\.2 or later, this is 2\.6\.32"),
     ],
 )
-def test_a_machine_that_cannot_run_the_programs_is_told_why(
+def test_platform_check_explains_an_unsupported_os_architecture_or_kernel(
     system: str, machine: str, kernel: str, message: str
 ) -> None:
     with pytest.raises(ClusterError, match=message):
         check_platform(system, machine, kernel)
 
 
-def test_an_ordinary_machine_passes() -> None:
+def test_platform_check_accepts_a_recent_linux_on_x86_64() -> None:
     check_platform("linux", "x86_64", "6.18.44-generic")

@@ -15,7 +15,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CliRunner:
 
 
 @pytest.mark.parametrize("command", ["up", "down", "status", "env", "build", "image", "load"])
-def test_help_shows_an_example(cli: CliRunner, command: str) -> None:
+def test_help_of_each_cluster_subcommand_shows_an_example(cli: CliRunner, command: str) -> None:
     answer = cli.invoke(app, [command, "--help"])
 
     assert answer.exit_code == 0
@@ -38,7 +38,7 @@ def test_help_shows_an_example(cli: CliRunner, command: str) -> None:
         ["up", "--node-image", "own"],
     ],
 )
-def test_bad_usage_is_exit_code_2(cli: CliRunner, arguments: list[str]) -> None:
+def test_cluster_command_exits_with_2_on_invalid_options(cli: CliRunner, arguments: list[str]) -> None:
     assert cli.invoke(app, arguments).exit_code == 2
 
 
@@ -56,26 +56,28 @@ def test_bad_usage_is_exit_code_2(cli: CliRunner, arguments: list[str]) -> None:
         ),
     ],
 )
-def test_a_failure_is_one_line_on_stderr_and_exit_code_1(cli: CliRunner, arguments: list[str], message: str) -> None:
+def test_command_on_a_missing_cluster_prints_one_error_line_and_exits_with_1(
+    cli: CliRunner, arguments: list[str], message: str
+) -> None:
     answer = cli.invoke(app, arguments)
 
     assert (answer.exit_code, answer.stdout, answer.stderr) == (1, "", message)
 
 
-def test_the_status_of_no_cluster_is_down_and_exit_code_1(cli: CliRunner) -> None:
+def test_status_of_a_missing_cluster_prints_down_and_exits_with_1(cli: CliRunner) -> None:
     answer = cli.invoke(app, ["status", "--output", "json"])
 
     assert answer.exit_code == 1
     assert '"state": "down"' in answer.stdout
 
 
-def test_taking_down_no_cluster_is_fine(cli: CliRunner) -> None:
+def test_cluster_down_succeeds_if_the_cluster_does_not_exist(cli: CliRunner) -> None:
     answer = cli.invoke(app, ["down"])
 
     assert (answer.exit_code, answer.stdout) == (0, "there is no cluster default\n")
 
 
-def test_the_commands_load_nothing_slow_before_they_run() -> None:
+def test_importing_the_cluster_commands_loads_no_slow_library() -> None:
     script = (
         "import sys, sandberth.cli.cluster; "
         "print([m for m in ('kopf', 'kubernetes', 'cryptography', 'aiohttp', 'yaml') if m in sys.modules])"
@@ -86,7 +88,7 @@ def test_the_commands_load_nothing_slow_before_they_run() -> None:
     assert answer.stdout == "[]\n"
 
 
-def test_kind_without_docker_says_what_to_install(
+def test_kind_cluster_up_says_how_to_install_docker_if_docker_is_missing(
     cli: CliRunner, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -98,7 +100,7 @@ def test_kind_without_docker_says_what_to_install(
     assert "there is no docker on PATH: install it (on Debian and Ubuntu: apt-get install docker.io)" in answer.stderr
 
 
-def test_kind_with_a_docker_that_does_not_answer_says_what_to_start(
+def test_kind_cluster_up_says_to_start_docker_if_the_daemon_is_unreachable(
     cli: CliRunner, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     docker = tmp_path / "docker"
@@ -119,7 +121,7 @@ def a_bed(cache: Path, name: str, state_file: str) -> None:
     (folder / state_file).write_text("{}")
 
 
-def test_a_cluster_of_the_other_provider_is_left_alone(cli: CliRunner, tmp_path: Path) -> None:
+def test_local_provider_refuses_to_start_or_delete_a_kind_cluster(cli: CliRunner, tmp_path: Path) -> None:
     a_bed(tmp_path, "real", "kind.json")
 
     asked = cli.invoke(app, ["down", "--name", "real", "--provider", "local"])

@@ -1,4 +1,4 @@
-"""The kind cluster as far as no Docker is needed: what it asks Docker for, what it writes, what it puts back."""
+"""Tests the kind cluster with a fake Docker: the commands it runs, its files, and the host settings it restores."""
 
 import hashlib
 import json
@@ -35,10 +35,10 @@ def a_docker(folder: Path, script: str) -> Docker:
     return Docker(program)
 
 
-# --- what Docker says ---
+# --- Docker errors ---
 
 
-def test_a_failure_is_dockers_last_word_and_not_its_pointer_to_help(tmp_path: Path) -> None:
+def test_docker_error_quotes_the_last_error_line_and_skips_the_help_hint(tmp_path: Path) -> None:
     docker = a_docker(
         tmp_path, "echo 'docker: no space left' >&2; echo >&2; echo \"See 'docker run --help'.\" >&2; exit 1"
     )
@@ -47,14 +47,14 @@ def test_a_failure_is_dockers_last_word_and_not_its_pointer_to_help(tmp_path: Pa
         docker.run("run", "x")
 
 
-def test_a_docker_that_hangs_is_given_up(tmp_path: Path) -> None:
+def test_hanging_docker_command_fails_after_the_timeout(tmp_path: Path) -> None:
     docker = a_docker(tmp_path, "exec sleep 60")
 
     with pytest.raises(DockerError, match="docker version did not respond within 0 s"):
         docker.run("version", timeout_seconds=0.2)
 
 
-# --- privileges ---
+# --- Privileged containers ---
 
 
 def run_wrapper(tmp_path: Path, *arguments: str) -> list[str]:
@@ -64,7 +64,7 @@ def run_wrapper(tmp_path: Path, *arguments: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def test_the_wrapper_asks_for_every_capability_but_the_one_that_is_missing(tmp_path: Path) -> None:
+def test_docker_wrapper_replaces_privileged_with_all_capabilities_except_sys_resource(tmp_path: Path) -> None:
     asked = run_wrapper(tmp_path, "run", "--name", "a node", "--privileged", "image")
 
     assert asked[:3] == ["run", "--name", "a node"]
@@ -74,15 +74,15 @@ def test_the_wrapper_asks_for_every_capability_but_the_one_that_is_missing(tmp_p
     assert asked[-1] == "image"
 
 
-def test_the_wrapper_lets_a_command_have_what_its_container_has(tmp_path: Path) -> None:
+def test_docker_wrapper_removes_privileged_from_exec(tmp_path: Path) -> None:
     assert run_wrapper(tmp_path, "exec", "--privileged", "node", "true") == ["exec", "node", "true"]
 
 
-def test_the_wrapper_passes_everything_else_on(tmp_path: Path) -> None:
+def test_docker_wrapper_passes_other_commands_on_unchanged(tmp_path: Path) -> None:
     assert run_wrapper(tmp_path, "inspect", "--privileged") == ["inspect", "--privileged"]
 
 
-def test_kind_is_given_the_wrapper_only_where_privileged_fails(tmp_path: Path) -> None:
+def test_kind_uses_the_docker_wrapper_only_if_privileged_containers_are_denied(tmp_path: Path) -> None:
     able, unable = tmp_path / "able", tmp_path / "unable"
     for folder in (able, unable):
         folder.mkdir()
@@ -102,7 +102,7 @@ def test_kind_is_given_the_wrapper_only_where_privileged_fails(tmp_path: Path) -
         assert {"HTTPS_PROXY", "no_proxy"}.isdisjoint(each)
 
 
-def test_nodes_of_an_open_cluster_get_the_hosts_proxy(tmp_path):
+def test_nodes_of_a_cluster_without_a_firewall_inherit_the_proxy_of_the_host(tmp_path):
     state = KindState(2, "image", "/programs", closed=False)
 
     environment = kind_environment(
@@ -112,17 +112,17 @@ def test_nodes_of_an_open_cluster_get_the_hosts_proxy(tmp_path):
     assert environment["HTTPS_PROXY"] == "http://proxy"
 
 
-def test_any_other_failure_of_privileged_is_told(tmp_path: Path) -> None:
+def test_unrelated_docker_error_during_the_privileged_check_is_raised(tmp_path: Path) -> None:
     docker = a_docker(tmp_path, "echo 'docker: no space left on device' >&2; exit 125")
 
     with pytest.raises(DockerError, match="no space left"):
         kind_environment(docker, STATE, "net", tmp_path / "bin", {})
 
 
-# --- images ---
+# --- Images ---
 
 
-def test_an_archive_holds_each_program_under_its_name_and_the_same_bytes_each_time(tmp_path: Path) -> None:
+def test_image_archive_has_correct_tags_layers_and_entrypoints_and_a_reproducible_manifest(tmp_path: Path) -> None:
     program, below = tmp_path / "pause", tmp_path / "below.tar"
     program.write_bytes(b"program")
     with tarfile.open(below, "w"):
@@ -155,7 +155,7 @@ def read(archive: tarfile.TarFile, name: str) -> bytes:
     return file.read()
 
 
-def test_the_node_image_has_another_name_when_a_file_of_it_changes(
+def test_node_image_name_changes_when_a_source_file_of_the_image_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = tmp_path / "node"
@@ -172,7 +172,7 @@ def test_the_node_image_has_another_name_when_a_file_of_it_changes(
     assert nodebuilder.own_image_name() != before
 
 
-def test_a_node_image_that_is_here_is_not_pulled(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_node_image_is_not_pulled_if_present_locally(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     docker = a_docker(tmp_path, f'echo "$@" >> {tmp_path}/asked; [ "$3" = mine:v1 ]')
 
     assert nodeimage.ensure_node_image(docker, "mine:v1", PlainProgress(sys.stdout)) == "mine:v1"
@@ -192,7 +192,7 @@ ENSURE_IMAGES = [ensure_base, lambda docker, progress: nodeimage.ensure_node_ima
 
 
 @pytest.mark.parametrize("ensure", ENSURE_IMAGES, ids=["base", "node"])
-def test_a_failed_pull_is_shown_and_the_self_built_image_is_used(tmp_path, capsys, ensure):
+def test_failed_image_pull_is_reported_and_falls_back_to_the_locally_built_image(tmp_path, capsys, ensure):
     docker = a_docker(tmp_path, 'case $3 in sandberth-bed/*) exit 0;; esac; echo "rate limit reached" >&2; exit 1')
 
     assert ensure(docker, PlainProgress(sys.stdout)).startswith("sandberth-bed/")
@@ -200,7 +200,7 @@ def test_a_failed_pull_is_shown_and_the_self_built_image_is_used(tmp_path, capsy
 
 
 @pytest.mark.parametrize("ensure", ENSURE_IMAGES, ids=["base", "node"])
-def test_the_error_names_both_causes_if_neither_pull_nor_build_works(tmp_path, monkeypatch, ensure):
+def test_image_error_names_both_causes_if_neither_pull_nor_build_works(tmp_path, monkeypatch, ensure):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     docker = a_docker(tmp_path, 'echo "rate limit reached" >&2; exit 1')
 
@@ -208,7 +208,7 @@ def test_the_error_names_both_causes_if_neither_pull_nor_build_works(tmp_path, m
         ensure(docker, QuietProgress())
 
 
-def test_an_image_that_is_not_here_is_pulled_before_anything_else_and_said_so(
+def test_missing_node_image_is_pulled_with_a_progress_message(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     docker = a_docker(tmp_path, f'echo "$@" >> {tmp_path}/asked; [ "$1" = pull ]')
@@ -219,19 +219,19 @@ def test_an_image_that_is_not_here_is_pulled_before_anything_else_and_said_so(
     assert (tmp_path / "asked").read_text().endswith("pull mine:v1\n")
 
 
-def test_podman_is_told_apart(tmp_path: Path) -> None:
+def test_find_docker_rejects_podman_installed_as_docker(tmp_path: Path) -> None:
     a_docker(tmp_path, "echo podman version 5.0.0")
 
     with pytest.raises(ClusterError, match="this docker is Podman"):
         find_docker({"PATH": f"{tmp_path}:/usr/bin:/bin"})
 
 
-def test_debian_images_are_named_after_their_packages() -> None:
+def test_debian_image_name_depends_on_the_set_of_packages_but_not_their_order() -> None:
     assert debian.image_name("node", ("a", "b")) == debian.image_name("node", ("b", "a"))
     assert debian.image_name("node", ("a",)) != debian.image_name("node", ("a", "b"))
 
 
-def test_wheels_for_any_glibc_up_to_the_images_are_taken() -> None:
+def test_wheel_platforms_include_the_glibc_of_the_image_and_older_versions() -> None:
     platforms = wheel_platforms("x86_64")
 
     assert platforms[0] == "manylinux_2_36_x86_64"
@@ -249,7 +249,7 @@ def test_wheels_for_any_glibc_up_to_the_images_are_taken() -> None:
         ("registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10"),
     ],
 )
-def test_names_are_completed_as_a_container_runtime_does(image: str, full: str) -> None:
+def test_short_image_names_get_the_default_registry_and_tag(image: str, full: str) -> None:
     assert full_name(image) == full
 
 
@@ -265,24 +265,24 @@ sha256:0ld                       app/v1  sha256:bbb  1 MB  linux/amd64 -
     ("name", "identity", "held"),
     [
         ("docker.io/library/sandberth:dev", "sha256:c0ffee", True),
-        ("docker.io/library/sandberth:dev", "sha256:aaa", True),  # a Docker that identifies images by their digest
-        ("docker.io/library/sandberth:dev", "sha256:0ld", False),  # the name has moved on
+        ("docker.io/library/sandberth:dev", "sha256:aaa", True),  # Some Docker versions use the digest as the ID.
+        ("docker.io/library/sandberth:dev", "sha256:0ld", False),  # The tag now points to another image.
         ("docker.io/library/sandberth:dev", "sha256:new", False),
         ("docker.io/library/other:dev", "sha256:c0ffee", False),
     ],
 )
-def test_a_node_holds_an_image_when_the_name_is_that_very_image(name: str, identity: str, held: bool) -> None:
+def test_image_counts_as_loaded_on_a_node_only_if_both_name_and_id_match(name: str, identity: str, held: bool) -> None:
     assert holds(LISTING, name, identity) == held
 
 
-# --- the machine ---
+# --- Host settings ---
 
 BEFORE = ["1", "0", "0", "128"]
 
 
 @pytest.fixture
 def system(tmp_path: Path) -> Path:
-    """What stands in for /proc/sys."""
+    """Return a folder that stands in for /proc/sys."""
     for name, value in zip(hostsettings.SETTINGS, BEFORE, strict=True):
         file = tmp_path / "sys" / name
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -294,13 +294,13 @@ def settings(system: Path) -> list[str]:
     return [(system / name).read_text().strip() for name in hostsettings.SETTINGS]
 
 
-def test_settings_are_noted_once_and_put_back(tmp_path: Path, system: Path) -> None:
+def test_host_sysctls_are_saved_once_and_restored(tmp_path: Path, system: Path) -> None:
     note, modules, docker = tmp_path / "note.json", tmp_path / "modules", a_docker(tmp_path, "exit 1")
     hostsettings.remember(note, system, modules)
     for name, value in hostsettings.SETTINGS.items():
-        (system / name).write_text(f"{value}\n")  # as the nodes do
+        (system / name).write_text(f"{value}\n")  # Starting the nodes changes these settings.
     modules.mkdir()
-    hostsettings.remember(note, system, modules)  # a second bed
+    hostsettings.remember(note, system, modules)  # A second cluster starts.
 
     failed = hostsettings.restore(note, docker, "image", system, modules)
 
@@ -310,7 +310,9 @@ def test_settings_are_noted_once_and_put_back(tmp_path: Path, system: Path) -> N
     assert modules.exists() == (os.geteuid() != 0)
 
 
-def test_a_note_that_lacks_a_setting_is_completed(tmp_path: Path, system: Path) -> None:
+def test_sysctl_missing_from_the_saved_file_is_added_without_changing_other_entries(
+    tmp_path: Path, system: Path
+) -> None:
     note, modules, docker = tmp_path / "note.json", tmp_path / "modules", a_docker(tmp_path, "exit 1")
     hostsettings.remember(note, system, modules)
     noted = json.loads(note.read_text())
@@ -324,14 +326,14 @@ def test_a_note_that_lacks_a_setting_is_completed(tmp_path: Path, system: Path) 
     assert hostsettings.restore(note, docker, "image", system, modules) == []
 
 
-def test_what_kubelets_would_run_out_of_is_raised_said_and_put_back(
+def test_low_inotify_limit_is_raised_reported_once_and_restored(
     tmp_path: Path, system: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     note, docker, progress = tmp_path / "note.json", a_docker(tmp_path, "exit 1"), PlainProgress(sys.stdout)
     hostsettings.remember(note, system, tmp_path)
 
     hostsettings.raise_limits(docker, "image", progress, system)
-    hostsettings.raise_limits(docker, "image", progress, system)  # a second bed
+    hostsettings.raise_limits(docker, "image", progress, system)  # A second cluster starts.
 
     said = capsys.readouterr().out
     assert said.count("fs.inotify.max_user_instances=1024 (it was 128)") == 1
@@ -340,7 +342,7 @@ def test_what_kubelets_would_run_out_of_is_raised_said_and_put_back(
     assert settings(system) == BEFORE
 
 
-def test_what_is_high_enough_is_left_alone(tmp_path: Path, system: Path) -> None:
+def test_sufficient_inotify_limit_is_not_changed(tmp_path: Path, system: Path) -> None:
     (system / "fs/inotify/max_user_instances").write_text("8192\n")
 
     hostsettings.raise_limits(a_docker(tmp_path, "exit 1"), "image", PlainProgress(sys.stdout), system)
@@ -348,10 +350,10 @@ def test_what_is_high_enough_is_left_alone(tmp_path: Path, system: Path) -> None
     assert settings(system) == [*BEFORE[:-1], "8192"]
 
 
-def test_what_somebody_else_has_set_meanwhile_stays(tmp_path: Path, system: Path) -> None:
+def test_restore_keeps_a_sysctl_that_another_program_changed_meanwhile(tmp_path: Path, system: Path) -> None:
     note, docker = tmp_path / "note.json", a_docker(tmp_path, "exit 1")
     hostsettings.remember(note, system, tmp_path)
-    (system / "kernel/panic").write_text("10\n")  # by a kubelet
+    (system / "kernel/panic").write_text("10\n")  # A kubelet sets this value.
     (system / "fs/inotify/max_user_instances").write_text("8192\n")
 
     hostsettings.restore(note, docker, "image", system, tmp_path)
@@ -359,7 +361,7 @@ def test_what_somebody_else_has_set_meanwhile_stays(tmp_path: Path, system: Path
     assert settings(system) == [*BEFORE[:-1], "8192"]
 
 
-def test_folders_that_were_there_before_stay(tmp_path: Path, system: Path) -> None:
+def test_restore_keeps_a_kernel_modules_folder_that_existed_before(tmp_path: Path, system: Path) -> None:
     modules = tmp_path / "modules"
     modules.mkdir()
     hostsettings.remember(tmp_path / "note.json", system, modules)
@@ -369,7 +371,7 @@ def test_folders_that_were_there_before_stay(tmp_path: Path, system: Path) -> No
     assert modules.exists()
 
 
-def test_each_clusters_bridge_has_a_name_that_an_interface_can_have(tmp_path: Path) -> None:
+def test_bridge_names_are_unique_per_cluster_and_at_most_15_characters(tmp_path: Path) -> None:
     docker = Docker(tmp_path / "docker")
     bridges = {ClusterNetwork(docker, f"sandberth-{name}").bridge for name in ("a", "b", "c" * 39)}
 
@@ -377,24 +379,24 @@ def test_each_clusters_bridge_has_a_name_that_an_interface_can_have(tmp_path: Pa
     assert all(len(bridge) <= 15 for bridge in bridges)
 
 
-# --- the bed ---
+# --- Starting and stopping the cluster ---
 
 
 @pytest.fixture
 def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty cache, and a Docker without any container that answers to everything."""
+    """Return an empty cache folder, and install a fake Docker that always succeeds and lists no containers."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     a_docker(tmp_path, "exit 0")
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     return tmp_path / "cache" / "sandberth"
 
 
-def test_a_name_too_long_for_a_host_is_refused(cache: Path) -> None:
+def test_kind_cluster_name_too_long_for_a_hostname_is_rejected(cache: Path) -> None:
     with pytest.raises(ClusterError, match="too long for a kind cluster: 39 characters at the most"):
         KindCluster.up("a" * 40)
 
 
-def test_a_local_cluster_of_this_name_is_left_alone(cache: Path) -> None:
+def test_kind_up_refuses_to_replace_a_local_cluster_with_the_same_name(cache: Path) -> None:
     folder = cache / "clusters" / "mine"
     folder.mkdir(parents=True)
     (folder / "state.json").write_text("{}")
@@ -417,7 +419,7 @@ def test_a_cluster_whose_containers_are_gone_is_degraded(cache: Path) -> None:
 
 @pytest.fixture
 def firewalls(cache, tmp_path, monkeypatch):
-    """Return a function that brings up a cluster of fake nodes, and returns which firewalls that set."""
+    """Return a function that starts a cluster of fake nodes and reports where firewalls were set up."""
     calls = tmp_path / "calls"
     a_docker(tmp_path, f'echo "$@" >> {calls}; [ "$1" != ps ] || echo node')
     programs = dict.fromkeys(("kind", "kubectl"), tmp_path / "docker")
@@ -452,14 +454,14 @@ def firewalls(cache, tmp_path, monkeypatch):
         ("other", {"closed": True}, {"host", "node"}),
     ],
 )
-def test_only_a_users_cluster_of_official_nodes_has_no_firewall_also_after_a_restart(
+def test_only_a_non_test_cluster_with_official_nodes_has_no_firewall_even_after_a_restart(
     firewalls, name, options, expected
 ):
     assert firewalls(name, **options) == expected
     assert firewalls(name) == expected
 
 
-def test_a_cluster_whose_state_file_does_not_say_otherwise_stays_closed(firewalls, cache):
+def test_cluster_keeps_its_firewalls_if_the_state_file_has_no_closed_field(firewalls, cache):
     folder = cache / "clusters" / "kind"
     folder.mkdir(parents=True)
     state = {"nodes": 2, "image": nodeimage.REGISTRY_IMAGE, "programs_directory": "/programs", "complete": True}
@@ -481,13 +483,13 @@ def test_containerd_of_a_restarted_official_node_requires_the_firewall(tmp_path)
     assert (tmp_path / "kind/fence").read_text() == (nodebuilder.NODE_FILES / "fence").read_text()
 
 
-def test_taking_down_what_is_not_there_is_fine(cache: Path) -> None:
+def test_kind_down_succeeds_if_the_cluster_does_not_exist(cache: Path) -> None:
     KindCluster("mine").down()
 
     assert not (cache / "clusters" / "mine").exists()
 
 
-def test_the_state_file_gives_back_what_was_stored(tmp_path: Path) -> None:
+def test_kind_state_file_round_trips_and_reads_as_none_if_corrupt(tmp_path: Path) -> None:
     state = KindState(2, "image", "/programs", "https://127.0.0.1:1", complete=True)
 
     state.write(tmp_path / "kind.json")

@@ -44,7 +44,7 @@ def evaluate(lines: list[str], path: str) -> tuple[str, str]:
     return kubeconfig, new_path
 
 
-def test_a_shell_reads_back_the_environment_exactly(cache: Path) -> None:
+def test_cluster_env_output_quotes_paths_with_special_characters_for_the_shell(cache: Path) -> None:
     bed = LocalCluster("default")
 
     kubeconfig, path = evaluate(bed.environment("/usr/bin:/bin", Path("/opt/a b/bin")), "/usr/bin:/bin")
@@ -53,7 +53,7 @@ def test_a_shell_reads_back_the_environment_exactly(cache: Path) -> None:
     assert path == f"{cache}/sandberth/clusters/default/bin:/usr/bin:/bin:/opt/a b/bin"
 
 
-def test_evaluating_the_environment_twice_adds_to_the_path_once(cache: Path) -> None:
+def test_evaluating_cluster_env_twice_extends_path_only_once(cache: Path) -> None:
     bed = LocalCluster("default")
     _, once = evaluate(bed.environment("/usr/bin:/bin", Path("/opt/bin")), "/usr/bin:/bin")
 
@@ -62,25 +62,25 @@ def test_evaluating_the_environment_twice_adds_to_the_path_once(cache: Path) -> 
     assert twice == once
 
 
-def test_a_relative_cache_folder_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_relative_xdg_cache_home_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", "here")
 
     assert cache_directory() == Path.home() / ".cache" / "sandberth"
 
 
 @pytest.mark.parametrize("name", ["a", "default", "test-1-b", "x" * 40])
-def test_an_ordinary_name_is_a_cluster_name(name: str) -> None:
+def test_lowercase_name_of_up_to_40_characters_is_a_valid_cluster_name(name: str) -> None:
     assert is_cluster_name(name)
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b", "-a", "a-", "A", "a b", "a\n", "x" * 41, ".hidden"])
-def test_a_name_that_could_leave_the_folder_or_break_a_shell_is_none(name: str) -> None:
+def test_malformed_or_overlong_cluster_name_is_rejected(name: str) -> None:
     assert not is_cluster_name(name)
     with pytest.raises(ClusterError):
         LocalCluster(name)
 
 
-def test_a_cluster_that_was_never_made_is_down(cache: Path) -> None:
+def test_local_cluster_that_was_never_created_is_reported_as_down(cache: Path) -> None:
     bed = LocalCluster("default")
 
     assert LocalCluster.find("default") is None
@@ -92,7 +92,7 @@ def test_a_cluster_that_was_never_made_is_down(cache: Path) -> None:
     assert list(cache.iterdir()) == []
 
 
-def test_a_cluster_that_is_made_while_another_command_wants_the_name_is_not_taken_down(
+def test_temporary_cluster_does_not_delete_a_concurrently_created_cluster_of_the_same_name(
     cache: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = cache / "sandberth/clusters/mine/state.json"
@@ -112,7 +112,7 @@ def test_a_cluster_that_is_made_while_another_command_wants_the_name_is_not_take
     assert state.exists()
 
 
-def test_what_makes_a_cluster_for_itself_leaves_a_kind_cluster_alone(
+def test_local_down_demo_and_bench_refuse_to_touch_a_kind_cluster_of_the_same_name(
     cache: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local, "ensure_programs", nothing_is_built)
@@ -130,7 +130,7 @@ def test_what_makes_a_cluster_for_itself_leaves_a_kind_cluster_alone(
     assert (folder / "kind.json").exists()
 
 
-def test_the_state_reads_back_as_it_was_written(tmp_path: Path) -> None:
+def test_local_cluster_state_file_round_trips(tmp_path: Path) -> None:
     state = ClusterState(
         ClusterOptions(nodes=7, scheduler=True), "/programs", True, {"etcd": 20_001}, {"etcd": Process(17, "boot:5")}
     )
@@ -141,21 +141,21 @@ def test_the_state_reads_back_as_it_was_written(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "{}", '{"options": {"unheard": 1}, "processes": {}}'])
-def test_a_state_file_that_makes_no_sense_is_no_state(tmp_path: Path, content: str) -> None:
+def test_corrupt_cluster_state_file_reads_as_none(tmp_path: Path, content: str) -> None:
     file = tmp_path / "state.json"
     file.write_text(content)
 
     assert ClusterState.read(file) is None
 
 
-def test_options_name_what_differs() -> None:
+def test_cluster_options_comparison_names_each_differing_option() -> None:
     mine = ClusterOptions(nodes=3, node_cpu="4")
 
     assert mine.differences(ClusterOptions(nodes=3, node_cpu="8")) == ["node_cpu is 4, not 8"]
     assert mine.differences(mine) == []
 
 
-def test_a_kubeconfig_is_for_its_owner_alone_also_when_rewritten(tmp_path: Path) -> None:
+def test_kubeconfig_gets_mode_600_even_when_overwriting_a_readable_file(tmp_path: Path) -> None:
     ca = tmp_path / "ca.crt"
     ca.write_text("certificate")
     path = tmp_path / "config"
@@ -172,7 +172,7 @@ def test_a_kubeconfig_is_for_its_owner_alone_also_when_rewritten(tmp_path: Path)
     assert config["contexts"][0]["context"]["namespace"] == "n"
 
 
-def test_a_node_offers_its_size_and_what_was_added() -> None:
+def test_simulated_node_has_the_given_size_extended_resources_and_labels() -> None:
     node = node_object("n", NodeSize(cpu="4"), {"zone": "a"}, extended={"example.com/gpu": "1"})
 
     assert node["status"]["allocatable"] == node["status"]["capacity"]
@@ -191,7 +191,9 @@ def test_a_node_offers_its_size_and_what_was_added() -> None:
         ("True", "example.com/own", True),
     ],
 )
-def test_a_node_is_usable_when_ready_and_rid_of_the_first_taint(status: str, taint: str | None, usable: bool) -> None:
+def test_node_is_usable_only_if_ready_and_without_the_not_ready_taint(
+    status: str, taint: str | None, usable: bool
+) -> None:
     taints = [{"key": taint, "effect": "NoSchedule"}] if taint else []
 
     assert (
@@ -200,11 +202,11 @@ def test_a_node_is_usable_when_ready_and_rid_of_the_first_taint(status: str, tai
     )
 
 
-def test_a_fresh_node_is_not_usable() -> None:
+def test_node_without_conditions_is_not_usable() -> None:
     assert not is_usable({"metadata": {"name": "n"}, "spec": {}, "status": {}})
 
 
-def test_certificates_pass_the_strict_checks(tmp_path: Path) -> None:
+def test_generated_certificates_pass_strict_x509_verification(tmp_path: Path) -> None:
     pki = pytest.importorskip("sandberth.cluster.pki")
     authority = pki.Authority(tmp_path / "pki")
     authority.issue_server("server", ("127.0.0.1",))
@@ -227,7 +229,7 @@ def test_certificates_pass_the_strict_checks(tmp_path: Path) -> None:
     assert (tmp_path / "pki" / "ca.key").stat().st_mode & 0o077 == 0
 
 
-def test_a_lock_is_held_until_its_context_ends_also_when_its_file_is_removed_meanwhile(tmp_path: Path) -> None:
+def test_file_lock_is_held_within_its_context_and_can_be_retaken_if_the_file_is_deleted(tmp_path: Path) -> None:
     path = tmp_path / "locks" / "lock"
 
     with locked(path):

@@ -6,7 +6,7 @@ import pytest
 from sandberth.cluster.ports import LOOPBACK, HeldPorts, accepts_connections, candidate_ports
 
 
-def test_a_held_port_can_be_bound_only_after_its_release() -> None:
+def test_reserved_port_can_be_bound_only_after_release() -> None:
     held = HeldPorts(["a", "b"], avoid=(), rng=random.Random())
     other = socket.socket()
 
@@ -19,7 +19,7 @@ def test_a_held_port_can_be_bound_only_after_its_release() -> None:
     held.release()
 
 
-def test_two_who_choose_alike_still_get_different_ports() -> None:
+def test_two_port_reservations_with_the_same_seed_get_different_ports() -> None:
     first = HeldPorts(["a", "b"], avoid=(), rng=random.Random(1))
     second = HeldPorts(["a", "b"], avoid=(), rng=random.Random(1))
 
@@ -29,7 +29,7 @@ def test_two_who_choose_alike_still_get_different_ports() -> None:
     second.release()
 
 
-def test_the_ports_of_stopped_programs_are_avoided() -> None:
+def test_port_reservation_skips_the_ports_in_the_avoid_list() -> None:
     first = HeldPorts(["a"], avoid=(), rng=random.Random(2))
     first.release()
 
@@ -47,11 +47,13 @@ def test_the_ports_of_stopped_programs_are_avoided() -> None:
         ((1_024, 65_535), range(20_000, 65_536)),
     ],
 )
-def test_ports_lie_outside_the_ephemeral_range_where_it_leaves_room(ephemeral: tuple[int, int], chosen: range) -> None:
+def test_candidate_ports_lie_outside_the_ephemeral_range_where_possible(
+    ephemeral: tuple[int, int], chosen: range
+) -> None:
     assert candidate_ports(ephemeral) == chosen
 
 
-def test_a_held_port_accepts_no_connection() -> None:
+def test_reserved_port_accepts_no_connections() -> None:
     held = HeldPorts(["a"], avoid=(), rng=random.Random())
 
     assert not accepts_connections(held.numbers["a"])

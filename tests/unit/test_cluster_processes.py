@@ -40,7 +40,7 @@ def test_a_started_program_runs_in_a_session_of_its_own(sleeper: Process) -> Non
     assert processes.resident_bytes(sleeper) > 0
 
 
-def test_a_stopped_program_is_gone(sleeper: Process) -> None:
+def test_stopped_process_is_reaped_and_reports_no_memory(sleeper: Process) -> None:
     processes.stop(sleeper)
 
     assert not processes.is_running(sleeper)
@@ -48,16 +48,16 @@ def test_a_stopped_program_is_gone(sleeper: Process) -> None:
     assert processes.resident_bytes(sleeper) == 0
 
 
-def test_a_program_that_ignores_sigterm_is_killed_after_the_grace(log: Path) -> None:
+def test_process_that_ignores_sigterm_is_killed_after_the_grace_period(log: Path) -> None:
     process = processes.start(STUBBORN, log, os.environ)
     becomes(lambda: "ready" in log.read_text())
 
     processes.stop(process, grace_seconds=0.2)
 
-    becomes(lambda: not processes.is_running(process))  # on a busy machine not within the grace
+    becomes(lambda: not processes.is_running(process))  # On a busy machine the exit can take a little longer.
 
 
-def test_a_later_owner_of_the_pid_is_neither_running_nor_killed(sleeper: Process) -> None:
+def test_stop_and_kill_spare_another_process_that_reuses_the_pid(sleeper: Process) -> None:
     predecessor = replace(sleeper, birth=f"{sleeper.birth}0")
 
     processes.stop(predecessor)
@@ -67,7 +67,7 @@ def test_a_later_owner_of_the_pid_is_neither_running_nor_killed(sleeper: Process
     assert processes.is_running(sleeper)
 
 
-def test_a_pid_from_before_a_reboot_is_not_killed(sleeper: Process) -> None:
+def test_stop_ignores_a_pid_recorded_before_a_reboot(sleeper: Process) -> None:
     boot, ticks = sleeper.birth.split(":")
     before_reboot = replace(sleeper, birth=f"{boot[::-1]}:{ticks}")
 
@@ -76,7 +76,7 @@ def test_a_pid_from_before_a_reboot_is_not_killed(sleeper: Process) -> None:
     assert processes.is_running(sleeper)
 
 
-def test_a_program_that_ended_by_itself_does_not_run(log: Path) -> None:
+def test_exited_process_is_reported_as_not_running_and_its_output_is_logged(log: Path) -> None:
     process = processes.start(["/bin/sh", "-c", "echo said; echo warned >&2"], log, os.environ)
     becomes(lambda: not processes.is_running(process))
 
@@ -84,21 +84,21 @@ def test_a_program_that_ended_by_itself_does_not_run(log: Path) -> None:
     processes.stop(process)
 
 
-def test_no_open_pipe_of_the_caller_reaches_the_program(log: Path) -> None:
+def test_started_process_does_not_inherit_open_pipes_of_the_caller(log: Path) -> None:
     reader, writer = os.pipe()
     os.set_inheritable(writer, True)
 
     process = processes.start(SLEEP, log, os.environ)
     os.close(writer)
 
-    assert os.read(reader, 1) == b""  # nobody else holds the other end
+    assert os.read(reader, 1) == b""  # End of file shows that no other process holds the write end.
     os.close(reader)
     processes.kill(process)
 
 
-def test_a_program_whose_main_thread_ended_runs_until_its_last_thread_has(log: Path) -> None:
-    """A killed program looks like this for a moment: a zombie by its state, but its ports are still taken."""
-    exit_this_thread = 93 if platform.machine() == "aarch64" else 60  # the number of the system call
+def test_process_counts_as_running_until_its_last_thread_exits(log: Path) -> None:
+    """A killed process is briefly in this state: it is shown as a zombie, but still holds its ports."""
+    exit_this_thread = 93 if platform.machine() == "aarch64" else 60  # This is the number of the exit system call.
     script = (
         "import ctypes, threading, time; threading.Thread(target=time.sleep, args=(60,)).start(); "
         f"ctypes.CDLL(None).syscall({exit_this_thread}, 0)"
@@ -113,7 +113,7 @@ def test_a_program_whose_main_thread_ended_runs_until_its_last_thread_has(log: P
     assert not processes.is_running(process)
 
 
-def test_a_python_without_setsid_starts_programs_in_their_own_group(tmp_path, monkeypatch):
+def test_process_starts_in_its_own_group_if_posix_spawn_lacks_setsid(tmp_path, monkeypatch):
     real = os.posix_spawn
 
     def spawn(*arguments, **options):

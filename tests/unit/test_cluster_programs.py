@@ -1,4 +1,4 @@
-"""Where the programs of a local cluster come from: a package of a channel, or Go."""
+"""The programs of a local cluster are downloaded as conda packages or built from source with Go."""
 
 import hashlib
 import io
@@ -19,7 +19,7 @@ FILE = "etcd-3.4.16-0.tar.bz2"
 
 @pytest.fixture
 def channel(tmp_path, monkeypatch):
-    """A channel on loopback with one package, the only one that there is."""
+    """Serve a conda channel on loopback whose only package is etcd."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.delenv("SANDBERTH_BUILD", raising=False)
     folder = tmp_path / "served" / "linux-64"
@@ -41,7 +41,7 @@ def channel(tmp_path, monkeypatch):
     server.server_close()
 
 
-def test_a_program_is_downloaded_once(channel):
+def test_cluster_program_is_downloaded_once_and_then_cached(channel):
     first = programs.ensure_programs(["etcd"], QuietProgress())
     (channel / FILE).unlink()
 
@@ -50,7 +50,7 @@ def test_a_program_is_downloaded_once(channel):
     assert packages.is_packaged(first["etcd"])
 
 
-def test_a_package_with_another_hash_is_not_used(channel, monkeypatch):
+def test_package_with_a_wrong_sha256_is_rejected_and_not_kept(channel, monkeypatch):
     monkeypatch.setattr(packages, "PACKAGES", {"etcd": Package(FILE, "0" * 64)})
 
     with pytest.raises(ClusterError, match=rf"{FILE} .* has the wrong SHA-256"):
@@ -59,14 +59,14 @@ def test_a_package_with_another_hash_is_not_used(channel, monkeypatch):
     assert list((packages.programs_directory()).glob("*etcd*")) == []
 
 
-def test_a_failed_download_says_what_to_check_and_what_else_works(channel):
+def test_download_error_mentions_the_proxy_and_building_from_source(channel):
     (channel / FILE).unlink()
 
     with pytest.raises(ClusterError, match=rf"{FILE} cannot be downloaded .*HTTPS_PROXY.* SANDBERTH_BUILD=all"):
         programs.ensure_programs(["etcd"], QuietProgress())
 
 
-def test_without_the_optional_library_the_error_names_it(channel, monkeypatch):
+def test_download_error_names_the_pip_extra_if_the_optional_library_is_missing(channel, monkeypatch):
     monkeypatch.setattr(packages.importlib.util, "find_spec", lambda _: None)
 
     with pytest.raises(ClusterError, match=r"pip install 'sandberth\[cluster\]'"):
@@ -82,7 +82,7 @@ def test_without_the_optional_library_the_error_names_it(channel, monkeypatch):
         ("kube-apiserver", {"kwok", "kube-apiserver", "etcd"}),
     ],
 )
-def test_the_variable_chooses_what_go_builds(monkeypatch, wanted, built):
+def test_sandberth_build_variable_selects_the_programs_built_from_source(monkeypatch, wanted, built):
     monkeypatch.setenv("SANDBERTH_BUILD", wanted)
     monkeypatch.setattr(packages, "packages_fit", lambda: True)
     monkeypatch.setattr(packages, "ensure_downloaded", lambda names, _: dict.fromkeys(names, "package"))
@@ -93,21 +93,21 @@ def test_the_variable_chooses_what_go_builds(monkeypatch, wanted, built):
     assert {name for name, source in found.items() if source == "go"} == built
 
 
-def test_a_word_that_is_no_program_is_refused(monkeypatch):
+def test_unknown_program_in_the_sandberth_build_variable_is_rejected(monkeypatch):
     monkeypatch.setenv("SANDBERTH_BUILD", "kube-api-server")
 
     with pytest.raises(ClusterError, match="SANDBERTH_BUILD names kube-api-server; use all, or some of etcd"):
         programs.ensure_programs(["kubectl"], QuietProgress())
 
 
-def test_go_builds_everything_where_no_package_fits(monkeypatch):
+def test_programs_are_built_from_source_on_an_architecture_without_packages(monkeypatch):
     monkeypatch.setattr(packages.platform, "machine", lambda: "aarch64")
 
     assert programs.kubernetes_version() == building.kubernetes_version()
     assert programs.origin("kubectl").startswith("k8s-")
 
 
-def test_the_command_prints_where_a_program_is(channel, capsys):
+def test_programs_command_prints_the_path_of_a_program_and_rejects_unknown_names(channel, capsys):
     assert programs.main(["etcd"]) == 0
     assert capsys.readouterr().out.endswith("/etcd-3.4.16-0/bin/etcd\n")
     assert programs.main(["helmet"]) == 2

@@ -16,7 +16,7 @@ from sandberth.cluster.state import ClusterOptions, ClusterState, Service
 
 @pytest.fixture
 def bed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalCluster:
-    """A bed of which only the state file is there."""
+    """Return a local cluster that has a state file but no running processes."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     bed = LocalCluster("default")
     (bed.directory / "logs").mkdir(parents=True)
@@ -36,11 +36,11 @@ def remember(bed: LocalCluster, name: str, process: processes.Process, port: int
     state.write(bed.directory / "state.json")
 
 
-def test_the_assets_of_a_checkout_hold_the_local_overlay() -> None:
+def test_assets_directory_of_a_checkout_contains_the_local_kustomize_overlay() -> None:
     assert (assets_directory() / LOCAL_OVERLAY / "kustomization.yaml").is_file()
 
 
-def test_a_folder_with_only_one_of_the_two_is_passed_over(tmp_path: Path) -> None:
+def test_assets_directory_skips_a_folder_that_lacks_crds_or_manifests(tmp_path: Path) -> None:
     half, whole = tmp_path / "half", tmp_path / "whole"
     for folder in (half / "crds", whole / "crds", whole / "manifests"):
         folder.mkdir(parents=True)
@@ -50,7 +50,7 @@ def test_a_folder_with_only_one_of_the_two_is_passed_over(tmp_path: Path) -> Non
         assets_directory((half,))
 
 
-def test_the_state_file_gives_back_what_was_stored(bed: LocalCluster, sleeper: processes.Process) -> None:
+def test_cluster_state_file_preserves_services_and_their_ports(bed: LocalCluster, sleeper: processes.Process) -> None:
     remember(bed, services.REPORTER, sleeper)
 
     state = ClusterState.read(bed.directory / "state.json")
@@ -60,7 +60,7 @@ def test_the_state_file_gives_back_what_was_stored(bed: LocalCluster, sleeper: p
     assert state.used_ports == {21_000}
 
 
-def test_a_state_file_from_before_there_were_services_is_read(bed: LocalCluster) -> None:
+def test_cluster_state_file_without_a_services_field_is_readable(bed: LocalCluster) -> None:
     path = bed.directory / "state.json"
     stored = json.loads(path.read_text())
     del stored["services"]
@@ -86,7 +86,9 @@ def test_a_dead_service_is_shown_as_stopped_and_makes_the_cluster_degraded(
     assert services.running(bed) == set()
 
 
-def test_the_page_of_a_cluster_is_told_while_its_operator_runs(bed: LocalCluster, sleeper: processes.Process) -> None:
+def test_cluster_reports_the_dashboard_url_only_while_the_operator_runs(
+    bed: LocalCluster, sleeper: processes.Process
+) -> None:
     service = Service(sleeper, 21_000, [], page_port=21_001)
     state = ClusterState(ClusterOptions(), "/programs", services={services.OPERATOR: service})
     state.write(bed.directory / "state.json")
@@ -101,7 +103,7 @@ def test_the_page_of_a_cluster_is_told_while_its_operator_runs(bed: LocalCluster
         services.page_url(bed)
 
 
-def test_an_operator_from_before_there_was_a_page_is_told_as_that(
+def test_dashboard_url_error_asks_for_a_restart_if_an_older_version_started_the_operator(
     bed: LocalCluster, sleeper: processes.Process
 ) -> None:
     remember(bed, services.OPERATOR, sleeper)
@@ -110,7 +112,9 @@ def test_an_operator_from_before_there_was_a_page_is_told_as_that(
         services.page_url(bed)
 
 
-def test_down_stops_the_services(bed: LocalCluster, sleeper: processes.Process) -> None:
+def test_cluster_down_stops_the_services_and_removes_the_cluster_folder(
+    bed: LocalCluster, sleeper: processes.Process
+) -> None:
     remember(bed, services.OPERATOR, sleeper)
 
     bed.down()
@@ -119,9 +123,7 @@ def test_down_stops_the_services(bed: LocalCluster, sleeper: processes.Process) 
     assert not bed.directory.exists()
 
 
-def test_a_report_cannot_be_asked_of_a_reporter_that_is_not_there(
-    bed: LocalCluster, sleeper: processes.Process
-) -> None:
+def test_report_now_fails_if_the_reporter_is_missing_or_stopped(bed: LocalCluster, sleeper: processes.Process) -> None:
     with pytest.raises(ClusterError, match="cluster default has no reporter; start it with: sandberth cluster up"):
         services.report_now(bed)
 
@@ -131,15 +133,15 @@ def test_a_report_cannot_be_asked_of_a_reporter_that_is_not_there(
         services.report_now(bed)
 
 
-def test_metrics_of_a_service_that_does_not_answer_are_an_error(bed: LocalCluster, sleeper: processes.Process) -> None:
-    remember(bed, services.OPERATOR, sleeper, port=1)  # no cluster has that one
+def test_reading_metrics_fails_if_the_operator_does_not_respond(bed: LocalCluster, sleeper: processes.Process) -> None:
+    remember(bed, services.OPERATOR, sleeper, port=1)  # Nothing listens on this port.
 
     with pytest.raises(ProgramFailedError, match="operator does not respond"):
         services.metrics(bed)
 
 
-def test_a_folder_named_like_a_module_does_not_change_what_a_service_imports(tmp_path: Path) -> None:
-    """The flag -P that services are started with; without it the current folder comes first."""
+def test_safe_path_flag_keeps_a_file_in_the_working_directory_from_shadowing_sandberth(tmp_path: Path) -> None:
+    """Services start with `python -P`, because Python otherwise imports from the working directory first."""
     (tmp_path / "sandberth.py").write_text("raise SystemExit('the wrong one')")
     environment = {"PATH": os.defpath}
     if "PYTHONPATH" in os.environ:

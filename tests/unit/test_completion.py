@@ -1,4 +1,4 @@
-"""Completion: what bash and kubectl are told, in their own protocols."""
+"""Tests command completion for shells and for kubectl, each in its own protocol."""
 
 import subprocess
 import sys
@@ -20,7 +20,7 @@ printf '%s\\n' "${COMPREPLY[@]}"
 
 @pytest.fixture(scope="module")
 def bash_script(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The script that `sandberth completion bash` prints."""
+    """Return a file with the script that `sandberth completion bash` prints."""
     path = tmp_path_factory.mktemp("completion") / "sandberth.bash"
     done = subprocess.run([sys.executable, "-m", "sandberth", "completion", "bash"], capture_output=True, check=True)
     path.write_bytes(done.stdout)
@@ -29,7 +29,7 @@ def bash_script(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def command(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A command `sandberth`, of one word as a shell needs it."""
+    """Return a `sandberth` executable, because shell completion needs a command that is a single word."""
     path = tmp_path_factory.mktemp("bin") / "sandberth"
     path.write_text(f"#!{sys.executable}\nfrom sandberth.cli import main\nmain()\n")
     path.chmod(0o755)
@@ -43,7 +43,7 @@ def command(tmp_path_factory: pytest.TempPathFactory) -> Path:
         (["wait", "--for", "r"], ["ready", "running"]),
         (["flags", "unset", "max"], ["max-starting-instances-per-node"]),
         (["flags", "set", "best-of-k-sampler"], ["-onospace", "best-of-k-sampler="]),
-        (["flags", "set", "best-of-k-sampler", "="], ["uniform", "deck"]),  # so bash breaks `best-of-k-sampler=`
+        (["flags", "set", "best-of-k-sampler", "="], ["uniform", "deck"]),  # bash splits words at "=".
         (["flags", "set", "best-of-k-sampler", "=", "d"], ["deck"]),
     ],
 )
@@ -58,7 +58,7 @@ def test_bash_completes_commands_options_flags_and_their_values(
 
 
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
-def test_the_other_shells_have_a_script_that_asks_the_same(shell: str) -> None:
+def test_zsh_and_fish_completion_scripts_set_the_completion_variable(shell: str) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "sandberth", "completion", shell], capture_output=True, text=True, check=True
     )
@@ -70,12 +70,14 @@ def test_the_other_shells_have_a_script_that_asks_the_same(shell: str) -> None:
     ("words", "offered", "directive"),
     [
         (["flags", "set", "best-of-k-sampler=d"], ["best-of-k-sampler=deck"], ":4"),
-        (["flags", "set", "best-of-k-sampler"], ["best-of-k-sampler="], ":6"),  # no space behind it
+        (["flags", "set", "best-of-k-sampler"], ["best-of-k-sampler="], ":6"),  # :6 means that no space is appended.
         (["list", "--phase", "Fa"], ["Failed"], ":4"),
         (["list", "it's"], [], ":4"),
     ],
 )
-def test_kubectl_is_answered_in_its_own_protocol(words: list[str], offered: list[str], directive: str) -> None:
+def test_kubectl_plugin_completion_prints_candidates_and_a_directive(
+    words: list[str], offered: list[str], directive: str
+) -> None:
     done = subprocess.run(
         [sys.executable, "-c", FOR_KUBECTL, *words], capture_output=True, text=True, check=True, timeout=60
     )
@@ -85,6 +87,6 @@ def test_kubectl_is_answered_in_its_own_protocol(words: list[str], offered: list
     assert last == directive
 
 
-def test_the_command_is_called_as_the_user_typed_it() -> None:
+def test_program_name_is_kubectl_sandberth_only_when_run_as_a_kubectl_plugin() -> None:
     assert program_name("/usr/bin/kubectl-sandberth") == "kubectl sandberth"
     assert program_name("/usr/bin/sandberth") == program_name("x/__main__.py") == "sandberth"

@@ -1,4 +1,4 @@
-"""Connections kept alive, against a server that sends bytes as scripted: what only a broken or an old one does."""
+"""Tests the HTTP connection pool against a server that sends scripted bytes, like a broken or old server."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -11,11 +11,11 @@ from sandberth.kube.connections import Connections, Response, Unanswered
 from sandberth.kube.kubeconfig import ClusterAccess
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
-CLOSE = b""  # in a script: the server closes the connection
+CLOSE = b""  # This entry in a script makes the server close the connection.
 
 
 class Bytes:
-    """Answers the requests of each connection with the next scripts, one piece at a time."""
+    """A server that responds to each request with the next script, sending one piece at a time."""
 
     def __init__(self, *scripts: list[bytes]) -> None:
         self.scripts = list(scripts)
@@ -68,7 +68,9 @@ async def connected(server: Bytes, *, limit: int = 0, path: str = "") -> AsyncIt
         ([b"HTTP/1.1 429 No\r\nretry-after: 7\r\nContent-Length: 0\r\n\r\n"], Response(429, b"", "7")),
     ],
 )
-async def test_an_answer_is_whole_however_it_is_delimited_and_arrives(pieces: list[bytes], answer: Response) -> None:
+async def test_http_response_is_read_completely_for_any_framing_and_chunking(
+    pieces: list[bytes], answer: Response
+) -> None:
     async with connected(Bytes(pieces)) as pool:
         assert await pool.exchange("GET", "/", {}) == answer
 
@@ -86,13 +88,13 @@ async def test_an_answer_is_whole_however_it_is_delimited_and_arrives(pieces: li
         [CLOSE],
     ],
 )
-async def test_half_an_answer_is_none(pieces: list[bytes]) -> None:
+async def test_truncated_or_malformed_http_response_raises_connection_error(pieces: list[bytes]) -> None:
     async with connected(Bytes(pieces)) as pool:
         with pytest.raises(ConnectionError):
             await pool.exchange("GET", "/", {})
 
 
-async def test_one_connection_serves_many_requests_after_each_other() -> None:
+async def test_sequential_requests_reuse_one_connection() -> None:
     server = Bytes(*([OK + b"ab"] for _ in range(5)))
     async with connected(server, path="/clusters/one") as pool:
         for _ in range(5):
@@ -112,8 +114,8 @@ async def test_one_connection_serves_many_requests_after_each_other() -> None:
         OK + b"ab" + OK[:20],
     ],
 )
-async def test_a_connection_that_is_not_clean_is_not_used_again(last: bytes) -> None:
-    """The server said that it closes, or sent more than its answer."""
+async def test_connection_is_not_reused_after_a_close_header_or_surplus_bytes(last: bytes) -> None:
+    """The server either announced that it closes the connection, or sent extra bytes after the response."""
     server = Bytes([last], [OK + b"ab"])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
@@ -124,7 +126,7 @@ async def test_a_connection_that_is_not_clean_is_not_used_again(last: bytes) -> 
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-async def test_a_request_is_repeated_once_where_the_kept_connection_ends_before_an_answer(method: str) -> None:
+async def test_idempotent_request_is_retried_once_if_a_reused_connection_closes_without_a_response(method: str) -> None:
     server = Bytes([OK + b"ab"], [CLOSE], [OK + b"cd"], [CLOSE], [CLOSE])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
@@ -136,7 +138,7 @@ async def test_a_request_is_repeated_once_where_the_kept_connection_ends_before_
 
 
 @pytest.mark.parametrize("method", ["POST", "PATCH"])
-async def test_what_may_have_been_carried_out_is_not_repeated(method: str) -> None:
+async def test_post_and_patch_are_not_retried_if_the_connection_closes_without_a_response(method: str) -> None:
     server = Bytes([OK + b"ab"], [CLOSE], [OK + b"cd"])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
@@ -146,8 +148,8 @@ async def test_what_may_have_been_carried_out_is_not_repeated(method: str) -> No
     assert len(server.requests) == 2
 
 
-async def test_a_connection_that_was_idle_for_long_is_not_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Something on the way may have forgotten it, and tells nobody."""
+async def test_connection_is_not_reused_after_the_keep_alive_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A proxy or firewall may have silently dropped the idle connection."""
     server = Bytes([OK + b"ab"], [OK + b"cd"])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
@@ -157,7 +159,7 @@ async def test_a_connection_that_was_idle_for_long_is_not_used_again(monkeypatch
     assert server.connections == 2
 
 
-async def test_whoever_gives_up_leaves_no_answer_to_the_next() -> None:
+async def test_response_to_a_timed_out_request_is_not_delivered_to_the_next_request() -> None:
     server = Bytes([OK + b"a"], [OK + b"cd"])
     async with connected(server, limit=1) as pool:
         with pytest.raises(TimeoutError):
@@ -168,7 +170,7 @@ async def test_whoever_gives_up_leaves_no_answer_to_the_next() -> None:
     assert server.connections == 2
 
 
-async def test_what_keeps_a_request_back_is_asked_once_there_is_a_connection() -> None:
+async def test_exception_in_the_before_callback_stops_the_request_and_frees_the_connection() -> None:
     server = Bytes([OK + b"ab"], [OK + b"cd"])
     held: list[Callable[[], None]] = []
 
@@ -184,7 +186,7 @@ async def test_what_keeps_a_request_back_is_asked_once_there_is_a_connection() -
 
 
 @pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
-async def test_a_header_cannot_smuggle_another_in(end: str) -> None:
+async def test_header_value_with_a_line_break_is_rejected(end: str) -> None:
     server = Bytes([OK + b"ab"])
     async with connected(server) as pool:
         with pytest.raises(ValueError, match="line break"):
@@ -193,8 +195,8 @@ async def test_a_header_cannot_smuggle_another_in(end: str) -> None:
     assert not server.requests
 
 
-async def test_closing_sends_nothing_again_and_nothing_new() -> None:
-    """A write that was under way, and those that wait for its connection, end with the client."""
+async def test_closing_the_connection_pool_aborts_running_and_queued_requests_without_retry() -> None:
+    """Closing aborts both the request in flight and the requests that wait for its connection."""
     server = Bytes([OK + b"ab"], [b"HTTP/1.1 "])
     async with connected(server, limit=1) as pool:
         await pool.exchange("GET", "/", {})
@@ -208,8 +210,8 @@ async def test_closing_sends_nothing_again_and_nothing_new() -> None:
     assert len(server.requests) == 2
 
 
-async def test_a_connection_that_is_closing_is_not_written_to() -> None:
-    """Not even in the moment between the server's end and the event loop's word of it: a POST is not repeated."""
+async def test_connection_closed_by_the_server_is_not_reused_for_a_post() -> None:
+    """A POST is never retried, so the pool must notice the close even before the event loop reports it."""
     server = Bytes([OK + b"ab", CLOSE], [OK + b"cd"])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
@@ -218,7 +220,7 @@ async def test_a_connection_that_is_closing_is_not_written_to() -> None:
         assert (await pool.exchange("POST", "/", {})).content == b"cd"
 
 
-async def test_an_idle_connection_keeps_nothing_of_its_last_answer() -> None:
+async def test_idle_connection_does_not_retain_the_last_response_body() -> None:
     server = Bytes([OK + b"ab"])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})

@@ -1,4 +1,4 @@
-"""`sandberth dashboard` with a kubectl that plays a cluster: whom it follows, and what it says without a page."""
+"""Tests which Pod `sandberth dashboard` forwards to and which errors it prints, using a fake kubectl."""
 
 import json
 import os
@@ -30,7 +30,7 @@ esac
 
 
 class Cluster:
-    """What the kubectl on PATH answers with."""
+    """A fake kubectl on PATH, together with the cluster state that it returns."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -80,7 +80,7 @@ def becomes(claim: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def test_the_port_of_the_pod_that_leads_is_forwarded_until_it_is_interrupted(cluster: Cluster) -> None:
+def test_dashboard_forwards_the_port_of_the_leader_pod_until_interrupted(cluster: Cluster) -> None:
     process = cluster.start("--port", "45678", "--context", "prod", "-n", "berths")
     assert process.stdout is not None
     assert process.stdout.readline() == "The dashboard is at http://127.0.0.1:45678/\n"
@@ -94,7 +94,7 @@ def test_the_port_of_the_pod_that_leads_is_forwarded_until_it_is_interrupted(clu
     assert forward == "--context prod --namespace berths port-forward --address 127.0.0.1 pod/a 45678:8090"
 
 
-def test_another_pod_that_takes_over_is_followed_on_the_same_port(cluster: Cluster) -> None:
+def test_dashboard_follows_a_new_leader_pod_on_the_same_local_port(cluster: Cluster) -> None:
     process = cluster.start()
     assert process.stdout is not None
     process.stdout.readline()
@@ -107,7 +107,7 @@ def test_another_pod_that_takes_over_is_followed_on_the_same_port(cluster: Clust
     assert [forward.split()[-2:] for forward in cluster.forwards] == [["pod/a", ":8090"], ["pod/b", "45678:8090"]]
 
 
-def test_a_page_that_is_off_comes_with_the_command_that_switches_it_on(cluster: Cluster) -> None:
+def test_error_for_a_disabled_dashboard_gives_the_command_to_enable_it(cluster: Cluster) -> None:
     cluster.lead("a")
 
     error = fails(cluster.start())
@@ -117,17 +117,17 @@ def test_a_page_that_is_off_comes_with_the_command_that_switches_it_on(cluster: 
     assert command in error
 
 
-def test_without_kubectl_it_says_what_to_install(cluster: Cluster) -> None:
+def test_dashboard_fails_with_a_clear_error_if_kubectl_is_missing(cluster: Cluster) -> None:
     assert "kubectl is not on PATH" in fails(cluster.start(path="/nowhere"))
 
 
-def test_a_refusal_is_passed_on(cluster: Cluster) -> None:
+def test_dashboard_shows_the_forbidden_error_of_kubectl(cluster: Cluster) -> None:
     (cluster.folder / "refused").touch()
 
     assert "pods is forbidden" in fails(cluster.start())
 
 
-def test_a_cluster_without_an_operator_is_told_with_the_namespace(cluster: Cluster) -> None:
+def test_dashboard_error_names_the_namespace_if_no_operator_is_found(cluster: Cluster) -> None:
     (cluster.folder / "pods.json").write_text('{"items": []}')
 
     error = fails(cluster.start("--namespace", "elsewhere"))
@@ -136,11 +136,11 @@ def test_a_cluster_without_an_operator_is_told_with_the_namespace(cluster: Clust
     assert "--name for a local cluster" in error or "--namespace" in error
 
 
-def test_a_cluster_that_is_not_there_comes_with_how_to_start_it(cluster: Cluster) -> None:
+def test_dashboard_error_for_a_missing_cluster_gives_the_command_to_start_it(cluster: Cluster) -> None:
     assert "sandberth cluster up --name nowhere" in fails(cluster.start("--name", "nowhere"))
 
 
-def test_the_page_of_the_scheduler_is_that_of_scores_in_the_pod_with_its_lease(cluster: Cluster) -> None:
+def test_scheduler_dashboard_forwards_to_the_pod_that_holds_the_scheduler_lease(cluster: Cluster) -> None:
     kubectl = cluster.bin / "kubectl"
     script = kubectl.read_text().replace('" lease "', '" lease sandberth-scheduler "')
     kubectl.write_text(script.replace('" pods "', '"name=sandberth-scheduler "'))

@@ -14,7 +14,7 @@ from sandberth.kube.sandbox import Sandbox
 from tests.unit.test_demo_statistics import an_outcome
 
 
-async def test_jobs_start_on_schedule_also_while_earlier_ones_are_not_done() -> None:
+async def test_jobs_start_on_schedule_even_while_earlier_jobs_are_running() -> None:
     clock = asyncio.get_running_loop().time
     starts: list[float] = []
     all_started = asyncio.Event()
@@ -23,7 +23,7 @@ async def test_jobs_start_on_schedule_also_while_earlier_ones_are_not_done() -> 
         starts.append(clock())
         if len(starts) == 5:
             all_started.set()
-        await all_started.wait()  # a closed loop would wait here for ever
+        await all_started.wait()  # If jobs ran one after another, this would block forever.
 
     done: list[int] = []
     begin = clock()
@@ -35,7 +35,7 @@ async def test_jobs_start_on_schedule_also_while_earlier_ones_are_not_done() -> 
     assert late >= 0
 
 
-async def test_the_first_failure_ends_the_schedule_at_once() -> None:
+async def test_first_failed_job_stops_the_remaining_schedule() -> None:
     started = 0
 
     async def job() -> None:
@@ -49,13 +49,13 @@ async def test_the_first_failure_ends_the_schedule_at_once() -> None:
     assert started < 10
 
 
-def test_a_sandbox_of_the_demo_is_valid_and_of_the_articles_size() -> None:
+def test_demo_sandbox_is_valid_and_has_one_cpu_and_one_gibibyte() -> None:
     sandbox = Sandbox.model_validate(sandbox_manifest(7))
 
     assert (sandbox.spec.resources.cpu, sandbox.spec.resources.memory) == ("1", "1Gi")
 
 
-def test_the_settings_name_real_flags_and_only_valid_values() -> None:
+def test_demo_settings_use_only_known_flags_and_valid_values() -> None:
     for data in SETTINGS.values():
         reading = read(data, Flags())
 
@@ -63,11 +63,11 @@ def test_the_settings_name_real_flags_and_only_valid_values() -> None:
         assert (reading.problems, reading.unknown) == ((), ())
 
 
-def test_each_setting_names_every_flag_that_another_one_changes() -> None:
+def test_all_demo_settings_set_the_same_flag_names() -> None:
     assert len({frozenset(data) for data in SETTINGS.values()}) == 1
 
 
-def test_the_same_seed_gives_the_same_foreign_load_within_its_bounds() -> None:
+def test_demo_background_load_is_bounded_and_reproducible_from_the_seed() -> None:
     sizes = foreign_sizes(Parameters(nodes=50, seed=3))
 
     assert sizes == foreign_sizes(Parameters(nodes=50, seed=3))

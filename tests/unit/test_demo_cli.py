@@ -17,7 +17,7 @@ GOOD = [an_outcome("off", (10, 90, 10, 90)), an_outcome("optimistic"), an_outcom
 
 @pytest.fixture
 def told(monkeypatch: pytest.MonkeyPatch) -> list[Parameters]:
-    """What the command asked for; the bursts themselves are replaced by good outcomes."""
+    """Record the parameters of each demo run and return canned outcomes. Seed 13 adds a failure."""
     asked: list[Parameters] = []
 
     def tell(parameters: Parameters, _display: object, show: story.Show) -> tuple[list[Outcome], list[str]]:
@@ -35,7 +35,7 @@ def run(*arguments: str) -> tuple[int, str, str]:
     return answer.exit_code, answer.stdout, answer.stderr
 
 
-def test_a_good_run_prints_each_setting_and_saves_numbers_and_picture(told: list[Parameters], tmp_path: Path) -> None:
+def test_successful_demo_prints_results_and_saves_json_and_plots(told: list[Parameters], tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
 
     code, output, _ = run("--output-dir", str(tmp_path / "new"), "--keep")
@@ -47,14 +47,14 @@ def test_a_good_run_prints_each_setting_and_saves_numbers_and_picture(told: list
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == ["demo.json", "demo.png", "demo.svg"]
 
 
-def test_a_run_that_shows_no_herd_says_so_and_exits_with_1(told: list[Parameters], tmp_path: Path) -> None:
+def test_demo_exits_with_1_if_no_node_is_overloaded_with_accounting_off(told: list[Parameters], tmp_path: Path) -> None:
     code, _, errors = run("--output-dir", str(tmp_path), "--seed", "13", "--count", "200", "--rate", "8")
 
     assert (code, errors) == (1, "sandberth: off: no overloaded nodes\n")
     assert (tmp_path / "demo.json").exists()
 
 
-def test_a_machine_that_did_not_keep_the_pace_is_named_as_a_cause(
+def test_failed_demo_notes_that_the_machine_was_too_slow_if_a_burst_ran_late(
     told: list[Parameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(globals(), "GOOD", [an_outcome("off", (10, 90, 10, 90), seconds=73.8)])
@@ -64,7 +64,7 @@ def test_a_machine_that_did_not_keep_the_pace_is_named_as_a_cause(
     assert "note: this machine was too slow: off took 74 s instead of 25 s" in errors
 
 
-def test_without_matplotlib_the_run_succeeds_and_says_how_to_get_the_picture(
+def test_demo_without_matplotlib_succeeds_and_prints_the_install_command(
     told: list[Parameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "matplotlib", None)
@@ -78,13 +78,13 @@ def test_without_matplotlib_the_run_succeeds_and_says_how_to_get_the_picture(
 @pytest.mark.parametrize(
     "arguments", [["--settings", "off,nothing"], ["--count", "0"], ["--rate", "0"], ["--interval", "soon"]]
 )
-def test_bad_usage_is_exit_code_2(told: list[Parameters], arguments: list[str]) -> None:
+def test_demo_exits_with_2_on_invalid_options(told: list[Parameters], arguments: list[str]) -> None:
     assert run(*arguments)[0] == 2
     assert told == []
 
 
-@pytest.mark.parametrize("folder", ["file/below", "/proc/self"])  # /proc takes no file, not even from root
-def test_a_folder_that_cannot_be_used_is_said_before_anything_starts(
+@pytest.mark.parametrize("folder", ["file/below", "/proc/self"])  # Not even root can create a file in /proc.
+def test_demo_reports_an_unwritable_output_directory_before_starting(
     told: list[Parameters], tmp_path: Path, folder: str
 ) -> None:
     (tmp_path / "file").write_text("")
@@ -96,7 +96,7 @@ def test_a_folder_that_cannot_be_used_is_said_before_anything_starts(
     assert told == []
 
 
-def test_the_picture_is_the_same_for_the_same_numbers(tmp_path: Path) -> None:
+def test_demo_plot_is_identical_for_identical_results(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
 
     first = save_plot(Parameters(), GOOD, tmp_path, "first")
@@ -105,7 +105,7 @@ def test_the_picture_is_the_same_for_the_same_numbers(tmp_path: Path) -> None:
     assert [path.read_bytes() for path in first] == [path.read_bytes() for path in second]
 
 
-def test_help_loads_nothing_slow() -> None:
+def test_demo_help_imports_no_slow_library() -> None:
     slow = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography", "yaml")
     script = (
         "import sys; from typer.testing import CliRunner; from sandberth.cli.root import app\n"

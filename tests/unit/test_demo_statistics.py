@@ -17,16 +17,16 @@ def an_outcome(setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 5
     return Outcome(**(fields | changes))
 
 
-def test_the_cv_is_the_population_deviation_over_the_mean() -> None:
+def test_coefficient_of_variation_is_the_population_standard_deviation_over_the_mean() -> None:
     assert coefficient_of_variation([2, 4, 4, 4, 5, 5, 7, 9]) == pytest.approx(2 / 5)
 
 
 @pytest.mark.parametrize("values", [[], [0, 0, 0]])
-def test_nothing_on_any_node_is_even(values: list[float]) -> None:
+def test_coefficient_of_variation_is_zero_for_empty_or_all_zero_values(values: list[float]) -> None:
     assert coefficient_of_variation(values) == 0.0
 
 
-def test_the_json_of_an_outcome_has_exactly_the_promised_keys() -> None:
+def test_demo_outcome_json_has_exactly_the_expected_keys_and_values() -> None:
     outcome = an_outcome(counts=(1, 3), seconds=25.123)
 
     assert outcome.as_json() == {
@@ -40,7 +40,7 @@ def test_the_json_of_an_outcome_has_exactly_the_promised_keys() -> None:
     }
 
 
-def test_a_herd_and_its_cures_pass() -> None:
+def test_demo_passes_if_load_is_uneven_without_accounting_and_even_with_accounting() -> None:
     outcomes = [an_outcome("off", (10, 90, 10, 90)), an_outcome("optimistic"), an_outcome("reconciled")]
 
     assert failures(outcomes) == []
@@ -62,11 +62,11 @@ def test_a_herd_and_its_cures_pass() -> None:
         (an_outcome(faults=("1 have more than one Pod, a first",)), "reconciled: 1 have more than one Pod, a first"),
     ],
 )
-def test_each_miss_is_one_line(outcome: Outcome, failure: str) -> None:
+def test_each_failed_demo_check_produces_one_message(outcome: Outcome, failure: str) -> None:
     assert failures([outcome]) == [failure]
 
 
-def test_the_bounds_themselves_still_pass() -> None:
+def test_demo_passes_with_variation_exactly_at_the_thresholds() -> None:
     even = an_outcome("optimistic", (95, 105), allocated_fractions=(0.975, 1.025))
     herd = an_outcome("off", (30, 70))
 
@@ -75,5 +75,5 @@ def test_the_bounds_themselves_still_pass() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "kept"), [(25.2, True), (31.9, True), (32.1, False), (74.0, False)])
-def test_a_burst_that_took_much_longer_than_its_schedule_did_not_keep_the_pace(seconds: float, kept: bool) -> None:
+def test_burst_that_takes_much_longer_than_planned_is_not_on_schedule(seconds: float, kept: bool) -> None:
     assert was_on_schedule(an_outcome(counts=(250, 250), seconds=seconds), rate=20) is kept

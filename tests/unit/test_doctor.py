@@ -1,4 +1,4 @@
-"""The doctor: a healthy installation has nothing to fear, and each illness is named with its cure."""
+"""`sandberth doctor` finds nothing wrong in a healthy installation, and reports each problem with its fix."""
 
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -66,7 +66,7 @@ def established(definition: Object) -> Object:
 
 
 def an_installation(**changes: Any) -> Installation:
-    """Return one that is well, but for the changes."""
+    """Return a healthy installation with the given changes applied."""
     healthy = Installation(
         namespace=NAMESPACE,
         server={"major": "1", "minor": "36+", "gitVersion": "v1.36.3"},
@@ -87,11 +87,11 @@ def an_installation(**changes: Any) -> Installation:
 
 
 def findings(**changes: Any) -> list[Finding]:
-    """Return what is wrong with an installation that is well, but for the changes."""
+    """Return the problems that the doctor finds after the given changes to a healthy installation."""
     return [each for each in examine(an_installation(**changes), SHIPPED, NOW) if each.severity is not Severity.OK]
 
 
-def test_a_healthy_installation_has_no_findings_and_every_check_says_so() -> None:
+def test_doctor_reports_every_check_as_ok_for_a_healthy_installation() -> None:
     found = examine(an_installation(), SHIPPED, NOW)
 
     assert {each.severity for each in found} == {Severity.OK}
@@ -241,7 +241,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ({"sandboxes": FORBIDDEN}, "skipped", "sandboxes", "eve may not", "sandberth-inspector"),
     ],
 )
-def test_an_illness_is_named_once_with_its_cure(
+def test_doctor_reports_each_problem_once_with_its_severity_and_fix(
     changes: dict[str, Any], severity: str, check: str, message: str, fix: str
 ) -> None:
     found = findings(**changes)
@@ -265,7 +265,9 @@ BUT_ONE = {"excludeResourceRules": [{"apiGroups": ["sandberth.dev"], "resourceNa
         ("policies", {"matchConstraints": BUT_ONE}),
     ],
 )
-def test_a_policy_that_was_narrowed_is_not_the_one_of_this_version(kind: str, changes: dict[str, Any]) -> None:
+def test_doctor_reports_a_narrowed_admission_policy_as_not_matching_this_version(
+    kind: str, changes: dict[str, Any]
+) -> None:
     objects: Any = getattr(an_installation(), kind)
     spec = objects[BOXES]["spec"]
     merged = {
@@ -277,7 +279,7 @@ def test_a_policy_that_was_narrowed_is_not_the_one_of_this_version(kind: str, ch
     assert found.message == f"policy {BOXES} does not match this version"
 
 
-def test_what_the_server_adds_to_a_policy_narrows_nothing() -> None:
+def test_doctor_ignores_server_defaults_in_an_admission_policy() -> None:
     spec: Any = POLICIES[BOXES]["spec"]
     defaults = {"matchPolicy": "Equivalent", "namespaceSelector": {}, "objectSelector": {}}
     constraints = {**spec["matchConstraints"], **defaults}
@@ -292,7 +294,7 @@ def test_what_the_server_adds_to_a_policy_narrows_nothing() -> None:
         {"args": ["operator"], "env": [{"name": "SANDBERTH_LEASE_DURATION", "value": "0s"}]},
     ],
 )
-def test_where_there_is_no_election_nobody_misses_a_lease(container: Object) -> None:
+def test_doctor_without_leader_election_needs_no_lease_but_reports_multiple_replicas(container: Object) -> None:
     def without_election(replicas: int) -> Object:
         pod_spec = {"containers": [{"image": "sandberth:dev", **container}]}
         spec = {"replicas": replicas, "template": {"spec": pod_spec}}
@@ -305,15 +307,15 @@ def test_where_there_is_no_election_nobody_misses_a_lease(container: Object) -> 
     assert "each of them places" in two.message
 
 
-def test_a_sandbox_that_has_just_come_is_given_its_time() -> None:
+def test_doctor_ignores_a_sandbox_that_has_been_pending_only_briefly() -> None:
     assert findings(sandboxes=[a_waiting_sandbox(since="2030-01-01T11:59:30Z")]) == []
 
 
-def test_a_date_that_cannot_be_read_is_no_end_of_the_examination() -> None:
+def test_doctor_tolerates_an_invalid_report_timestamp() -> None:
     assert findings(capacities=[a_capacity(name, reportedAt="2030-13-01T00:00:00Z") for name in "ab"]) == []
 
 
-def test_what_the_server_adds_does_not_make_it_another() -> None:
+def test_manifest_comparison_ignores_added_fields_but_not_changed_values_or_list_lengths() -> None:
     applied = {"a": [{"b": 1}], "text": "x\n", "empty": {}}
 
     assert contained(applied, {"a": [{"b": 1, "default": True}], "text": "x", "more": []})
@@ -334,7 +336,7 @@ def test_the_version_of_an_image_is_its_tag(image: str, version: str) -> None:
     assert image_version(image) == version
 
 
-# --- warm pools ---
+# --- Warm pools ---
 
 
 def a_pool(reason: str | None = "Full", created: str = "2030-01-01T11:00:00Z") -> Object:
@@ -347,7 +349,7 @@ def rights_without(*texts: str) -> dict[Any, bool]:
     return {right: not any(text in right.text for text in texts) for right in SHIPPED.rights("sandberth-operator")}
 
 
-def test_an_installation_that_lacks_only_what_pools_need_gets_warnings() -> None:
+def test_doctor_only_warns_if_just_the_warm_pool_prerequisites_are_missing() -> None:
     found = findings(
         definitions=without(DEFINITIONS, "sandboxpools.sandberth.dev", ABSENT),
         policies=without(POLICIES, "pools.sandberth.dev", ABSENT),
@@ -359,14 +361,14 @@ def test_an_installation_that_lacks_only_what_pools_need_gets_warnings() -> None
 
 
 @pytest.mark.parametrize("needed", ["create pods", "get configmaps sandberth-flags"])
-def test_another_missing_permission_is_still_an_error_and_comes_first(needed: str) -> None:
+def test_doctor_reports_a_missing_core_permission_as_an_error_ahead_of_pool_permissions(needed: str) -> None:
     [found] = findings(rights=rights_without("sandboxpools", "patch pods", needed))
 
     assert found.severity is Severity.ERROR
     assert f"may not {needed}" in found.message
 
 
-def test_only_pools_that_cannot_fill_get_a_warning() -> None:
+def test_doctor_warns_only_about_pools_that_cannot_fill() -> None:
     healthy = [a_pool("Full"), a_pool("Filling"), a_pool("Replacing"), a_pool(None, "2030-01-01T11:59:50Z")]
 
     found = findings(pools=[*healthy, a_pool("QuotaExceeded"), a_pool(None)])
@@ -377,7 +379,7 @@ def test_only_pools_that_cannot_fill_get_a_warning() -> None:
     ]
 
 
-def test_warm_pods_are_not_orphans() -> None:
+def test_doctor_does_not_report_warm_pods_of_an_existing_pool_as_orphans() -> None:
     warm = [a_capacity(name, sandboxes=["pool-uid.7 1000 1024"]) for name in "ab"]
 
     assert findings(capacities=warm, pools=[a_pool()]) == []

@@ -1,4 +1,4 @@
-"""The doctor's checks of the scheduler and of the Pods that wait for it."""
+"""Tests how `sandberth doctor` checks the scheduler and the Pods that wait for it."""
 
 from typing import Any
 
@@ -42,7 +42,7 @@ def pending(since: str = "11:50:00", reason: str = "", **spec: Any) -> dict[str,
         pending(reason="SchedulingGated", schedulingGates=[{"name": "quota"}]),
     ],
 )
-def test_a_working_or_uninstalled_scheduler_is_no_problem(changes: dict[str, Any]) -> None:
+def test_doctor_reports_nothing_for_a_working_or_uninstalled_scheduler(changes: dict[str, Any]) -> None:
     assert findings(**changes) == []
 
 
@@ -62,7 +62,9 @@ def test_a_working_or_uninstalled_scheduler_is_no_problem(changes: dict[str, Any
         (pending(reason="SchedulingGated") | installed(), "error", "team/job", "logs"),
     ],
 )
-def test_a_problem_is_named_with_its_fix(changes: dict[str, Any], severity: str, message: str, fix: str) -> None:
+def test_doctor_reports_each_scheduler_problem_with_its_severity_and_fix(
+    changes: dict[str, Any], severity: str, message: str, fix: str
+) -> None:
     (found,) = findings(**changes)
 
     assert (found.check, found.severity) == ("scheduler", severity)

@@ -1,4 +1,4 @@
-"""How pages are taken apart and compared; which of their blocks are not run."""
+"""Tests how shell blocks in the docs are parsed, how their output is compared, and which blocks are skipped."""
 
 from pathlib import Path
 
@@ -38,7 +38,7 @@ no output
 """
 
 
-def test_the_blocks_of_a_page_come_in_order_with_what_they_show(tmp_path: Path) -> None:
+def test_shell_blocks_of_a_doc_page_are_parsed_in_order_with_their_expected_output(tmp_path: Path) -> None:
     (tmp_path / "page.md").write_text(PAGE)
 
     assert blocks(tmp_path / "page.md") == [
@@ -59,7 +59,7 @@ def test_the_blocks_of_a_page_come_in_order_with_what_they_show(tmp_path: Path) 
         ("memory 2Gi, 40%\n", "memory 512Mi, 7%\n"),
     ],
 )
-def test_numbers_ages_and_columns_may_differ(shown: str, printed: str) -> None:
+def test_doc_output_comparison_ignores_numbers_ages_and_column_widths(shown: str, printed: str) -> None:
     assert difference(shown, printed) is None
 
 
@@ -73,24 +73,24 @@ def test_numbers_ages_and_columns_may_differ(shown: str, printed: str) -> None:
         ("", "something\n"),
     ],
 )
-def test_words_and_lines_may_not(shown: str, printed: str) -> None:
+def test_doc_output_comparison_detects_different_words_and_lines(shown: str, printed: str) -> None:
     assert difference(shown, printed) is not None
 
 
-def test_few_blocks_are_not_run_each_for_a_reason_known_here() -> None:
+def test_only_allowlisted_shell_blocks_in_the_docs_are_marked_as_not_run() -> None:
     not_run = {(page, block.not_run) for page in PAGES for block in blocks(ROOT / page) if block.not_run is not None}
 
     assert not_run == NOT_RUN
 
 
 @pytest.mark.parametrize("page", PAGES_FROM_A_CHECKOUT)
-def test_every_command_of_a_page_stands_in_a_block_that_is_run(page: str) -> None:
+def test_doc_page_has_no_indented_commands_that_the_doc_tests_would_miss(page: str) -> None:
     lines = (ROOT / page).read_text().splitlines()
 
     assert [line for line in lines if line.startswith("    ") and line.split()[0] in COMMANDS] == []
 
 
-def test_every_page_with_shell_blocks_is_run() -> None:
+def test_every_doc_page_with_shell_blocks_is_covered_by_the_doc_tests() -> None:
     pages = (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
 
     assert {str(page.relative_to(ROOT)) for page in pages if blocks(page)} == set(PAGES)
