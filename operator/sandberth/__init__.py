@@ -10,11 +10,11 @@ __version__ = "0.2.0"
 
 if TYPE_CHECKING:
     from sandberth.client import *  # noqa: F403
-else:  # hidden from type checkers, so that they report unknown names
+else:  # Type checkers must not see this `__getattr__`, or they would accept any name.
 
     def __getattr__(name: str) -> Any:
         """Return a public name of `sandberth.client`."""
-        if name[:1].isupper():  # other names are submodules
+        if name[:1].isupper():  # Public names are capitalised; any other name is a submodule.
             import importlib  # noqa: PLC0415 - keeps `import sandberth` cheap
 
             client = importlib.import_module("sandberth.client")

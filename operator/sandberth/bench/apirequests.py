@@ -10,7 +10,7 @@ from typing import Any
 
 WRITES = frozenset({"POST", "PUT", "PATCH", "APPLY", "DELETE", "DELETECOLLECTION"})
 
-Requests = Counter[tuple[str, str]]  # (verb, resource or resource/subresource) -> how many
+Requests = Counter[tuple[str, str]]  # Maps (verb, resource or resource/subresource) to a request count.
 
 # Per-node or periodic writes do not depend on the load, so they are listed but not counted per object.
 _OF_NODES = frozenset({"leases", "nodes", "nodes/status", "nodecapacities", "nodecapacities/status"})

@@ -53,7 +53,7 @@ async def _usage(client: Client) -> Mapping[str, int] | None:
         if items:
             return {item["metadata"]["name"]: _millicores(item.get("usage")) for item in items}
     except ApiError:
-        pass  # not served, or not allowed
+        pass  # The metrics API is not installed, or the user may not read it.
     try:
         items = [orjson.loads(raw) for raw in await list_all(client, capacity_path())]
     except ApiError:

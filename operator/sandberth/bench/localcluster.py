@@ -28,8 +28,8 @@ class ClusterPlan:
     flags: Mapping[str, str] = field(default_factory=dict)
     seed: int = 0
     keep: bool = False
-    as_tenant: bool = False  # subject to flow control; administrators are exempt
-    scores: bool = False  # also run the scheduler `sandberth`
+    as_tenant: bool = False  # Run as an ordinary user, because administrators are exempt from API flow control.
+    scores: bool = False  # Whether to also start the optional `sandberth` scheduler.
 
 
 @contextmanager

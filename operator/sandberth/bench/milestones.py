@@ -16,21 +16,22 @@ class Milestones:
 
     name: str
     due: float = 0.0
-    submitted: float | None = None  # the create was sent
-    created: float | None = None  # the API server's response to it
-    pod_created: float | None = None  # the Pod's first event
-    placed: float | None = None  # the first event that shows the Pod with its node
-    running: float | None = None  # the Pod's phase
-    ready: float | None = None  # as the object's own status says
-    deleted: float | None = None  # the response to the delete
-    gone: float | None = None  # the object and its Pods
-    node: str = ""  # of the newest Pod
-    millicores: int = 0  # the nominal size if a Pod states one, else what it requests; --cpu with --no-requests
-    pods: int = 0  # how many it has had, one after another or at once
+    submitted: float | None = None  # When the create request was sent.
+    created: float | None = None  # When the response to the create request arrived.
+    pod_created: float | None = None  # When the first watch event for the Pod arrived.
+    placed: float | None = None  # When a watch event first showed the Pod with a node.
+    running: float | None = None  # When the Pod's phase was first seen as Running.
+    ready: float | None = None  # When the object's own status first showed it as ready.
+    deleted: float | None = None  # When the response to the delete request arrived.
+    gone: float | None = None  # When both the object and its Pods had disappeared.
+    node: str = ""  # The node of the object's newest Pod.
+    # The Pod's CPU size before overcommit if it states one, else its request. With --no-requests it is --cpu.
+    millicores: int = 0
+    pods: int = 0  # The total number of Pods that the object has had.
     doubled: bool = False  # whether two Pods existed at once
     warm: bool = False  # whether its newest Pod was running before the create was sent
-    tries: int = 0  # creates sent
-    error: str = ""  # why it was not created
+    tries: int = 0  # The number of create requests sent for this object.
+    error: str = ""  # The error message if the object could not be created.
     live_pods: set[str] = field(default_factory=set)
 
     def between(self, first: str, second: str) -> float | None:

@@ -47,9 +47,9 @@ async def prepare(client: Client, namespace: str, targets: Sequence[Target], *, 
         await _reject_or_clean(client, namespace, targets, clean=clean)
     try:
         await _wait_for_account(client, namespace)
-    except BaseException:  # Ctrl-C too
+    except BaseException:  # Clean up after Ctrl-C too.
         if made:
-            with suppress(SandberthError):  # the first error is more useful
+            with suppress(SandberthError):  # A failed cleanup must not hide the original error.
                 await remove(client, namespace)
         raise
     return made
@@ -116,7 +116,7 @@ async def _reject_or_clean(client: Client, namespace: str, targets: Sequence[Tar
     found = await _contents(client, namespace, targets)
     left_over = sum(_is_ours(item) for _, item in found)
     for resource, item in found:
-        # An owned object may belong to one of our current or deleted objects.
+        # An object with an owner may have been created for one of the benchmark's current or deleted objects.
         follows = item.owner_references and (left_over or item.deletion_timestamp)
         if not _is_ours(item) and not follows:
             raise BenchError(

@@ -58,4 +58,4 @@ def _cv_of_shares(census: Census, before: Mapping[str, int], added: Mapping[str,
 
 
 def _by_number(item: tuple[str, int]) -> tuple[int, str]:
-    return len(item[0]), item[0]  # node-2 before node-10
+    return len(item[0]), item[0]  # Comparing lengths first sorts node-2 before node-10.

@@ -23,27 +23,27 @@ class Parameters:
     """One benchmark: every target in turn, `repeat` times."""
 
     targets: tuple[str, ...] = (SANDBOX_TARGET,)
-    count: int = 100  # objects of each run; 0 leaves the runs out, for `singles` alone
-    rate: float | None = None  # per second, without waiting for earlier responses; None = all at once
+    count: int = 100  # Objects per run. With 0, only the `singles` are measured.
+    rate: float | None = None  # Creates per second, without waiting for responses. None sends all at once.
     arrivals: Arrivals = Arrivals.EVEN
-    concurrency: int = 50  # concurrent creates, and deletes
-    lifetime: str = "0"  # from an object's readiness to its deletion; 0 = all stay until the last is ready
+    concurrency: int = 50  # The maximum number of creates or deletes in flight.
+    lifetime: str = "0"  # Time from an object's readiness to its deletion. With 0, all stay until the last is ready.
     namespace: str = "sandberth-bench"
-    node_labels: Mapping[str, str] = field(default_factory=dict)  # of the nodes to use
-    cpu: tuple[str, ...] = ("100m",)  # sizes, drawn for each object; every target gets the same ones
+    node_labels: Mapping[str, str] = field(default_factory=dict)  # Only nodes with these labels are used.
+    cpu: tuple[str, ...] = ("100m",)  # Each object gets one of these sizes at random, the same for every target.
     memory: str = "64Mi"
     image: str = "registry.k8s.io/pause:3.10"
     repeat: int = 1
-    singles: int = 0  # objects one after another, for each target, once the runs are over
-    probes: int = 0  # objects one after another in a namespace of their own, while a run is in progress
+    singles: int = 0  # How many objects to create one at a time for each target, after the runs.
+    probes: int = 0  # How many objects to create one at a time in a separate namespace during a run.
     ready_when: str = "auto"
-    deadline_seconds: float = 300.0  # of one run, from its first create
+    deadline_seconds: float = 300.0  # The time limit of one run, counted from its first create.
     seed: int = 0
     processes: tuple[str, ...] = ()
-    pool: int = 0  # ready Pods before each run of a target with a pool
-    pool_file: str = ""  # the pool of the targets that are files
-    on_claim: tuple[str, ...] = ()  # the command of the Sandboxes; with one, their pool has `start: OnClaim`
-    no_requests: bool = False  # Pods state no size; the figures count `cpu` for each
+    pool: int = 0  # How many warm Pods must be ready before each run of a target that has a pool.
+    pool_file: str = ""  # The manifest that defines the pool for targets that are given as files.
+    on_claim: tuple[str, ...] = ()  # The Sandboxes' command. If it is set, their pool uses `start: OnClaim`.
+    no_requests: bool = False  # Create Pods without resource requests; the results then count `cpu` for each.
 
     def as_json(self) -> dict[str, Any]:
         """Return the parameters for bench.json."""

@@ -9,7 +9,7 @@ from sandberth.bench.summary import Run
 
 # The Okabe-Ito palette is colour-blind safe.
 _COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00")
-_LEAST_MS = 0.1  # a logarithmic axis cannot show watch events that precede the response
+_LEAST_MS = 0.1  # A watch event can precede the response, but a logarithmic axis cannot show latencies of 0 or less.
 _INK, _FAINT = "#222222", "#777777"
 
 

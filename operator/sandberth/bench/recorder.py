@@ -17,7 +17,7 @@ class SeenPod:
     namespace: str
     name: str
     resource_version: int
-    owners: tuple[str, ...] = ()  # UIDs
+    owners: tuple[str, ...] = ()  # The UIDs in the Pod's ownerReferences.
     node: str = ""
     running: bool = False
     ready: bool = False
@@ -65,8 +65,8 @@ class Recorder:
         self._unclaimed: dict[str, tuple[SeenPod, float]] = {}
         self._named_in_status = named_in_status
         self._by_status_text: dict[str, Milestones] = {}
-        self._spare: dict[str, SeenPod] = {}  # name -> newest version of a Pod that belongs to no object yet
-        self._running_since: dict[str, float] = {}  # by UID, for such Pods
+        self._spare: dict[str, SeenPod] = {}  # The newest version of each Pod that belongs to no object yet, by name.
+        self._running_since: dict[str, float] = {}  # When each unassigned Pod was first seen running, by UID.
 
     @property
     def settled(self) -> int:

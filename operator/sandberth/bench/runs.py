@@ -27,10 +27,10 @@ from sandberth.kube.client import Client
 from sandberth.sim.distributions import parse_times
 
 _POLL_SECONDS = 0.1
-_SINGLE_SECONDS = 60.0  # timeout for a single object
-_SCHEDULER_SECONDS = 20.0  # longer than a change of its leader
+_SINGLE_SECONDS = 60.0  # The timeout for an object that is measured on its own.
+_SCHEDULER_SECONDS = 20.0  # This is longer than kube-scheduler needs to elect a new leader.
 _TRIED = 10
-_LATE_WRITES_SECONDS = 1.0  # the last write of a claim follows its start
+_LATE_WRITES_SECONDS = 1.0  # Claiming a warm Pod causes one more write after the Sandbox has started.
 _MAX_FAILURES = 3  # consecutive failures after which the remaining objects are skipped
 
 
@@ -123,7 +123,7 @@ class _Scene:
                 await retiring.done()
         while True:
             left = self.watches.left
-            if self._has_pool:  # its unclaimed Pods stay
+            if self._has_pool:  # The pool's unclaimed Pods are never deleted, so do not wait for them.
                 left -= len(self.watches.pods.store) - sum(
                     len(each.live_pods) for each in self.recorder.records.values()
                 )
@@ -174,7 +174,7 @@ async def run_load(stage: Stage, target: Target, repeat: int, number: int) -> li
     lifetime = parse_times(asked.lifetime)
     due = due_seconds(asked.count, asked.rate, asked.arrivals, Random(f"{asked.seed}/{repeat}/due"))
     sizes = _sizes(asked, repeat)
-    if asked.pool:  # open the connections first: a TLS handshake costs about as much as a claim
+    if asked.pool:  # Open the connections first, because a TLS handshake takes about as long as claiming a warm Pod.
         await asyncio.gather(*(stage.client.get("/version") for _ in range(min(asked.concurrency, asked.count))))
     async with stage.meters() as meters:
         start = await meters.begin(Counter())
@@ -203,7 +203,7 @@ async def run_load(stage: Stage, target: Target, repeat: int, number: int) -> li
                 with stage.display.count(f"{label}: deleting them", asked.count) as advance:
                     async with _shown(advance, lambda: recorder.counts["gone"]):
                         left = await scene.gone(retiring)
-                await stage.pool(target).until_full()  # the whole life includes the refill
+                await stage.pool(target).until_full()  # The total cost of a run includes refilling the pool.
                 end = await meters.end(sender.sent)
         finally:
             scene.close()
@@ -293,7 +293,8 @@ async def _probe(stage: Stage, target: Target, repeat: int, number: int, load: _
         async with Retiring(scene.sender, parse_times("0"), Random(0), asked.concurrency) as retiring:
             await load.until(lambda: load.recorder.counts["created"] > 0, asked.deadline_seconds)
             seconds = min(asked.deadline_seconds, _SINGLE_SECONDS)
-            await scene.one_after_another(  # wait only for placement: the start queues behind thousands of Pods
+            # Wait only until the Pod has a node, because its start queues behind thousands of other Pods.
+            await scene.one_after_another(
                 jobs,
                 seconds,
                 got_there=lambda record: record.placed is not None,

@@ -27,9 +27,9 @@ from sandberth.kube.names import FLAGS_CONFIGMAP, NAMESPACE
 from sandberth.kube.paths import configmap_path
 
 Show = Callable[[Run], None]
-_CONNECTIONS_BESIDE = 20  # watches, probes, readings
+_CONNECTIONS_BESIDE = 20  # Extra connections for watches, probes and reading metrics.
 _REQUEST_SECONDS = 60.0
-_PAUSE_SECONDS = 1.0  # between two runs
+_PAUSE_SECONDS = 1.0  # The pause between two runs.
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class Surroundings:
     kubernetes: str = ""
     flags: Mapping[str, str] = field(default_factory=dict)
     cpus: int = 0
-    load_average: tuple[float, ...] = ()  # of this machine, before the first run
+    load_average: tuple[float, ...] = ()  # The load average of this machine before the first run.
     notes: list[str] = field(default_factory=list)
 
 

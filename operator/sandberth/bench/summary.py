@@ -9,7 +9,7 @@ from sandberth.bench.milestones import Milestones
 from sandberth.bench.nodeload import Census, node_figures
 from sandberth.bench.statistics import rate, spread
 
-# Figure -> the stages that it lies between.
+# Maps the name of each latency to the two milestones that it is measured between.
 LATENCIES = {
     "due_to_submitted": ("due", "submitted"),
     "submitted_to_created": ("submitted", "created"),
@@ -30,7 +30,7 @@ class Reading:
 
     cpu_seconds: Mapping[str, float] = field(default_factory=dict)
     requests: Requests | None = None
-    own: Requests = field(default_factory=Requests)  # what the benchmark has sent by then
+    own: Requests = field(default_factory=Requests)  # The requests that the benchmark itself has sent so far.
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class Readings:
     ran: Reading
     after_ran: Reading
     end: Reading
-    rss_bytes: Mapping[str, int] = field(default_factory=dict)  # the largest seen
+    rss_bytes: Mapping[str, int] = field(default_factory=dict)  # The peak resident memory of each process.
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Run:
     """The raw data of one run."""
 
     target: str
-    kind: str  # burst, rate, singles or probes
+    kind: str  # One of "burst", "rate", "singles" and "probes".
     repeat: int
     records: Sequence[Milestones]
     needs_ready: bool = True
@@ -57,9 +57,10 @@ class Run:
     census: Census | None = None
     readings: Readings | None = None
     generator: Mapping[str, Any] = field(default_factory=dict)  # how well the load generator kept up
-    left: int = 0  # objects or Pods that were still there at the timeout
+    left: int = 0  # The number of objects or Pods that still existed when the cleanup timed out.
     has_pool: bool = False
-    of_sandboxes: bool = False  # with other controllers, the writes of claims and of the refill look alike
+    # Only for Sandboxes can the writes that claim a warm Pod be told from those that refill the pool.
+    of_sandboxes: bool = False
 
     def has_run(self, record: Milestones) -> bool:
         """Return whether the object reached its final stage."""
@@ -148,7 +149,7 @@ def _costs(readings: Readings, objects: int) -> dict[str, Any]:
     processes: dict[str, Any] = {}
     for name, began in start.cpu_seconds.items():
         if name not in ran.cpu_seconds or name not in end.cpu_seconds or name not in after.cpu_seconds:
-            continue  # the process exited or restarted in between
+            continue  # The process exited or restarted between two readings.
         until_ran = ran.cpu_seconds[name] - began
         rest = end.cpu_seconds[name] - after.cpu_seconds[name]
         processes[name] = {

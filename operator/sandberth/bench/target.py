@@ -41,11 +41,11 @@ class Target:
     """One thing to measure. `make` builds an object from its size, all but its metadata's name and namespace."""
 
     name: str
-    source: str  # its name in messages
+    source: str  # How messages refer to this target.
     resource: Resource
     make: Callable[[str], Body]
     readiness: Readiness | None
-    pool: tuple["Target", ...] = ()  # the objects that make up its pool, each under its `name`
+    pool: tuple["Target", ...] = ()  # The objects that define this target's pool, each created with its `name`.
     scheduler: str = ""  # the `schedulerName` of plain Pods, if they set one
     no_requests: bool = False
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-# Heading, keys down the document, factor, decimals. A row that no target has is left out.
+# A row is (heading, key path in the result, scale factor, decimals). Rows without any value are left out.
 _Row = tuple[str, tuple[str, ...], float, int]
 _RUNS: tuple[_Row, ...] = (
     ("ran", ("ran",), 1, 0),
@@ -26,7 +26,7 @@ _RUNS: tuple[_Row, ...] = (
     ("CV of real load", ("nodes", "cv_real"), 1, 4),
     ("CV of real load before", ("nodes", "cv_real_before"), 1, 4),
 )
-_RARE = 0.05  # for each object
+_RARE = 0.05  # Request types below this count per object are too rare to be listed.
 _SINGLES: tuple[_Row, ...] = (
     ("ran", ("ran",), 1, 0),
     ("started warm", ("warm",), 1, 0),

@@ -144,7 +144,7 @@ def forward_ports(
         sandbox = await client.get(name)
         for local, remote in pairs:
             typer.echo(f"Forwarding from {await sandbox.port(remote, local_port=local, host=address)} -> {remote}")
-        with suppress(asyncio.CancelledError):  # the usual end: exit code 0, as in kubectl
+        with suppress(asyncio.CancelledError):  # Ctrl-C is the normal way to stop, so exit with code 0 as kubectl does.
             await sandbox.wait("finished", timeout=None)
             raise SandberthError(f"Sandbox {sandbox.namespace}/{name} has ended")
 

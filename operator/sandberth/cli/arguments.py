@@ -11,8 +11,8 @@ from sandberth.cli.sandboxes import name_of
 from sandberth.core.quantity import QuantityError, cpu_millicores, format_bytes, format_cpu, whole_bytes
 
 _SIZE = re.compile(r"([0-9.]+)\s*([kmgt]?)(i?b?)", re.IGNORECASE)
-_SMALLEST_MEMORY = "6Mi"  # as in docker: a container cannot start with less
-_DRIVE = re.compile(r"[A-Za-z]:\\|[A-Z]:/")  # c:/tmp is in the Sandbox "c"
+_SMALLEST_MEMORY = "6Mi"  # This is docker's minimum too: a container cannot start with less memory.
+_DRIVE = re.compile(r"[A-Za-z]:\\|[A-Z]:/")  # Matches a Windows drive. Lower-case c:/tmp means /tmp in the Sandbox "c".
 _PORTS = re.compile(r"(?:([0-9]{0,5}):)?([0-9]{1,5})")
 
 

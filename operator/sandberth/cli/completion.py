@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-VARIABLE = "_SANDBERTH_COMPLETE"  # set by the scripts: print completions and run nothing
+VARIABLE = "_SANDBERTH_COMPLETE"  # The completion scripts set this variable to get completions instead of a command.
 _NO_FILES = 4  # kubectl's directive (cobra's ShellCompDirectiveNoFileComp)
 _NO_SPACE_NOR_FILES = 6
 
@@ -49,7 +49,7 @@ def print_script(shell: Annotated[Shell, typer.Argument(help="The shell that the
     from typer.completion import get_completion_script  # type: ignore[attr-defined]  # noqa: PLC0415
 
     script = get_completion_script(prog_name="sandberth", complete_var=VARIABLE, shell=shell.value)
-    if shell is Shell.BASH:  # the value follows `KEY=` without a space
+    if shell is Shell.BASH:  # Stop bash from adding a space after completing `KEY=`.
         script = script.replace(
             "    return 0\n", '    [[ "${COMPREPLY[0]-}" == *= ]] && compopt -o nospace\n    return 0\n'
         )

@@ -59,7 +59,7 @@ def with_client(
     received: list[int] = []
 
     def interrupt(number: int, task: "asyncio.Future[int | None]") -> None:
-        if not received:  # `timeout` and closed terminals send their signal twice
+        if not received:  # Handle only the first signal, because `timeout` and a closing terminal send theirs twice.
             received.append(number)
             task.cancel()
             task.get_loop().call_later(1, signal.signal, signal.SIGINT, signal.SIG_DFL)
@@ -71,7 +71,7 @@ def with_client(
             for number in (signal.SIGINT, *endings()):
                 try:
                     loop.add_signal_handler(number, interrupt, number, task)
-                except NotImplementedError:  # The event loops of Windows lack it.
+                except NotImplementedError:  # Event loops on Windows do not support signal handlers.
                     signal.signal(number, lambda number, _: loop.call_soon_threadsafe(interrupt, number, task))
             try:
                 return await task

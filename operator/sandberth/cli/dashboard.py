@@ -19,7 +19,7 @@ from sandberth.kube import names
 
 _POLL_SECONDS = 5.0
 _PAUSE_SECONDS = 1.0
-_ATTEMPTS = 60  # after a minute, the operator is unlikely to return by itself
+_ATTEMPTS = 60  # Stop reconnecting after a minute, because the operator is then unlikely to return by itself.
 _ANSWER_SECONDS = 30.0
 
 
@@ -67,7 +67,7 @@ class Forward:
             self.stop()
             raise ForwardError(f"kubectl port-forward failed: {said.strip() or 'no error message'}")
         self.port = int(said.split(" -> ", maxsplit=1)[0].rpartition(":")[2])
-        Thread(target=self._drain, daemon=True).start()  # kubectl prints a line for each connection
+        Thread(target=self._drain, daemon=True).start()  # kubectl logs each connection and would block on a full pipe.
 
     def ends_within(self, seconds: float) -> bool:
         """Return whether the process ends within the timeout."""

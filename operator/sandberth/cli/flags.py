@@ -39,14 +39,14 @@ class Source(StrEnum):
     INSTALLED = "installed"
     CONFIGMAP = "ConfigMap"
     LAST_GOOD = "last good"
-    INACTIVE = "inactive"  # the installed value does not apply
+    INACTIVE = "inactive"  # The value chosen at installation does not apply with the other flags' values.
 
 
 @dataclass(frozen=True, slots=True)
 class State:
     """The ConfigMap, the installed values, and what the operator uses in place of invalid values."""
 
-    body: Mapping[str, Any] | None  # None: there is no ConfigMap
+    body: Mapping[str, Any] | None  # None if the ConfigMap does not exist.
     installed_lines: str = ""
     last_good: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
@@ -279,10 +279,10 @@ async def _written(client: "Client", namespace: str, changes: Mapping[str, str |
             if state.body is None:
                 body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
                 await client.post(configmap_path(namespace), body, params)
-            else:  # change only this version, so that the printed old value is correct
+            else:  # Send the resourceVersion as a precondition, so that the old value that is printed is correct.
                 metadata["resourceVersion"] = state.body["metadata"]["resourceVersion"]
                 patch: dict[str, Any] = {"metadata": metadata, "data": data}
-                if state.body.get("binaryData"):  # a key must not be in both maps
+                if state.body.get("binaryData"):  # A ConfigMap must not have the same key in data and binaryData.
                     patch["binaryData"] = dict.fromkeys(data)
                 await client.patch(path, patch, params=params)
         except ApiError as error:

@@ -52,7 +52,7 @@ def _verdict_on(sandbox: Mapping[str, Any], goal: Goal) -> Verdict | None:
 
 def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> Verdict | None:
     if phase == Phase.SUCCEEDED:
-        # Older operators stored Succeeded also if the shutdown time came before the start.
+        # Older operators also stored Succeeded for a Sandbox that expired before it started.
         if condition(sandbox, "Finished").get("reason") == FinishedReason.EXPIRED and not sandbox["status"].get(
             "startedAt"
         ):

@@ -63,7 +63,7 @@ def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool,
                     deploy(cluster, progress, build=False)
                     if samples:
                         running = apply_samples(cluster, progress)
-            except KeyboardInterrupt:  # after an error the cluster is kept for debugging
+            except KeyboardInterrupt:  # Only Ctrl-C removes a new cluster. After an error it is kept for debugging.
                 if not was_there:
                     with undisturbed():
                         cluster.down()

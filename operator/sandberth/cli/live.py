@@ -27,7 +27,7 @@ async def show_live(snapshot: "ClusterSnapshot", interval_seconds: float, lines:
     from rich.text import Text  # noqa: PLC0415
 
     gc.enable()
-    logging.getLogger("sandberth").setLevel(logging.CRITICAL)  # errors appear in the last line
+    logging.getLogger("sandberth").setLevel(logging.CRITICAL)  # The table's last line shows errors instead.
     console = Console(highlight=False)
     in_place = sys.stdout.isatty()
     with contextlib.suppress(asyncio.CancelledError, KeyboardInterrupt):

@@ -48,7 +48,7 @@ def interruptible() -> Iterator[None]:
     from sandberth.cluster.interrupts import endings, leave_terminal  # noqa: PLC0415
 
     def interrupt(number: int, _frame: FrameType | None) -> NoReturn:
-        if signal.Signals(number).name == "SIGHUP":  # Windows has no such constant.
+        if signal.Signals(number).name == "SIGHUP":  # Compare the name, because Windows has no signal.SIGHUP.
             leave_terminal()
         raise KeyboardInterrupt
 

@@ -15,7 +15,7 @@ import typer
 if TYPE_CHECKING:
     from rich.console import Console
 
-_GAP = 2  # between two columns
+_GAP = 2  # The number of spaces between two columns.
 _FOLDED_WIDTH = 20  # minimum width of a wrapped column
 
 
@@ -123,7 +123,7 @@ class _Paint:
 
 
 def _line(paint: _Paint, columns: Sequence[Column], row: Sequence[Styled], widths: Sequence[int]) -> str:
-    # A rich table takes half a second for a thousand rows, so it is used only for wrapping.
+    # The `rich` library takes half a second for a table of 1,000 rows, so it is used only when cells must wrap.
     parts = []
     for column, cell, width in zip(columns, row, widths, strict=True):
         blank = " " * (width - _width(cell.text))

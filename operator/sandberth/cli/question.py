@@ -152,7 +152,7 @@ def refused(error: "ApiError") -> str:
     if error.status == 401:
         return "the API server does not accept the kubeconfig's credentials (401): log in again, or renew the token"
     if error.status == 403 and (match := _FORBIDDEN.search(error.message)):
-        if match["user"] == _NOBODY:  # never suggest granting permissions to anonymous users
+        if match["user"] == _NOBODY:  # Never suggest granting permissions to anonymous users.
             return "the API server got no credentials with the request (403): the kubeconfig's user has none, log in"
         return _missing_right(**match.groupdict())
     if error.not_found and not error.is_absence:
@@ -171,7 +171,8 @@ def _missing_right(user: str, verb: str, resource: str, group: str, namespace: s
     role = _role(verb, resource, group, in_namespace=bool(namespace))
     service_account = user.removeprefix("system:serviceaccount:") if user.startswith("system:serviceaccount:") else ""
     subject = f"--serviceaccount={service_account}" if service_account else f"--user={shlex.quote(user)}"
-    whose = re.sub(r"[^A-Za-z0-9.@_-]+", "-", service_account or user)  # each user has a binding of their own
+    # The suggested role binding is named after the user, so that each user gets their own.
+    whose = re.sub(r"[^A-Za-z0-9.@_-]+", "-", service_account or user)
     kind, scope = ("rolebinding", f" -n {namespace}") if namespace else ("clusterrolebinding", "")
     return (
         f"{user} may not {verb} {what} {where}; an administrator grants it with "
@@ -182,7 +183,7 @@ def _missing_right(user: str, verb: str, resource: str, group: str, namespace: s
 
 def _role(verb: str, resource: str, group: str, *, in_namespace: bool) -> str:
     """Return the ClusterRole that grants a permission: a built-in one if rbac-users.yaml extends it, else ours."""
-    is_flags = resource == "configmaps" and in_namespace  # no command writes another
+    is_flags = resource == "configmaps" and in_namespace  # The only ConfigMap that commands write holds the flags.
     if resource.startswith("pods/"):
         return "view" if resource == "pods/log" else "edit"
     if verb in {"get", "list", "watch"}:

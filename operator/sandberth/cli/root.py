@@ -91,7 +91,7 @@ def _app_for(arguments: list[str]) -> typer.Typer:
     """Return the app. For an everyday command, save time: build no other command, and collect less garbage."""
     if not arguments or arguments[0] not in _EVERYDAY:
         return app
-    gc.set_threshold(500_000)  # imports make no garbage
+    gc.set_threshold(500_000)  # Imports create little garbage, so collecting less often speeds up the start.
     atexit.register(gc.freeze)
     only = copy.copy(app)
     only.registered_commands, only.registered_groups = [_EVERYDAY[arguments[0]]], []
@@ -109,7 +109,7 @@ def main() -> None:
     except UsageError as error:
         command = error.ctx.command_path if error.ctx is not None else name
         message = error.format_message().rstrip(".")
-        if message:  # a group without a command has already printed its help
+        if message:  # The message is empty if a command group was called alone and has printed its help.
             typer.echo(f"sandberth: {one_line(message)}. See {command} --help.", err=True)
         code = 2
     except SandberthError as error:

@@ -19,8 +19,8 @@ from sandberth.kube import defaults
 if TYPE_CHECKING:
     from sandberth.client import SandboxFields
 
-_DETACHED_TTL_SECONDS = 5  # lets this command see that a short program has run
-_OWN_FAILURE = 125  # as in docker, so that scripts can tell it from the program's exit code
+_DETACHED_TTL_SECONDS = 5  # Keep a finished Sandbox long enough for this command to see that a short program has run.
+_OWN_FAILURE = 125  # Like docker, exit with 125 on our own errors, so that scripts can tell them from the program's.
 
 
 def _keep_alive_seconds(text: str) -> float:

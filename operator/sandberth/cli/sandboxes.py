@@ -11,7 +11,7 @@ from sandberth.cli.question import AllNamespaces, Context, Kubeconfig, Namespace
 from sandberth.kube import names
 from sandberth.kube.names import Phase
 
-QUALIFIED = f"sandbox.{names.GROUP}/"  # the name prefix of -o name and kubectl
+QUALIFIED = f"sandbox.{names.GROUP}/"  # The prefix of names in `-o name` output, as in kubectl.
 _KINDS = {"sandbox", "sandboxes", f"sandbox.{names.GROUP}", f"sandboxes.{names.GROUP}"}
 _COLUMNS = (
     Column("NAME"),

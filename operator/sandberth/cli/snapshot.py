@@ -30,7 +30,7 @@ def query_snapshot(
 
     Raises the same errors as `ask`.
     """
-    gc.disable()  # the process is short-lived; watch mode enables it again
+    gc.disable()  # This process is short-lived and needs no garbage collection. Watch mode enables it again.
     logging.basicConfig(format="sandberth: %(message)s", level=logging.WARNING)
 
     async def asking(client: "Client") -> T:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sandberth.kube.sandbox import Sandbox
 
 _BAR = 20
-_WARM_AT = 3  # after SANDBOXES
+_WARM_AT = 3  # The columns for warm Pods are inserted at this index, after SANDBOXES.
 _WARM_COLUMNS = (Column("WARM", is_number=True), Column("WARM-CPU", is_number=True))
 _POOL_COLUMNS = (
     Column("NAMESPACE"),
@@ -190,7 +190,7 @@ class View:
     def _order(self, row: "NodeRow") -> float:
         match self._sort:
             case Sorting.NAME:
-                return 0.0  # the sort is stable, so the order is kept
+                return 0.0  # Equal keys keep the rows in name order, because the sort is stable.
             case Sorting.SCORE:
                 return float("inf") if row.score is None else row.score
             case Sorting.SANDBOXES:

@@ -16,7 +16,7 @@ from sandberth.kube.names import Phase
 if TYPE_CHECKING:
     from sandberth.kube.client import Client
 
-_SHOWN = 3  # Sandboxes listed in an error
+_SHOWN = 3  # An error message lists at most this many Sandboxes.
 
 
 def wait_for_sandboxes(
@@ -38,7 +38,8 @@ def wait_for_sandboxes(
     """
     import logging  # noqa: PLC0415
 
-    logging.getLogger("sandberth").addHandler(logging.NullHandler())  # a watch that breaks is opened again
+    # Hide warnings about broken watches, because the informer reopens them.
+    logging.getLogger("sandberth").addHandler(logging.NullHandler())
     wanted = list(dict.fromkeys(name_of([each]) for each in sandboxes))
     seconds = duration_seconds(timeout)
     ask(kubeconfig, context, lambda client: _wait(client, namespace, wanted, goal, seconds))
@@ -90,7 +91,7 @@ async def _wait(client: "Client", namespace: str | None, wanted: list[str], goal
     store: Store[dict[str, Any]] = Store(mapping_key)
     informer: Informer[dict[str, Any]] = Informer(client, path, store, decoded, params=params)
     changed = asyncio.Event()
-    ended: dict[str, dict[str, Any]] = {}  # keeps the result of Sandboxes deleted right after they ended
+    ended: dict[str, dict[str, Any]] = {}  # Remembers the result of Sandboxes that are deleted right after they finish.
 
     def note(old: dict[str, Any] | None, new: dict[str, Any] | None) -> None:
         if new is None and old and (old.get("status") or {}).get("phase") in {Phase.SUCCEEDED, Phase.FAILED}:

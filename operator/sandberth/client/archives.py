@@ -19,9 +19,9 @@ from sandberth.client.filepaths import ON_WINDOWS
 
 LOG = logging.getLogger(__name__)
 _BLOCK_BYTES = 2**20
-_HEADER_BYTES = 2**20  # `tarfile` keeps a header of any size in memory
+_HEADER_BYTES = 2**20  # Limit the header size, because `tarfile` reads a header of any size into memory.
 _MODE = 0o1777
-# Windows reads these as a path, a stream, a device or the name of another file.
+# File names that Windows would treat as a path, a data stream, a device or an alias of another file.
 _NOT_A_WINDOWS_NAME = re.compile(
     r'[\\:*?"<>|\x00-\x1f]|[. ]$|^(CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(COM|LPT)[0-9¹²³]) *(\.|$)', re.IGNORECASE
 )
@@ -45,7 +45,7 @@ def pack(source: Path, name: str | None) -> Iterator[bytes]:
 
 
 def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
-    linked: dict[tuple[int, int], str] = {}  # a file with several names -> the first
+    linked: dict[tuple[int, int], str] = {}  # Maps the device and inode of a hard-linked file to its first name.
     pending = [(str(source), root)]
     while pending:
         path, name = pending.pop()
@@ -146,8 +146,9 @@ class _Unpacker:
         self._source = source
         self._target = target
         self._is_first = True
-        self._folders: dict[str, str] = {}  # name in the archive -> path
-        self._unfinished: list[tuple[str, tarfile.TarInfo]] = []  # folders, which may become read-only
+        self._folders: dict[str, str] = {}  # Maps a folder's name in the archive to its local path.
+        # Folders get their attributes last, because those may make them read-only.
+        self._unfinished: list[tuple[str, tarfile.TarInfo]] = []
 
     def add(self, info: tarfile.TarInfo) -> None:
         is_first, self._is_first = self._is_first, False
@@ -175,7 +176,7 @@ class _Unpacker:
                 self._unfinished.append((path, info))
         elif existing in {stat.S_IFREG, stat.S_IFLNK} or (existing == stat.S_IFIFO and info.isfifo()):
             partial = os.path.join(os.path.dirname(path), f".sandberth-{secrets.token_hex(8)}")
-            self._create(partial, info)  # a broken transfer leaves the old file
+            self._create(partial, info)  # Write to a temporary name, so that a failed transfer keeps the old file.
             os.replace(partial, path)
         else:
             raise FileError(f"cannot replace the folder or device {path!r} with a file")
@@ -201,7 +202,7 @@ class _Unpacker:
         elif info.issym():
             os.symlink(info.linkname, path)
         elif info.islnk():
-            # Windows has no such option, and never follows a link here.
+            # On Windows, `os.link` has no follow_symlinks option and never follows symlinks.
             options = {} if ON_WINDOWS else {"follow_symlinks": False}
             os.link(self._path(info.linkname), path, **options)
         elif info.isfifo() and hasattr(os, "mkfifo"):

@@ -13,7 +13,7 @@ S = TypeVar("S")
 
 _CLEANUP_SECONDS = 30.0
 _SIGNAL_SECONDS = 0.25
-_CALL = "sandberth-call"  # name of the tasks that have a waiting caller
+_CALL = "sandberth-call"  # The name of every asyncio task that a blocking caller waits for.
 
 
 class _Threads(ThreadPoolExecutor):
@@ -78,7 +78,7 @@ class BackgroundLoop:
             with self._lock:
                 if self._loop is loop:
                     loop.call_soon_threadsafe(start)
-                else:  # closed in the meantime
+                else:  # The event loop was closed in the meantime.
                     coroutine.close()
                     outcome.cancel()
             return _result(outcome)
@@ -108,7 +108,8 @@ class BackgroundLoop:
                 loop.stop()
 
         asyncio.run_coroutine_threadsafe(finish(), loop)
-        if threading.current_thread() is not thread:  # a finalizer can run in any thread
+        # A finalizer may run in the loop's thread, which cannot join itself.
+        if threading.current_thread() is not thread:
             thread.join(_CLEANUP_SECONDS)
 
     def _started(self) -> asyncio.AbstractEventLoop:

@@ -40,7 +40,8 @@ async def run_all(
     with _progress_bar(total, is_shown=progress and sys.stderr.isatty()) as show:
         workers = [asyncio.create_task(work()) for _ in range(min(limit, total or limit))]
         try:
-            for worker in asyncio.as_completed(workers):  # `gather` would cancel them a second time, in their cleanup
+            # `gather` would cancel the workers again during their cleanup.
+            for worker in asyncio.as_completed(workers):
                 await worker
         finally:
             is_over = True

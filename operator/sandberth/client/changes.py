@@ -10,7 +10,7 @@ class Changes:
     """FIFO queue of changes. Later changes of a Sandbox are merged into its first."""
 
     def __init__(self) -> None:
-        self._pending: dict[str, tuple[Change, dict[str, Any]]] = {}  # by UID
+        self._pending: dict[str, tuple[Change, dict[str, Any]]] = {}  # The undelivered change of each Sandbox, by UID.
         self._wakeup = asyncio.Event()
 
     def put(self, old: dict[str, Any] | None, new: dict[str, Any] | None) -> None:
@@ -18,13 +18,14 @@ class Changes:
         body = new or old or {}
         uid = body["metadata"]["uid"]
         earlier = self._pending.get(uid)
-        is_known = old is not None if earlier is None else earlier[0] != "ADDED"  # to the reader
+        # True if the reader has already received an event for this Sandbox.
+        is_known = old is not None if earlier is None else earlier[0] != "ADDED"
         if new is not None:
             self._pending[uid] = ("MODIFIED" if is_known else "ADDED", new)
         elif is_known:
             self._pending[uid] = ("DELETED", body)
         else:
-            self._pending.pop(uid, None)  # added and deleted before delivery
+            self._pending.pop(uid, None)  # The Sandbox came and went before the reader saw it.
         self.wake()
 
     def wake(self) -> None:

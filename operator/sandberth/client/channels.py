@@ -16,7 +16,7 @@ from sandberth.client.errors import ExecError
 V5: Final = "v5.channel.k8s.io"
 V4: Final = "v4.channel.k8s.io"
 PROTOCOLS: Final = (V5, V4)
-NOT_FOUND_EXIT_CODE = 127  # as in a shell
+NOT_FOUND_EXIT_CODE = 127  # Shells use the same exit code for a command that is not found.
 NOT_EXECUTABLE_EXIT_CODE = 126
 _PIECE_BYTES = 32_768
 _CLOSE = 255
@@ -28,7 +28,7 @@ class Channel(IntEnum):
     STDIN = 0
     STDOUT = 1
     STDERR = 2
-    ERROR = 3  # one Status, once the command has ended
+    ERROR = 3  # Carries a single Status object when the command has ended.
     RESIZE = 4
 
 

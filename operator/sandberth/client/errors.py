@@ -35,7 +35,8 @@ _DENIAL = re.compile(
     r"(?:ValidatingAdmissionPolicy .*? denied request|admission webhook .*? denied the request): (.*)", re.DOTALL
 )
 _FIELD = re.compile(r"((?:spec|metadata)[\w.\[\]]*): (.*)", re.DOTALL)
-# A rule over several fields shows no value. A rule on a quantity shows "", whatever was given.
+# Matches the API server's "Invalid value" prefix when it shows no useful value: rules over several fields show none,
+# and rules on a quantity always show "".
 _INVALID_VALUE = re.compile(r'^Invalid value: (?:"": |(?!"))')
 _SHOWN_OUTPUT = 2_000
 
@@ -125,7 +126,7 @@ class ExecTimeout(ExecError, TimeoutError):  # noqa: N818
         self.command = command
         self.seconds = seconds
         self.killed = killed
-        self.stdout = ""  # output before the timeout; `exec` sets both
+        self.stdout = ""  # `exec` fills stdout and stderr with the output up to the timeout.
         self.stderr = ""
 
 
@@ -210,7 +211,7 @@ def fields_of(error: ApiError) -> dict[str, str]:
         if message and field != "<nil>" and message not in found.get(field, ""):
             found[field] = f"{found[field]}, {message}" if field in found else message
     if not any(found) and error.message:
-        return {"": error.message}  # a policy's or a decoder's text, which names the field itself
+        return {"": error.message}  # Admission policies and decoders name the field in the message itself.
     return found
 
 

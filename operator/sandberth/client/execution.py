@@ -60,7 +60,7 @@ class Executor:
     def __init__(self, sockets: Sockets, locator: Locator) -> None:
         self._sockets = sockets
         self._locator = locator
-        self._has_env: dict[str, bool] = {}  # container -> whether its image has the program `env`, once that is known
+        self._has_env: dict[str, bool] = {}  # Caches for each container whether its image has the program `env`.
 
     async def run(
         self,
@@ -84,7 +84,8 @@ class Executor:
             except NoEnvProgram:
                 self._has_env[container] = False
                 continue
-            # The command itself could print the launcher's message, and must not run twice.
+            # Confirm that `env` is missing before retrying: the command could print the same error, and must not run
+            # twice.
             may_lack_env = uses_env and result.exit_code != 0 and result.stderr_bytes.startswith(_LAUNCHER_WITHOUT_ENV)
             if not may_lack_env or await self._probe_env(container):
                 return result
@@ -200,7 +201,8 @@ class Executor:
                 raise
             except ExecTimeout as error:
                 killed = mark is not None and await self._kill(target, mark, container)
-                if error.command is not words:  # the timeout of another command inside the block
+                # The timeout belongs to another command that ran inside the `with` block.
+                if error.command is not words:
                     raise
                 timeout = ExecTimeout(words, error.seconds, killed=killed)
                 raise timeout from error
@@ -222,7 +224,7 @@ class Executor:
     async def _kill(self, pod: Pod | None, mark: str, container: str) -> bool:
         """Kill the marked processes and return whether that is confirmed."""
         if pod is None:
-            return True  # nothing was started
+            return True  # Without a Pod the command never started, so there is nothing to kill.
         argv = tuple(marking.killing(mark))
         try:
             async with AsyncExitStack() as stack:
@@ -262,7 +264,7 @@ async def _fed(process: AsyncProcess, content: bytes | None) -> AsyncIterator[No
         yield
         return
     if not process.can_close_stdin:
-        await process.close_stdin()  # raises with the reason
+        await process.close_stdin()  # This raises an error that explains why stdin cannot be closed.
     feeding = asyncio.create_task(_feed(process, content))
     try:
         yield

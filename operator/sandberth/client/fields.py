@@ -16,8 +16,9 @@ from sandberth.client.errors import InvalidSandbox
 from sandberth.client.snapshot import Milestone
 from sandberth.kube import defaults, names
 
-MAX_PATH_LENGTH = 217  # a kubelet's folder NAMESPACE_NAME_UID has 255 characters at the most, the UID 36
-_LETTERS = "bcdfghjklmnpqrstvwxz2456789"  # no vowels: no words
+# The kubelet's folder name NAMESPACE_NAME_UID is limited to 255 characters, and the UID takes 36.
+MAX_PATH_LENGTH = 217
+_LETTERS = "bcdfghjklmnpqrstvwxz2456789"  # Without vowels, a random suffix cannot spell a word.
 _SUFFIX_LENGTH = 10
 
 
@@ -65,7 +66,7 @@ class SandboxFields(TypedDict, total=False):
 
 
 _KNOWN = frozenset(SandboxFields.__annotations__)
-_SPELLING = {  # argument -> (part of the spec, name there)
+_SPELLING = {  # Maps each keyword argument to its section of the spec and its field name there.
     "image": ("", "image"),
     "command": ("", "command"),
     "args": ("", "args"),
@@ -88,7 +89,7 @@ _SPELLING = {  # argument -> (part of the spec, name there)
 }
 _Type = tuple[TypeAdapter[Any], str]
 _TEXT: _Type = TypeAdapter(str), "a text"
-_TYPES: dict[str, _Type] = {  # arguments that are not strings
+_TYPES: dict[str, _Type] = {  # The expected types of the arguments that are not strings.
     argument: (TypeAdapter(cast("Any", kind), config={"defer_build": True}), wanted)
     for arguments, kind, wanted in (
         (("command", "args"), list[str], "a list of words"),
@@ -152,7 +153,8 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
 def idle_fields(image: str | None, fields: SandboxFields, *, keep: bool) -> SandboxFields:
     """Return the fields with the defaults of `open`: a program that waits for commands, a size and keep-alive."""
     given = {key: value for key, value in (("image", image), *fields.items()) if value is not None}
-    added: dict[str, Any] = {"recovery": "Never"}  # an empty replacement would look like lost files
+    # Do not replace a lost Pod: to the user, the empty new Pod would look as if files had vanished.
+    added: dict[str, Any] = {"recovery": "Never"}
     if not keep and "keep_alive" not in fields:
         added["keep_alive"] = defaults.KEEP_ALIVE_SECONDS
     if "template" not in given:

@@ -28,7 +28,7 @@ def local_path(path: AnyPath) -> Path:
     text = _text(path)
     if not ON_WINDOWS and _WINDOWS.fullmatch(text) and not os.path.lexists(text):
         raise FileError(f"{text} is a Windows path; use forward slashes, and under WSL /mnt/c/ for C:\\")
-    if _OPEN_FILE.match(text):  # it resolves to the file that the shell redirects to
+    if _OPEN_FILE.match(text):  # Such a path would resolve to whichever file the shell has redirected the stream to.
         raise FileError(f"{text} is a stream; use `sandberth exec -i NAME -- cat` for pipes")
     return Path(os.path.realpath(os.path.expanduser(text)))  # noqa: PTH111 - pathlib rejects names such as ~$a.docx
 

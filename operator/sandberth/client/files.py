@@ -24,7 +24,7 @@ from sandberth.client.process import AsyncProcess
 from sandberth.client.tasks import cancel
 
 _ERROR_BYTES = 1_000
-_NO_PATH = 66  # the exit code of `exists`
+_NO_PATH = 66  # The exit code by which the `exists` script reports a missing path.
 _COMMON = f"""
 fail() {{ echo "$1" >&2; exit 1; }}
 need() {{ for program; do command -v $program >/dev/null || fail "the image has no $program$instead"; done; }}
@@ -43,8 +43,8 @@ _WRITE = """need cat; mkdir -p "${path%/*}/" && exec 3>"$path" || exit
 store() { cat >&3; }; printf .; receive store"""
 _DOWNLOAD = """exists; if [ -d "$path" ]; then cd "$path" && exec tar -cf - .
 else cd "${path%/*}/" && exec tar -chf - "./${path##*/}"; fi"""
-# It answers "d" if the destination is a folder. $2 is set if the source is one.
-# Without the option, GNU tar would replace a link such as /bin with a folder.
+# The upload script prints "d" if the destination is a folder. $2 is set if the source is a folder. Without
+# --keep-directory-symlink, GNU tar would replace a symlink such as /bin with a folder.
 _UPLOAD = """links=--keep-directory-symlink; tar $links --version >/dev/null 2>&1 || links=
 case $path in */|*/.) mkdir -p "$path" || exit;; esac
 if [ -d "$path" ]; then cd "$path" && printf d
@@ -67,7 +67,7 @@ class FileInfo:
     modified: datetime
 
 
-FileInfos = list[FileInfo]  # inside AsyncFiles, `list` is a method
+FileInfos = list[FileInfo]  # The alias is needed because the method `AsyncFiles.list` shadows the builtin.
 
 
 class AsyncFiles:
@@ -200,7 +200,7 @@ class _Script:
 
         unpacking = asyncio.create_task(in_thread(unpack))
         try:
-            with ours, suppress(ConnectionError):  # the thread has failed, or found the end of the archive
+            with ours, suppress(ConnectionError):  # The unpacking thread hangs up when it fails or finishes.
                 while data:
                     await asyncio.get_running_loop().sock_sendall(ours, data)
                     data = await self.read()

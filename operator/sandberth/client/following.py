@@ -104,10 +104,10 @@ class Follower:
         self._path = sandbox_path(namespace)
         self._mailboxes: dict[str, list[Mailbox]] = {}
         self._task: asyncio.Task[None] | None = None
-        self._position: str | None = None  # the resourceVersion that the watch has passed
-        self._only: str | None = None  # the single name that the open watch selects
+        self._position: str | None = None  # The resourceVersion from which the watch resumes.
+        self._only: str | None = None  # The Sandbox's name, if the open watch selects only one.
         self._narrow = asyncio.Timeout(None)
-        self.trouble: str | None = None  # why there is no watch at the moment
+        self.trouble: str | None = None  # The reason why no watch is open, or None.
         self._rng = Random()
 
     @asynccontextmanager
@@ -121,7 +121,7 @@ class Follower:
         elif self._position is not None:
             if self._only not in {None, name}:
                 self._only = None
-                self._narrow.reschedule(0)  # the next watch resumes here and covers all names
+                self._narrow.reschedule(0)  # End the single-name watch. The next one resumes and covers all names.
             mailbox.put(READ_AGAIN)
         try:
             yield mailbox

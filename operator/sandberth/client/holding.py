@@ -7,8 +7,9 @@ lost, and the API server reports success. So a shell prints a token after the co
 import shlex
 from collections.abc import Mapping, Sequence
 
-_COMMAND = "SANDBERTH_COMMAND"  # in a variable, so that `pkill -f` does not find the shell
-_START = b"\x1e"  # rare in text, so a prompt is not held back as a possible token
+_COMMAND = "SANDBERTH_COMMAND"  # Passing the command in a variable keeps `pkill -f` from matching the wrapper shell.
+# The end-of-output token starts with a byte that is rare in text, so ordinary output is not held back.
+_START = b"\x1e"
 _PID_DIGITS = 10
 PROBE = ("sh", "-c", "command -v cat && command -v sleep")
 RUN_COMMAND = f'eval "unset {_COMMAND}; exec ${_COMMAND}"'
@@ -27,7 +28,7 @@ class Hold:
     """
 
     def __init__(self, mark: str, *, stdin: bool) -> None:
-        self.pid: int | None = None  # None before the token has arrived, 0 if there is nothing to kill
+        self.pid: int | None = None  # None until the end-of-output token arrives; 0 if there is no process to kill.
         self._mark = mark
         self._stdin = stdin
         self._held_back = b""

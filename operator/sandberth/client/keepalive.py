@@ -18,11 +18,12 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.client import Client as Connection
 
 LOG = logging.getLogger(__name__)
-_RENEWALS = 3  # in each keep-alive time, so that one may fail
+_RENEWALS = 3  # Renew this many times per keep-alive period, so that one renewal may fail.
 _AT_ONCE = 16
 _RETRY_SECONDS = 0.5
-_CLOCK_SECONDS = 60.0  # between two comparisons of the clocks
-_NO_SKEW = timedelta(seconds=2)  # the server's time has whole seconds, and arrives late
+_CLOCK_SECONDS = 60.0  # How often the local clock is compared with the API server's.
+# Ignore clock skew below this, because the server's time has whole seconds and arrives with a delay.
+_NO_SKEW = timedelta(seconds=2)
 
 
 class KeepAlive:
@@ -80,7 +81,8 @@ class KeepAlive:
 
     async def _checked(self) -> None:
         """Wait until a recent check has passed. Concurrent callers share one."""
-        if abs(time.time() - self._checked_at) < _CLOCK_SECONDS:  # a jump of the clock causes a check too
+        # With `abs`, a clock that was set back causes a new check too.
+        if abs(time.time() - self._checked_at) < _CLOCK_SECONDS:
             return
         if self._check is None or self._check.done():
             self._check = self._tasks.start("", "", self._check_permission_and_clock())

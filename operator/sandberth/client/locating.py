@@ -109,7 +109,7 @@ class Locator:
         body = await self._owned_body(snapshot, path)
         if body is None:
             return None
-        containers = body["spec"]["containers"]  # a webhook may have put another one first
+        containers = body["spec"]["containers"]  # A webhook may have inserted a container before the main one.
         launched = (each["name"] for each in containers if launcher.EXECUTABLE in each.get("command", ()))
         return Pod(path, next(launched, None))
 

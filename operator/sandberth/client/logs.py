@@ -77,7 +77,7 @@ class Logs:
 
         async def start(pod: Pod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
             chunks = self._chunks(pod, follow=follow)
-            return await anext(chunks, b""), chunks  # only reading shows whether the Pod exists
+            return await anext(chunks, b""), chunks  # A missing Pod raises an error only at the first read.
 
         first, others = await self._locator.with_pod(start)
         async with aclosing(others):

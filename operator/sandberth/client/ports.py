@@ -21,7 +21,8 @@ from sandberth.core.errors import SandberthError
 LOG = logging.getLogger(__name__)
 _DATA = b"\x00"
 _PIECE_BYTES = 65_536
-_LINGER_SECONDS = 2.0  # the protocol cannot close one direction, so a half-closed connection ends after this silence
+# Port forwarding cannot close only one direction, so a half-closed connection is ended after this idle time.
+_LINGER_SECONDS = 2.0
 
 
 class Address(NamedTuple):
@@ -68,7 +69,7 @@ class Ports:
             server = await asyncio.start_server(accept, *local)
         except (OSError, ValueError) as error:
             raise PortError(f"cannot listen on {local}: {error}; choose another local port or address") from error
-        # `serve_forever` would not end while a local program has unread data.
+        # Do not use `serve_forever`, because it cannot end while a local program has unread data.
         listening = self._tasks.start(self._sockets.name, self._uid, asyncio.sleep(math.inf))
         listening.add_done_callback(lambda _: server.close())
         return server

@@ -34,10 +34,10 @@ from sandberth.kube.retries import client_pause
 T = TypeVar("T")
 
 LOG = logging.getLogger(__name__)
-# Concurrent requests of one client, not counting watches, logs and commands. More add no throughput and delay the
-# operator (docs/performance.md).
+# The limit on one client's concurrent requests, not counting watches, logs and commands. A higher limit adds no
+# throughput and delays the operator (docs/performance.md).
 _AT_ONCE = 16
-_LOGIN_SECONDS = 3.0  # retries rarely fix rejected credentials
+_LOGIN_SECONDS = 3.0  # Retry rejected credentials only briefly, because retries rarely fix them.
 _PAGE_SIZE = 500
 _INVALID = frozenset({"Invalid", "BadRequest"})
 
@@ -58,7 +58,7 @@ class Requests:
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop = loop
-            self._slots = asyncio.Semaphore(_AT_ONCE)  # the event loop may have changed
+            self._slots = asyncio.Semaphore(_AT_ONCE)  # A semaphore belongs to one event loop, which may have changed.
             await self._connection.__aenter__()
         elif self._loop is not loop:
             raise RuntimeError("an AsyncClient belongs to the event loop that it was first used in; make one for each")
@@ -119,7 +119,7 @@ class Requests:
             except ApiError as error:
                 if not error.gone or not page_params.get("continue"):
                     raise
-                found, page_params["continue"] = [], ""  # the continue token expired
+                found, page_params["continue"] = [], ""  # The continue token expired, so list from the start.
                 continue
             found += page.get("items") or ()
             page_params["continue"] = page["metadata"].get("continue") or ""
@@ -173,7 +173,7 @@ class Requests:
         serves use no slot, because the node may never respond. Renewals use none, because they must not wait.
         """
         connection = await self.connection()
-        # A plugin may wait for a person, so the timeout excludes the first login too.
+        # The first login runs outside the timeout, because a credential plugin may wait for user input.
         if not self._has_logged_in:
             await connection.token()
             self._has_logged_in = True

@@ -9,7 +9,8 @@ class Tasks:
     """The background tasks of one client."""
 
     def __init__(self) -> None:
-        self._running: dict[str, dict[asyncio.Task[None], str]] = {}  # name of a Sandbox -> task -> its UID
+        # For each Sandbox name, maps its tasks to the Sandbox's UID.
+        self._running: dict[str, dict[asyncio.Task[None], str]] = {}
 
     def start(self, name: str, uid: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task for a Sandbox."""

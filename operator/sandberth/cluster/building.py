@@ -17,8 +17,8 @@ from sandberth.cluster.places import is_locked, locked, programs_directory
 from sandberth.cluster.progress import Progress
 from sandberth.cluster.toolchain import MODULES, find_go, go_environment, required_go
 
-_ARCHITECTURES = ("x86_64", "aarch64", "arm64", "ppc64le", "s390x")  # where etcd is supported
-_OLDEST_KERNEL = (3, 2)  # what Go 1.24 and later run on
+_ARCHITECTURES = ("x86_64", "aarch64", "arm64", "ppc64le", "s390x")  # The architectures that etcd supports.
+_OLDEST_KERNEL = (3, 2)  # Go 1.24 and later need at least this Linux version.
 _TAIL_LINES = 15
 _NO_NETWORK = re.compile(r"dial tcp|proxyconnect|TLS handshake timeout")
 
@@ -151,7 +151,7 @@ def _build(go: Path, name: str, directory: Path, progress: Progress) -> None:
 
 def _run_to_end(argv: list[str], directory: Path, output: int) -> int:
     """Run a command and return its exit code. An interrupt also stops its compilers."""
-    # In a session of its own, Linux would give the build a full share of CPU time, whatever the caller's `nice` says.
+    # Do not start a new session: Linux would give it a full share of CPU time and ignore the caller's `nice` value.
     process = subprocess.Popen(
         argv,
         cwd=directory,

@@ -13,14 +13,14 @@ from sandberth.cluster.ports import LOOPBACK
 HERE = Path(__file__).parent
 PORT_NAMES = ("etcd", "etcd-peer", "kube-apiserver")
 START_ORDER = ("etcd", "kube-apiserver", "kube-controller-manager", "kwok", "kube-scheduler")
-# The default limit of 50 requests per second would be the bottleneck in a burst.
+# kube-scheduler's default limit of 50 requests per second would be the bottleneck in a burst.
 SCHEDULER_RATE = {"qps": 5000, "burst": 10_000}
 _SERVICE_RANGE = "10.96.0.0/16"
-_SERVICE_ADDRESS = "10.96.0.1"  # the API server's own Service
+_SERVICE_ADDRESS = "10.96.0.1"  # The cluster IP of the `kubernetes` Service.
 _POD_RANGE = "10.128.0.0/9"
 _ISSUER = "https://kubernetes.default.svc.cluster.local"
 
-# Kubeconfig -> the user and group that the API server sees.
+# Maps the name of each kubeconfig to the user and group that it authenticates as.
 _CLIENTS = {
     "admin": ("kubernetes-admin", "system:masters"),
     "kube-controller-manager": ("system:kube-controller-manager", None),
@@ -132,7 +132,7 @@ def arguments(program: str, folder: ClusterFolder, ports: dict[str, int], *, aud
             f"--root-ca-file={folder.pki / 'ca.crt'}",
             "--leader-elect=false",
             f"--bind-address={LOOPBACK}",
-            "--secure-port=0",  # it has no clients
+            "--secure-port=0",  # Nothing connects to this program, so it needs no port.
             "--kube-api-qps=500",
             "--kube-api-burst=1000",
         ]
@@ -143,10 +143,10 @@ def arguments(program: str, folder: ClusterFolder, ports: dict[str, int], *, aud
         f"--config={HERE / 'stages.yaml'}",
         "--manage-all-nodes=true",
         f"--node-ip={LOOPBACK}",
-        f"--cidr={_POD_RANGE}",  # one pool for all nodes, so no two pods share an address
-        "--node-lease-duration-seconds=40",  # without leases every node flaps
+        f"--cidr={_POD_RANGE}",  # All nodes share one range, so no two Pods get the same address.
+        "--node-lease-duration-seconds=40",  # Without Leases, nodes flap between Ready and NotReady.
         "--server-address=",  # logs, exec and the like are not simulated
-        "--v=WARN",  # else two lines per pod
+        "--v=WARN",  # At the default level, kwok logs two lines for each Pod.
     ]
 
 
@@ -197,13 +197,13 @@ def _kube_apiserver(folder: ClusterFolder, ports: dict[str, int], *, audit: bool
         f"--service-account-key-file={pki / 'sa.pub'}",
         f"--service-cluster-ip-range={_SERVICE_RANGE}",
         "--allow-privileged=true",
-        "--shutdown-watch-termination-grace-period=2s",  # else a stop waits for watches that never end
+        "--shutdown-watch-termination-grace-period=2s",  # Otherwise shutdown waits for watches that never end.
     ]
     if audit:
         flags += [
             f"--audit-policy-file={HERE / 'audit-policy.yaml'}",
             f"--audit-log-path={folder.audit_log}",
-            "--audit-log-maxsize=0",  # tests count its lines, so it is never rotated
+            "--audit-log-maxsize=0",  # Never rotate the audit log, because tests count its lines.
         ]
     return flags
 

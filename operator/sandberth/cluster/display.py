@@ -7,7 +7,7 @@ from typing import Protocol
 
 from sandberth.cluster.progress import PlainProgress, Progress, QuietProgress, TerminalProgress
 
-Advance = Callable[[int], None]  # takes how many are done by now
+Advance = Callable[[int], None]  # A progress callback. Its argument is the number of items done so far.
 
 
 class Display(Progress, Protocol):

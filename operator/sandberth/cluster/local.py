@@ -58,7 +58,7 @@ class LocalCluster:
         cluster = cls(name)
         cluster._reject_kind()
         with locked(cluster.lock):
-            if new and cluster.exists():  # a folder with only logs does not count
+            if new and cluster.exists():  # A folder that holds only logs does not count as a cluster.
                 raise ClusterError(
                     f"cluster {name} already exists; choose another name, or take it down with: sandberth cluster "
                     f"down --name {name}"
@@ -209,7 +209,7 @@ class LocalCluster:
         """Return the shell lines that point kubectl at this cluster; `path` is the present PATH."""
         return shell_lines(self.kubeconfig, self.kubectl.parent, path, commands)
 
-    # Creation.
+    # The following methods create the cluster.
 
     def _create(self, options: ClusterOptions, progress: Progress) -> None:
         """Create everything; on any failure, Ctrl-C included, stop it again and keep the logs."""
@@ -246,7 +246,7 @@ class LocalCluster:
             names = [node["metadata"]["name"] for node in nodes]
             wait_until_usable(api, names, READY_SECONDS, running.check)
 
-    # Restart, removal and state.
+    # The following methods restart, remove and inspect the cluster.
 
     def _is_revived(self, progress: Progress) -> bool:
         """Return whether the cluster is healthy, perhaps after its stopped programs were started."""
@@ -258,7 +258,7 @@ class LocalCluster:
             with progress.step(f"starting the stopped programs of cluster {self.name}"):
                 for program in programs_of(self.options):
                     self.start_program(program)
-        except (ClusterError, OSError):  # OSError: the programs themselves are gone
+        except (ClusterError, OSError):  # OSError means that the executables have been removed.
             return False
         return RunningPrograms(self._folder, self._known_state()).all_run()
 
@@ -307,7 +307,8 @@ class LocalCluster:
     @property
     def lock(self) -> Path:
         """The lock file that serialises commands on this cluster."""
-        return self.directory.with_name(f".{self.name}.lock")  # outside the folder, which `down` removes
+        # The lock lies outside the cluster's folder, because `down` removes that folder.
+        return self.directory.with_name(f".{self.name}.lock")
 
 
 def _page(state: ClusterState) -> str | None:

@@ -47,9 +47,9 @@ def locked(path: Path) -> Iterator[None]:
     fcntl = _fcntl()
     path.parent.mkdir(parents=True, exist_ok=True)
     while True:
-        with path.open("w") as file:  # not inheritable, so no program of a cluster keeps the lock
+        with path.open("w") as file:  # Child processes do not inherit this file, so they cannot keep the lock.
             fcntl.flock(file, fcntl.LOCK_EX)
-            if _is_file_at(path, file.fileno()):  # its last holder may remove it, as `down` does
+            if _is_file_at(path, file.fileno()):  # The previous holder may have deleted the lock file, as `down` does.
                 yield
                 return
 

@@ -64,7 +64,7 @@ def _bind_first_free(ports: Iterable[int]) -> socket.socket:
     for port in ports:
         candidate = socket.socket()
         try:
-            candidate.bind((LOOPBACK, port))  # without SO_REUSEADDR: exclusive also before anyone listens
+            candidate.bind((LOOPBACK, port))  # Without SO_REUSEADDR, binding alone reserves the port.
         except OSError:
             candidate.close()
             continue

@@ -38,9 +38,10 @@ def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Pro
     )
     try:
         pid = spawn(setsid=True)
-    except NotImplementedError:  # Pythons built for an old glibc, such as conda's; a process group also escapes Ctrl-C
+    # Pythons built for an old glibc, such as conda's, lack setsid. A new process group is safe from Ctrl-C too.
+    except NotImplementedError:
         pid = spawn(setpgroup=0)
-    return Process(pid, _look_up(pid).birth)  # not reaped yet, so its /proc entry exists
+    return Process(pid, _look_up(pid).birth)  # The child has not been reaped yet, so its /proc entry exists.
 
 
 def is_running(process: Process) -> bool:
@@ -50,8 +51,8 @@ def is_running(process: Process) -> bool:
         return False
     if found.state == "Z":
         if found.threads > 1:
-            return True  # killed, but its other threads have yet to go: they still hold its port
-        with suppress(ChildProcessError):  # not our child: its parent reaps it
+            return True  # The main thread has exited, but the other threads still hold the process's port.
+        with suppress(ChildProcessError):  # If the process is not our child, its own parent reaps it.
             os.waitpid(process.pid, os.WNOHANG)
         return False
     return True
@@ -83,7 +84,7 @@ def _inheritable_descriptors() -> list[int]:
     """Return the inherited descriptors: a pipe held by a cluster would keep its reader waiting."""
     inheritable = []
     for entry in os.listdir("/proc/self/fd"):  # noqa: PTH208  (numbers, not paths)
-        with suppress(OSError):  # the descriptor of the listing itself is closed by now
+        with suppress(OSError):  # The listing includes its own file descriptor, which is closed by now.
             if int(entry) > 2 and os.get_inheritable(int(entry)):
                 inheritable.append(int(entry))
     return inheritable

@@ -52,7 +52,7 @@ def _from_packages() -> set[str]:
     if "all" in wanted or not packages.packages_fit():
         return set()
     if "kube-apiserver" in wanted:
-        wanted.add("etcd")  # the packaged one is too old for the watches of later API servers
+        wanted.add("etcd")  # The packaged etcd is too old for the watches of newer API servers.
     return set(packages.PACKAGES) - wanted
 
 

@@ -60,7 +60,7 @@ class RunningPrograms:
         for name in programs_of(self.state.options):
             if name not in PORT_NAMES:
                 self._start(name)
-        # Every pod needs this account, and making it shows that the controllers work.
+        # Every Pod needs the default ServiceAccount, and its existence shows that the controllers work.
         account = "/api/v1/namespaces/default/serviceaccounts/default"
         self._wait("kube-controller-manager", lambda: self._is_there(account))
         self.check()
@@ -116,7 +116,7 @@ class RunningPrograms:
 
     def _start(self, name: str) -> None:
         environment = {"HOME": str(self._folder.directory), "PATH": "/usr/bin:/bin"}
-        if "GOGC" in os.environ:  # trades memory for CPU time
+        if "GOGC" in os.environ:  # Pass on Go's garbage collector setting, which trades memory for CPU time.
             environment["GOGC"] = os.environ["GOGC"]
         flags = arguments(name, self._folder, self.state.ports, audit=self.state.options.audit)
         program = Path(self.state.programs_directory) / name
@@ -154,7 +154,7 @@ class RunningPrograms:
         try:
             with self.api(_ANSWER_SECONDS) as api:
                 api.get(path)
-        except (ClusterApiError, ClusterUnreachableError, OSError):  # OSError: the certificates are missing
+        except (ClusterApiError, ClusterUnreachableError, OSError):  # OSError means that the certificates are missing.
             return False
         return True
 

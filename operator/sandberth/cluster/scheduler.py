@@ -22,14 +22,15 @@ def scheduler_command(folder: ClusterFolder, kubeconfig: Path, port: int, extend
     path = folder.directory / "scheduler.yaml"
     path.write_text(yaml.safe_dump(configuration))
     program = folder.programs / _PROGRAM
-    if not program.exists():  # the cluster has no scheduler of its own
+    if not program.exists():  # The cluster was created without kube-scheduler.
         program = ensure_programs((_PROGRAM,), QuietProgress())[_PROGRAM]
     return [
         str(program),
         f"--config={path}",
         f"--bind-address={LOOPBACK}",
         f"--secure-port={port}",
-        f"--tls-cert-file={folder.pki / 'kube-apiserver.crt'}",  # it is valid for the loopback address
+        # Reuse the API server's certificate, because it is valid for the loopback address.
+        f"--tls-cert-file={folder.pki / 'kube-apiserver.crt'}",
         f"--tls-private-key-file={folder.pki / 'kube-apiserver.key'}",
         "--authorization-always-allow-paths=/livez,/readyz,/metrics",
     ]

@@ -35,7 +35,7 @@ from sandberth.kube.tls import client_context
 OPERATOR = "operator"
 REPORTER = "reporter"
 SCORES = "scores"
-SCHEDULER = "scheduler"  # the kube-scheduler that asks SCORES
+SCHEDULER = "scheduler"  # The kube-scheduler that calls `sandberth scores` as its extender.
 TOKEN_SECONDS = 365 * 86_400
 _PAGE = "page"
 _EXTENDER = "extender"
@@ -113,7 +113,7 @@ def start_scheduler(cluster: LocalCluster) -> None:
     Sandberth must be installed. Raises ClusterError.
     """
     run_kubectl(cluster, "apply", "-f", str(assets_directory() / SCHEDULER_COMPONENT / "rbac.yaml"))
-    for name in (SCORES, SCHEDULER):  # in this order, so that pending Pods get scores
+    for name in (SCORES, SCHEDULER):  # Start the extender first, so that Pods that are already pending get scores.
         _start(cluster, name, [])
         _wait_until_ready(cluster, name)
     if not _comes_true(lambda: _LEADS.search(metrics(cluster, SCHEDULER)) is not None):
@@ -221,13 +221,13 @@ def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str],
     if name == SCORES:
         if former is None:
             state.ports[_EXTENDER] = held.numbers[_EXTENDER]
-        else:  # a running kube-scheduler cannot learn a new address
+        else:  # Keep the same ports, because a running kube-scheduler cannot learn a new address.
             port, page_port = former.port, former.page_port
         arguments = ["--port", str(state.ports[_EXTENDER]), *arguments]
     if name == SCHEDULER:
         argv = scheduler_command(folder, access, port, state.ports[_EXTENDER])
     else:
-        # -P keeps files in the working directory from shadowing modules.
+        # Python's -P option keeps files in the working directory from shadowing modules.
         argv = [sys.executable, "-P", "-m", "sandberth", name, "--kubeconfig", str(access)]
         argv += ["--metrics-host", LOOPBACK, "--metrics-port", str(port), *arguments]
     if page_port:

@@ -62,7 +62,7 @@ class ClusterState:
             stored = json.loads(path.read_text())
             stored["options"] = ClusterOptions(**stored["options"])
             stored["processes"] = {name: Process(**each) for name, each in stored["processes"].items()}
-            services = stored.get("services", {}).items()  # absent in a file of an older version
+            services = stored.get("services", {}).items()  # State files of older versions lack this key.
             stored["services"] = {
                 name: Service(**{**each, "process": Process(**each["process"])}) for name, each in services
             }

@@ -59,7 +59,8 @@ def _go_version(go: str) -> tuple[int, ...]:
         )
     except (OSError, subprocess.SubprocessError):
         return ()
-    version = re.search(r"go(\d+)\.(\d+)(?:\.(\d+))?", answer.stdout)  # "go1.26.8", "devel go1.27-abcdef"
+    # Go prints versions such as "go1.26.8" or "devel go1.27-abcdef".
+    version = re.search(r"go(\d+)\.(\d+)(?:\.(\d+))?", answer.stdout)
     return tuple(int(number) for number in version.groups(default="0")) if version else ()
 
 

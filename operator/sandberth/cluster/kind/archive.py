@@ -30,7 +30,7 @@ class ProgramImage:
 def write_archive(path: Path, images: Sequence[ProgramImage], scratch: Path) -> None:
     """Write the images into one archive in the layout of `docker save`; `scratch` is a folder for the layers."""
     manifest = []
-    written = set[str]()  # images share layers
+    written = set[str]()  # Images share layers, and each layer is written only once.
     with tarfile.open(path, "w") as archive:
         for image in images:
             layers = [image.below] if image.below is not None else []
@@ -56,7 +56,8 @@ def _program_layer(image: ProgramImage, scratch: Path) -> Path:
             entry.type, entry.mode = tarfile.DIRTYPE, 0o755
             tar.addfile(entry)
         entry = tarfile.TarInfo(f"usr/local/bin/{image.program.name}")
-        entry.mode, entry.size = 0o755, image.program.stat().st_size  # owner root and time 0: same bytes each time
+        # The owner and the modification time stay 0, so that the layer is reproducible.
+        entry.mode, entry.size = 0o755, image.program.stat().st_size
         with image.program.open("rb") as content:
             tar.addfile(entry, content)
     return layer

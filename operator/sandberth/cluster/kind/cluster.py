@@ -31,7 +31,7 @@ from sandberth.cluster.progress import Progress, QuietProgress
 from sandberth.cluster.shell import shell_lines
 
 _LABEL = "io.x-k8s.kind.cluster"
-_LONGEST_NAME = 39  # "sandberth-NAME-control-plane" is a host name, which has 63 characters at the most
+_LONGEST_NAME = 39  # "sandberth-NAME-control-plane" is a host name, so it is limited to 63 characters.
 _READY_SECONDS = 180.0
 _RESTART_SECONDS = 60.0
 _POLL_SECONDS = 0.3
@@ -44,7 +44,7 @@ class KindCluster:
 
     def __init__(self, name: str, docker: Docker | None = None) -> None:
         self.name = name
-        self.cluster = f"sandberth-{name}"  # kind's name; the prefix avoids the user's own clusters
+        self.cluster = f"sandberth-{name}"  # The prefix avoids clashes with the user's own kind clusters.
         self.directory = cluster_directory(name)
         self._docker = docker
 
@@ -112,7 +112,8 @@ class KindCluster:
     @property
     def lock(self) -> Path:
         """The lock file that serialises commands on this cluster."""
-        return self.directory.with_name(f".{self.name}.lock")  # outside the folder, which `down` removes
+        # The lock lies outside the cluster's folder, because `down` removes that folder.
+        return self.directory.with_name(f".{self.name}.lock")
 
     @property
     def server(self) -> str:
@@ -187,7 +188,7 @@ class KindCluster:
 
         Idempotent.
         """
-        if self.directory.exists() or self.containers():  # its cache may have been removed under it
+        if self.directory.exists() or self.containers():  # The containers may outlive the cluster's cache folder.
             with locked(self.lock):
                 self._remove(keep_logs=keep_logs)
                 self.lock.unlink()
@@ -201,7 +202,7 @@ class KindCluster:
         """How to start this cluster."""
         return f"sandberth cluster up --provider kind --name {self.name}"
 
-    # Creation.
+    # The following methods create the cluster.
 
     def _create(self, workers: int, wanted_image: str, progress: Progress, *, closed: bool) -> None:
         """Create everything; on any failure, Ctrl-C included, remove it again and keep the logs."""
@@ -296,14 +297,14 @@ class KindCluster:
                 if claim():
                     return
             except (ClusterApiError, ClusterUnreachableError):
-                pass  # the API server of a fresh control plane goes away once or twice
+                pass  # The API server of a new cluster is briefly unavailable once or twice.
             if time.monotonic() > deadline:
                 raise ClusterError(
                     f"the nodes of cluster {self.name} are not Ready after {seconds:.0f} s; see {self.logs}"
                 )
             time.sleep(_POLL_SECONDS)
 
-    # Restart, removal and state.
+    # The following methods restart, remove and inspect the cluster.
 
     def _is_revived(self, progress: Progress) -> bool:
         """Return whether the cluster is healthy, perhaps after its stopped nodes were started."""
@@ -367,7 +368,7 @@ class KindCluster:
         try:
             with self.api(_ANSWER_SECONDS) as api:
                 items: list[dict[str, Any]] = api.get("/api/v1/nodes")["items"]
-        except (ClusterApiError, ClusterUnreachableError, OSError):  # OSError: the certificates are missing
+        except (ClusterApiError, ClusterUnreachableError, OSError):  # OSError means that the certificates are missing.
             return None
         return items
 

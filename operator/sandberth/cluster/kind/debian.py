@@ -19,7 +19,7 @@ from sandberth.cluster.progress import Progress
 SUITE = "bookworm"
 _SEARCH_PATH = "ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _UNNEEDED = ("var/cache/apt", "var/lib/apt/lists", "var/log", "usr/share/doc", "usr/share/man", "usr/share/locale")
-_RECIPE = "2"  # increase it to force a new image from the same packages
+_RECIPE = "2"  # Increase this version to force a rebuild of the image from the same packages.
 _TAIL_LINES = 5
 
 

@@ -14,15 +14,16 @@ from sandberth.cluster.kind.docker import Docker, DockerError
 from sandberth.cluster.places import cache_directory
 from sandberth.cluster.progress import Progress
 
-# A node uses about 15 of the 128 that all root processes share, so a third cluster's kubelets would not start.
+# Each node uses about 15 of the 128 inotify instances that root has by default, so the kubelets of a third cluster
+# would not start.
 _WATCHERS, _ENOUGH_WATCHERS = "fs/inotify/max_user_instances", 1024
-SETTINGS = {  # setting -> value while a cluster runs
+SETTINGS = {  # Maps each sysctl to its value while a cluster runs.
     "kernel/panic": "10",
     "kernel/panic_on_oops": "1",
     "vm/overcommit_memory": "1",
     _WATCHERS: str(_ENOUGH_WATCHERS),
 }
-_MODULES = Path("/lib/modules")  # kind mounts it into its nodes, and Docker makes it where it is missing
+_MODULES = Path("/lib/modules")  # kind mounts this folder into its nodes, and Docker creates it if it is missing.
 _SYSTEM = Path("/proc/sys")
 
 
@@ -78,7 +79,7 @@ def _read(note: Path) -> dict[str, Any] | None:
 def _write(path: Path, value: str, docker: Docker, image: str) -> bool:
     try:
         path.write_text(value)
-    except PermissionError:  # without root, a Docker container can write it
+    except PermissionError:  # A user who is not root can still write the sysctl through a Docker container.
         script = f"echo {value} > {path}"
         try:
             docker.run("run", "--rm", "--privileged", "--network=none", "--entrypoint=sh", image, "-c", script)

@@ -15,7 +15,7 @@ from sandberth.cluster.kind.docker import Docker
 from sandberth.cluster.kind.nodeimage import is_official
 from sandberth.cluster.progress import Progress
 
-_CHAIN = "DOCKER-USER"  # Docker's own place for rules that come before its own
+_CHAIN = "DOCKER-USER"  # Docker evaluates this iptables chain before its own rules.
 _TEST_CLUSTERS = "kindtest"  # The names of the clusters of `make test-kind` start with this.
 _FENCE_SCRIPT = Path(__file__).parent / "node" / "fence"
 # containerd requires this unit, so no Pod of a restarted node runs before the firewall is back.

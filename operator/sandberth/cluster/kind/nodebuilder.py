@@ -18,9 +18,10 @@ from sandberth.cluster.progress import Progress, QuietProgress
 
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 PROGRAMS = ("kind", "kubectl", "kubelet", "kubeadm", "kube-proxy", "nodenet", "pause", "coredns", *CONTROL_PLANE)
-ETCD = "etcd"  # always built: kubeadm asks it for probes that the packaged one does not answer
+# etcd is always built from source, because the packaged version lacks the health endpoints that kubeadm probes.
+ETCD = "etcd"
 NODE_FILES = Path(__file__).parent / "node"
-NODENET_IMAGE = "sandberth.dev/nodenet:bed"  # default-cni.yaml names it
+NODENET_IMAGE = "sandberth.dev/nodenet:bed"  # This must match the image name in default-cni.yaml.
 _REPOSITORY = "sandberth-bed/kind-node"
 _PACKAGES = (
     "ca-certificates",
@@ -63,7 +64,7 @@ def own_image_name() -> str:
 
 
 def _build(docker: Docker, name: str, progress: Progress) -> None:
-    find_debootstrap()  # what is missing for the base is reported at once
+    find_debootstrap()  # Fail at once if debootstrap, which builds the base image, is missing.
     with ThreadPoolExecutor(1) as pool:
         debian = pool.submit(ensure_debian, docker, "node", _PACKAGES, QuietProgress())
         programs = ensure_programs(PROGRAMS, progress) | ensure_built([ETCD], progress)
@@ -89,7 +90,7 @@ def _build(docker: Docker, name: str, progress: Progress) -> None:
         _write_archives(programs, names, libraries, context / "images")
         docker.run("build", "--tag", name, "--build-arg", f"BASE={base}", str(context))
     for other in docker.lines("images", "--format", "{{.Repository}}:{{.Tag}}", _REPOSITORY):
-        if other != name:  # an outdated image takes a gigabyte; Docker keeps one that a cluster still uses
+        if other != name:  # Remove outdated images, which take 1 GB each. Docker keeps any that is still in use.
             docker.succeeds("rmi", other)
 
 
@@ -126,4 +127,5 @@ def _image_names(kubeadm: Path) -> dict[str, str]:
 def _copy(source: Path, target: Path) -> None:
     content = source.read_bytes()
     target.write_bytes(content)
-    target.chmod(0o755 if content.startswith(b"#!") else 0o644)  # an installed package may have lost its modes
+    # Installing a Python package may drop the executable bit of scripts.
+    target.chmod(0o755 if content.startswith(b"#!") else 0o644)

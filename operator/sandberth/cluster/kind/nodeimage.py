@@ -5,7 +5,7 @@ from sandberth.cluster.kind.pulling import pull, pull_or_build
 from sandberth.cluster.progress import Progress
 
 AUTO, OWN = "auto", "own"
-# What this kind takes when it is given no image.
+# The default node image of the pinned kind version.
 REGISTRY_IMAGE = "kindest/node:v1.37.0@sha256:a1ed56cfb0e7b93589bdf97c8cd566405a265939e3620fc4f5de89adff580ae5"
 
 
@@ -14,7 +14,7 @@ def ensure_node_image(docker: Docker, wanted: str, progress: Progress) -> str:
 
     `wanted` is AUTO, OWN, or the name of an image. Raises ClusterError.
     """
-    # The image of Sandberth imports this module, and does not contain the builder.
+    # Import the builder only here, because Sandberth's container image includes this module but not the builder.
     from sandberth.cluster.kind.nodebuilder import ensure_own_image  # noqa: PLC0415
 
     if wanted == AUTO:

@@ -15,7 +15,7 @@ def kind_environment(
     docker: Docker, state: KindState, network: str, commands: Path, environment: Mapping[str, str] = os.environ
 ) -> dict[str, str]:
     """Return the environment for kind; `commands` is the cluster's folder for what comes first on its PATH."""
-    # kind passes the host's proxies to its nodes. Only those of an open cluster may use them.
+    # kind passes the host's proxy variables to its nodes. Remove them if the nodes must not connect outside.
     wanted = {key: value for key, value in environment.items() if not (state.closed and key.lower() in _PROXIES)}
     wanted |= {"KIND_EXPERIMENTAL_PROVIDER": "docker", "KIND_EXPERIMENTAL_DOCKER_NETWORK": network}
     if privileged_works(docker, state.image):
@@ -32,7 +32,7 @@ def privileged_works(docker: Docker, image: str) -> bool:
     try:
         docker.run("run", "--rm", "--privileged", "--network=none", "--entrypoint=true", image)
     except DockerError as error:
-        if "caps" in str(error):  # runc: unable to apply caps: operation not permitted
+        if "caps" in str(error):  # runc reports "unable to apply caps" if privileged containers are not allowed.
             return False
         raise
     return True
