@@ -20,7 +20,8 @@ from sandberth.core.placement import Parameters
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
 
-INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"  # lines of KEY=VALUE
+# This annotation holds the flag values chosen at installation, as lines of KEY=VALUE.
+INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"
 NEEDS_ACCOUNTING = "its installed value applies only while optimistic accounting or ID reconciliation is on"
 _PROJECTED_USAGE = "best-of-k-projected-usage"
 OVERCOMMIT = "best-of-k-max-overcommit"
@@ -218,7 +219,8 @@ def read_configmap(
     for key, encoded in sorted((body.get("binaryData") or {}).items()):
         content = base64.b64decode(encoded or "")
         if key in KEYS and content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            data[key] = content.decode("utf-16", "replace")  # `--from-file` with a file that PowerShell wrote
+            # `kubectl --from-file` stores a UTF-16 file from PowerShell as binary data.
+            data[key] = content.decode("utf-16", "replace")
         else:
             ignored.append(f"binaryData.{key}")
     reading = read(data, last_good or Flags.model_validate(installed), installed)
@@ -234,7 +236,8 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
     inherited = {key: value for key, value in (installed or {}).items() if key not in present}
     inactive: frozenset[str] = frozenset()
     if _PROJECTED_USAGE in inherited and Flags.model_validate(inherited | values).view is View.METRICS:
-        # Projection also counts new sandboxes. One flag must be enough to return to placing by reports alone.
+        # Projected usage counts new Sandboxes too. Turn it off along with accounting, so that changing one flag is
+        # enough to place by node reports alone.
         del inherited[_PROJECTED_USAGE]
         inactive = frozenset({_PROJECTED_USAGE})
     flags = Flags.model_validate(inherited | values)

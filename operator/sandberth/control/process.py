@@ -25,7 +25,7 @@ from sandberth.kube.kubeconfig import cluster_access
 LOG = logging.getLogger(__name__)
 _GRACE_SECONDS = 1.0
 _LEASE_CONNECTIONS = 2
-_OTHER_CONNECTIONS = 16  # for watches, lists, node statuses and Events
+_OTHER_CONNECTIONS = 16  # Connections reserved for watches, lists, node statuses and Events.
 # The API server stores templates nested up to 10,000 levels, and one unreadable Sandbox would end kopf's watch. The
 # standard library's JSON parser needs 3 MB of stack for that depth.
 _RECURSION_LIMIT = 50_000
@@ -62,7 +62,7 @@ def set_up_logging(*, json_logs: bool) -> None:
 
 def tune_garbage_collector() -> None:
     """Collect less often. Call it after the imports."""
-    gc.freeze()  # imported objects are never garbage
+    gc.freeze()  # Imported objects live for ever, so exclude them from garbage collection.
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
@@ -116,7 +116,7 @@ async def _run(settings: Settings) -> int:
         with contextlib.suppress(asyncio.CancelledError, Exception):
             await asyncio.wait({running}, timeout=_GRACE_SECONDS)
         if not running.done():
-            # Every step can be interrupted safely, and kopf takes many seconds to stop.
+            # Exit at once: kopf takes many seconds to stop, and every step of the operator can be interrupted safely.
             logging.shutdown()
             os._exit(0)
     return 0

@@ -13,16 +13,16 @@ class Settings:
     kubeconfig: Path | None = None
     namespace: str = names.NAMESPACE
     concurrency: int = 96
-    metrics_host: str = "::"  # all addresses: probes and scrapes come from outside the Pod
+    metrics_host: str = "::"  # Listen on all addresses, because probes and scrapes come from outside the Pod.
     metrics_port: int = 8080
     dashboard_host: str = "127.0.0.1"
-    dashboard_port: int = 0  # 0: no dashboard
+    dashboard_port: int = 0  # Port 0 disables the dashboard.
     unschedulable_after_seconds: float = 30.0
-    scheduler_after_seconds: float | None = None  # None: a Sandbox waits for capacity indefinitely
+    scheduler_after_seconds: float | None = None  # With None, a Sandbox waits for capacity indefinitely.
     resync_interval_seconds: float = 60.0
-    lease_duration_seconds: float = 15.0  # 0: no election, this process leads
+    lease_duration_seconds: float = 15.0  # 0 disables leader election, so this process always leads.
     run_as: names.RunAs = names.RunAs.ROOT
-    scheduler_name: str = ""  # a scheduler that places by load, for Sandboxes that need kube-scheduler
+    scheduler_name: str = ""  # The scheduler for Sandboxes that need kube-scheduler. It should place Pods by load.
     seed: int | None = None
 
 

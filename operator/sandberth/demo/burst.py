@@ -100,7 +100,7 @@ async def delete_all(client: Client, advance: Advance) -> bool:
         async with places:
             await client.delete(sandbox_path(NAMESPACE, name))
 
-    # One by one, as kubectl does: the server works on a whole collection in one thread.
+    # Delete Sandboxes individually, as kubectl does, because the API server deletes a collection in a single thread.
     sandboxes = await listed(client, sandbox_path(NAMESPACE))
     await asyncio.gather(*(delete(each["metadata"]["name"]) for each in sandboxes))
     while clock() < deadline:

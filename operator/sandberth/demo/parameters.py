@@ -5,7 +5,7 @@ from dataclasses import dataclass
 _OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
 _RECONCILED = "sandbox-placement-id-reconciliation"
 
-# Setting -> flags. Each lists every key, because a merge patch keeps the keys that it omits.
+# The feature flags of each demo setting. Each lists every key, because a merge patch keeps keys that it omits.
 SETTINGS = {
     "off": {_OPTIMISTIC: "false", _RECONCILED: "false"},
     "optimistic": {_OPTIMISTIC: "true", _RECONCILED: "false"},
@@ -17,14 +17,14 @@ SETTINGS = {
 class Parameters:
     """One run; the defaults are the article's benchmark."""
 
-    count: int = 500  # Sandboxes for each setting
-    rate: float = 20.0  # per second, without waiting for earlier responses
+    count: int = 500  # The number of Sandboxes to create with each setting.
+    rate: float = 20.0  # Sandboxes created per second, without waiting for responses.
     nodes: int = 10
-    interval_seconds: float = 20.0  # between two reports, all nodes at once
-    seed: int = 0  # of the foreign pods' sizes and of the operator's choices
+    interval_seconds: float = 20.0  # The time between two node reports. All nodes report at the same moment.
+    seed: int = 0  # The random seed for the sizes of background Pods and for the operator's choices.
     settings: tuple[str, ...] = tuple(SETTINGS)
     bed: str = "demo"
     node_cpu: str = "192"
-    foreign_millicores: int = 4000  # maximum request of each node's foreign pod
-    check: bool = True  # whether to fail if the spread is not as expected
-    keep: bool = False  # leave the cluster up, with the last Sandboxes
+    foreign_millicores: int = 4000  # The maximum CPU request of each node's background Pod.
+    check: bool = True  # Whether to fail if the Sandboxes are not spread over the nodes as expected.
+    keep: bool = False  # Whether to leave the cluster running, with the Sandboxes of the last burst.

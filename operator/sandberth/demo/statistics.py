@@ -17,11 +17,12 @@ class Outcome:
 
     setting: str
     nodes: tuple[str, ...]
-    counts: tuple[int, ...]  # Sandboxes
-    allocated_fractions: tuple[float, ...]  # nominal sizes and others' requests, of the node's CPU
-    asked: int  # Sandboxes applied
+    counts: tuple[int, ...]  # The number of Sandboxes on each node.
+    # The share of each node's CPU taken by Sandbox sizes (before overcommit) and other Pods' requests.
+    allocated_fractions: tuple[float, ...]
+    asked: int  # The number of Sandboxes that were submitted.
     running: int
-    seconds: float  # from the first apply to the last one Running
+    seconds: float  # The time from submitting the first Sandbox until the last one is Running.
     applied_late_seconds: float = 0.0  # the longest delay in sending a Sandbox
     faults: tuple[str, ...] = ()  # Sandboxes that are lost, duplicated or on the wrong node
 

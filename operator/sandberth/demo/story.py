@@ -75,7 +75,8 @@ async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, di
             await burst.wait_until_running(client, parameters.count, advance)
         seconds = time.monotonic() - began
         found = await burst.count_all(client)
-    nodes = sorted(found.counts, key=lambda name: (len(name), name))  # node-2 before node-10
+    # Comparing lengths first sorts node-2 before node-10.
+    nodes = sorted(found.counts, key=lambda name: (len(name), name))
     return Outcome(
         setting=setting,
         nodes=tuple(nodes),

@@ -51,9 +51,9 @@ def check_orphans(installation: Installation) -> Iterator[Finding]:
     """Check whether nodes report orphaned sandboxes."""
     check, capacities, sandboxes = "left running", installation.capacities, installation.sandboxes
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
-        return  # the node and Sandbox checks report this
+        return  # The checks of nodes and Sandboxes already report the failed read.
     attempts = {sandbox["metadata"]["uid"]: _attempt(sandbox) for sandbox in sandboxes}
-    attempts |= dict.fromkeys(_pool_uids(installation), 0)  # reports list warm Pods under the UID of their pool
+    attempts |= dict.fromkeys(_pool_uids(installation), 0)  # Node reports list warm Pods under the UID of their pool.
     by_node: dict[str, int] = {}
     for capacity in capacities:
         reported = (_report(capacity)).get("sandboxes") or ()

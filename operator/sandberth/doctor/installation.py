@@ -13,7 +13,7 @@ class Unread:
     """An object that could not be read; `why` is the API server's message."""
 
     why: str
-    is_absent: bool = False  # the object does not exist
+    is_absent: bool = False  # True if the read failed because the object does not exist.
     is_forbidden: bool = False
 
 
@@ -51,7 +51,7 @@ class Installation:
     policies: Mapping[str, Object | Unread]
     bindings: Mapping[str, Object | Unread]
     operator: Object | Unread
-    reporter: Object | Unread  # the DaemonSet
+    reporter: Object | Unread  # The DaemonSet of the per-node reporter.
     api_reporter: Object | Unread
     lease: Object | Unread
     flags: Object | Unread
@@ -59,13 +59,13 @@ class Installation:
     capacities: Sequence[Object] | Unread
     sandboxes: Sequence[Object] | Unread
     rights: Mapping[Right, bool] | Unread
-    stray_flags: Sequence[str] = ()  # other namespaces that have a ConfigMap of flags
-    installed_flags: str = ""  # lines of KEY=VALUE
+    stray_flags: Sequence[str] = ()  # Namespaces other than the operator's that contain a flags ConfigMap.
+    installed_flags: str = ""  # The flag values chosen at installation, as lines of KEY=VALUE.
     namespaces: Sequence[Object] = ()
-    pools: Sequence[Object] | Unread = ()  # none if their CRD is missing
+    pools: Sequence[Object] | Unread = ()  # Empty if the SandboxPool CRD is not installed.
     scheduler: Object | Unread = _ABSENT
     scheduler_lease: Object | Unread = _ABSENT
-    unscheduled_pods: Sequence[Object] | Unread = ()  # with our schedulerName and without a node
+    unscheduled_pods: Sequence[Object] | Unread = ()  # Pods that ask for Sandberth's scheduler and have no node yet.
 
 
 def image_of(workload: Object) -> str:

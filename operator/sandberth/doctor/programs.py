@@ -10,7 +10,7 @@ from sandberth.doctor.objects import INSTALL, skipped
 from sandberth.kube import names
 from sandberth.kube.operatorpod import setting_of
 
-_STALE_LEASES = 2  # Lease durations; one could be clock skew
+_STALE_LEASES = 2  # A Lease is stale after this many durations. A single one could be due to clock skew.
 
 
 def check_operator(installation: Installation, now: datetime) -> Iterator[Finding]:

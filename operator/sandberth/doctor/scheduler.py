@@ -28,7 +28,8 @@ def check_scheduler(installation: Installation, now: datetime) -> Iterator[Findi
         fix = "install manifests/components/scheduler (Helm: scheduler.enabled=true; local: cluster up --scheduler)"
         if not deployment.is_absent:
             yield skipped(_CHECK, deployment)
-        elif leader.severity is Severity.OK:  # a local process; an expired Lease may remain after an uninstall
+        # Without a Deployment, a live Lease means a local process. An expired Lease may be left from an uninstall.
+        elif leader.severity is Severity.OK:
             yield leader
     else:
         yield check_replicas(_CHECK, deployment, fix)

@@ -80,7 +80,8 @@ def effect_of_lacking(right: Right) -> str:
     is_for_pools = (
         right.resource == names.SANDBOXPOOLS
         or (right.verb, right.resource) == ("patch", "pods")
-        or (right.resource == "configmaps" and right.name != names.FLAGS_CONFIGMAP)  # the launcher
+        # The only other ConfigMap that the operator uses holds the launcher for warm Pods.
+        or (right.resource == "configmaps" and right.name != names.FLAGS_CONFIGMAP)
     )
     return "warm pools do not work" if is_for_pools else ""
 
@@ -100,7 +101,8 @@ def contained(part: Any, whole: Any) -> bool:
         )
     if isinstance(part, list):
         return (
-            isinstance(whole, list) and len(part) == len(whole) and all(map(contained, part, whole))  # order matters
+            # Lists must match in order.
+            isinstance(whole, list) and len(part) == len(whole) and all(map(contained, part, whole))
         )
     if isinstance(part, str):
         return isinstance(whole, str) and part.strip() == whole.strip()

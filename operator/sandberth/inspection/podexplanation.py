@@ -66,7 +66,7 @@ async def explain_pod(
 
 def _not_for_our_scheduler(pod: Pod) -> tuple[str, str] | None:
     metadata, scheduler = pod["metadata"], pod["spec"]["schedulerName"]
-    # A binding adds no managed field, so only the Pod's creator can own nodeName.
+    # Binding a Pod adds no managedFields entry, so an entry for nodeName means that the Pod's creator set it.
     has_own_node = any(
         "f:nodeName" in each.get("fieldsV1", {}).get("f:spec", {}) for each in metadata.get("managedFields") or ()
     )

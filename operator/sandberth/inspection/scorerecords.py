@@ -19,7 +19,8 @@ from sandberth.kube.operatorpod import selector_of, setting_of
 from sandberth.kube.paths import pod_path
 from sandberth.kube.sandbox import Decision
 
-LocalGet = Callable[[str], tuple[int, str]]  # path -> status and text, from the process of a local cluster
+# Takes a URL path and returns the HTTP status and body from the extender of a local cluster.
+LocalGet = Callable[[str], tuple[int, str]]
 
 _TIMEOUT_SECONDS = 5.0
 _STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)

@@ -19,7 +19,7 @@ class Starts:
     by_pool: Counter[str] = field(default_factory=Counter)
     by_node: Counter[str] = field(default_factory=Counter)
     cold_reason: str = ""
-    unknown_reason: str = ""  # set if the pools could not be compared
+    unknown_reason: str = ""  # Set if the Sandbox could not be compared with the pools.
 
     @property
     def warm(self) -> int:

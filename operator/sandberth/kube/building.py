@@ -22,7 +22,8 @@ CONTAINER = "sandbox"
 _KUBECTL_ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"
 _USERS: Mapping[RunAs, Mapping[str, Any]] = {
     RunAs.ROOT: {"capabilities": {"add": ["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"]}},
-    RunAs.NON_ROOT: {"runAsNonRoot": True, "runAsUser": 65532},  # without a number, kubelets reject most images
+    # Without a numeric user, kubelets reject most images under runAsNonRoot.
+    RunAs.NON_ROOT: {"runAsNonRoot": True, "runAsUser": 65532},
     RunAs.ROOT_WITHOUT_CAPABILITIES: {},
 }
 _ESCALATING_CAPABILITIES = frozenset({"SYS_ADMIN", "CAP_SYS_ADMIN"})
@@ -108,7 +109,8 @@ def _pod(
     if requirements.divides_cpu:
         request = requirements.requests_at(overcommit_percent).cpu_millicores
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
-    if sandbox.spec.lifetime.shutdown_time is not None:  # so that a new leader can tell a renewal from a correction
+    # The digest lets a new leader tell a renewed shutdown time from any other change of the spec.
+    if sandbox.spec.lifetime.shutdown_time is not None:
         annotations = {**annotations, names.SPEC_ANNOTATION: sandbox.spec.digest}
     given = pod_metadata(sandbox)
     return {
@@ -189,10 +191,11 @@ def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
 
 def _template_pod_spec(template: Mapping[str, Any]) -> dict[str, Any]:
     pod_spec = dict(template)
-    if pod_spec.get("restartPolicy") is None:  # null is absent, here and below: the server would fill it in
+    # Treat null as unset, here and below, because the API server would replace it with its default.
+    if pod_spec.get("restartPolicy") is None:
         pod_spec["restartPolicy"] = "Never"
     if _is_windows(pod_spec):
-        return _secured(pod_spec)  # seccomp, capabilities and escalation are rejected there
+        return _secured(pod_spec)  # Windows Pods must not set seccomp, capabilities or privilege escalation.
     for key in ("containers", "initContainers"):
         containers = pod_spec.get(key)
         if isinstance(containers, list):
@@ -211,7 +214,7 @@ def _secured(pod_spec: dict[str, Any]) -> dict[str, Any]:
 
 def _secured_container(container: Any) -> Any:
     if not isinstance(container, Mapping):
-        return container  # the API server reports the error
+        return container  # Leave a malformed container for the API server to reject.
     context = container.get("securityContext") or {}
     if not isinstance(context, Mapping) or "windowsOptions" in context:
         return container
@@ -228,7 +231,8 @@ def _restricted(context: Mapping[str, Any]) -> dict[str, Any]:
         secured["capabilities"] = {"drop": ["ALL"], **_given(capabilities)}
         given = capabilities.get("add")
         added = {str(name) for name in given} if isinstance(given, list) else set()
-    if not added & _ESCALATING_CAPABILITIES:  # the API server rejects these without escalation
+    # The API server rejects these capabilities if allowPrivilegeEscalation is false.
+    if not added & _ESCALATING_CAPABILITIES:
         secured.setdefault("allowPrivilegeEscalation", False)
     return secured
 

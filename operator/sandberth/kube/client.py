@@ -45,7 +45,7 @@ def decoded(content: bytes) -> Any:
     try:
         return orjson.loads(content)
     except orjson.JSONDecodeError:
-        return json.loads(content)  # orjson rejects more than 1,024 levels
+        return json.loads(content)  # orjson rejects JSON that is nested more than 1,024 levels deep.
 
 
 def whole_object(document: Any, method: str, path: str) -> dict[str, Any]:
@@ -78,12 +78,12 @@ class Client:
         self._before_write = before_write
         self._limit = connections
         self._timeout_seconds = timeout_seconds
-        self._connections: Connections | None = None  # None with a proxy
+        self._connections: Connections | None = None  # None if requests go through a proxy.
         self._session: aiohttp.ClientSession | None = None
         self._login = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
-        self._login = asyncio.Lock()  # a lock belongs to one event loop
+        self._login = asyncio.Lock()  # Create the lock here, because it belongs to one event loop.
         self._connections = None if self.access.proxy else Connections(self.access, self._limit, COMMON_HEADERS)
         self._session = aiohttp.ClientSession(
             connector=_Connector(
@@ -223,7 +223,7 @@ class Client:
         if grace_seconds is not None:
             options["gracePeriodSeconds"] = grace_seconds
         content = await self.send("DELETE", path, body=options)
-        if not content.startswith(b"{"):  # no caller needs the object, so it is not decoded
+        if not content.startswith(b"{"):  # Check only the first byte, because no caller needs the decoded object.
             raise Unreachable("DELETE", path, ValueError("the response is not an object"))
 
     async def watch_lines(
@@ -235,7 +235,7 @@ class Client:
         `contextlib.aclosing` to close the connection immediately on an early exit.
         """
         query: Params = {**(params or {}), "watch": "true"}
-        begun: list[bytes] = []  # chunks of an incomplete line
+        begun: list[bytes] = []  # The chunks of a line that has not ended yet.
         async with aclosing(self.stream(path, query, idle_seconds=idle_seconds)) as chunks:
             async for chunk in chunks:
                 head, *rest = chunk.split(b"\n")
@@ -311,7 +311,7 @@ class Client:
             await self.send("GET", asked)
         except ApiError as error:
             if error.status == status:
-                if _NO_UPGRADE in error.message:  # the first request did ask for one
+                if _NO_UPGRADE in error.message:  # The original request did ask for an upgrade, so a proxy dropped it.
                     return Unreachable("GET", path, ValueError("a proxy does not forward websockets"))
                 return error
         except Unreachable as error:
@@ -439,6 +439,7 @@ class _Connector(aiohttp.TCPConnector):
 
 def _read_end_last(socket: aiohttp.ClientWebSocketResponse) -> None:
     """Stop reading from the network while TLS data waits for a slow reader. At the stream's end, uvloop drops it."""
-    transport = getattr(getattr(socket, "_conn", None), "transport", None)  # aiohttp has no public access
+    # aiohttp offers no public access to the transport.
+    transport = getattr(getattr(socket, "_conn", None), "transport", None)
     if limit := getattr(transport, "set_read_buffer_limits", None):
         limit(high=1, low=0)

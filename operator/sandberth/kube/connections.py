@@ -20,12 +20,12 @@ from sandberth import __version__
 from sandberth.kube.kubeconfig import ClusterAccess
 
 COMMON_HEADERS: Mapping[str, str] = {
-    "Accept-Encoding": "identity",  # compressing lists costs the server more than the bytes are worth
+    "Accept-Encoding": "identity",  # Compressing large lists would cost the API server more than it saves.
     "User-Agent": f"sandberth/{__version__}",
 }
 _CONNECT_SECONDS = 10.0
-_KEEP_ALIVE_SECONDS = 60.0  # API server and kubelet close idle connections after 90 s
-_NEXT_ADDRESS_SECONDS = 0.25  # RFC 8305
+_KEEP_ALIVE_SECONDS = 60.0  # Stay below the 90 s after which the API server and kubelets close idle connections.
+_NEXT_ADDRESS_SECONDS = 0.25  # The delay before trying a host's next address, as RFC 8305 recommends.
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _FIRST_FINAL_STATUS = 200  # 1xx responses are interim
 _REPEATABLE = frozenset({"GET", "PUT", "DELETE"})
@@ -117,7 +117,7 @@ class Connections:
         self._is_closed = True
         for connection in tuple(self._open):
             connection.abort()
-        await asyncio.sleep(0)  # for the event loop to close the sockets
+        await asyncio.sleep(0)  # Give the event loop a chance to close the sockets.
 
     def _last_used(self) -> "_Connection | None":
         """Return the most recently used idle connection, closing expired ones."""
@@ -147,7 +147,7 @@ class Connections:
                 )
                 self._check_open()
             except BaseException:
-                connection.abort()  # first, because the event loop may still wait for the TLS shutdown
+                connection.abort()  # Abort before closing, because the event loop may still wait for the TLS shutdown.
                 connected.close()
                 raise
         return connection
@@ -166,13 +166,13 @@ class _Connection(asyncio.Protocol):
         self._open = open_ones
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
-        self._response: asyncio.Future[Response] | None = None  # for the request in flight
+        self._response: asyncio.Future[Response] | None = None  # Completes with the response to the request in flight.
         self._pieces: list[bytes] = []
         self._retry_after: str | None = None
         self._warnings: list[str] = []
         self._is_clean = False
         self._max_bytes = max_bytes
-        self._received_bytes = 0  # of the current response, with its headers
+        self._received_bytes = 0  # The size of the current response so far, including its headers.
         self._has_length = False
         self._ends_with_connection = False
 
@@ -203,7 +203,7 @@ class _Connection(asyncio.Protocol):
         self._open.add(self)
 
     def data_received(self, data: bytes) -> None:
-        if self._response is None:  # unsolicited data
+        if self._response is None:  # The server sent data although no request is in flight.
             self.abort()
             return
         self._received_bytes += len(data)
@@ -260,7 +260,8 @@ class _Connection(asyncio.Protocol):
             waiting.set_result(response)
 
     def _fail(self, error: Exception) -> None:
-        self._pieces = []  # the reference cycle with the parser would keep them until a garbage collection
+        # Free the buffers now. The reference cycle with the parser would keep them until a garbage collection.
+        self._pieces = []
         waiting, self._response = self._response, None
         if waiting is not None and not waiting.done():
             waiting.set_exception(error)

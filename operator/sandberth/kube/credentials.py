@@ -35,7 +35,8 @@ def load(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Cr
     except (ConfigException, TypeError) as error:
         raise ValueError(str(error)) from error
     token = loaded.api_key.get("BearerToken", "").removeprefix("Bearer ") or None
-    if user.get("token") and not token:  # Otherwise a renamed key would lead to anonymous requests.
+    # If the library ever stores the token under another key, fail instead of sending anonymous requests.
+    if user.get("token") and not token:
         raise ValueError(f"the package kubernetes {__version__} returned no token; install another version of it")
     return Credentials(
         loaded.tls_server_name,
@@ -62,4 +63,4 @@ if __name__ == "__main__":
     import os
 
     print(json.dumps(load(*json.load(sys.stdin))), flush=True)
-    os._exit(0)  # the library would remove its files at a normal exit
+    os._exit(0)  # A normal exit would make the library delete its temporary files, which the parent still needs.

@@ -15,7 +15,7 @@ from typing import Any
 import yaml
 
 _MOST_LEVELS = 200
-_MOST_VALUES = 1_000_000  # with aliases expanded
+_MOST_VALUES = 1_000_000  # The limit on the number of values in a file, after YAML aliases are expanded.
 _WORDS: dict[str, bool | float | None] = {
     spelling: value
     for words, value in (
@@ -68,7 +68,8 @@ def read_documents(text: str) -> list[Any]:
     try:
         budget = iter(range(_MOST_VALUES))
         return [_as_json(document, budget, 0) for document in _parsed(text) if document is not None]
-    except (yaml.YAMLError, LookupError, AttributeError, RecursionError) as error:  # PyYAML's, for a wrong tag
+    # PyYAML raises LookupError or AttributeError for a value that does not match its tag.
+    except (yaml.YAMLError, LookupError, AttributeError, RecursionError) as error:
         message = " ".join(str(error).split()).replace(' in "<unicode string>",', " at")
         raise ValueError(message + paste_hint(text)) from error
 
@@ -87,7 +88,8 @@ def _parsed(text: str) -> list[Any]:
     with suppress(json.JSONDecodeError):
         return list(_json_values(text.strip()))
     level = 0
-    for event in yaml.parse(text, _Loader):  # libyaml would overflow the stack while it builds the values
+    # Check the nesting depth first, because libyaml would overflow the stack while it builds the values.
+    for event in yaml.parse(text, _Loader):
         level += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
         if level > _MOST_LEVELS:
             raise ValueError(f"more than {_MOST_LEVELS} levels")

@@ -15,7 +15,7 @@ import msgspec
 
 from sandberth.core.errors import SandberthError
 
-# These requests were not executed, and would be rejected again.
+# A request that fails with one of these reasons was not executed, and would be rejected again.
 _REFUSALS = frozenset(
     {
         "AlreadyExists",

@@ -8,7 +8,7 @@ T = TypeVar("T")
 
 try:
     import uvloop
-except ImportError:  # It does not exist for Windows.
+except ImportError:  # uvloop is not available on Windows.
     new_loop = asyncio.new_event_loop
 else:
 

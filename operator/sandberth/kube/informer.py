@@ -27,7 +27,8 @@ LOG = logging.getLogger(__name__)
 _PAGE_SIZE = 500
 _LONGEST_RETRY_AFTER_SECONDS = 30.0
 _SHORT_WATCH_SECONDS = 1.0
-_WORKING_EVENTS = 50  # a busy server ends slow watches; one with this many events is not a hot loop
+# A busy API server closes slow watches. One that delivered this many events is reopened without backoff.
+_WORKING_EVENTS = 50
 _LIST_SECONDS = 60.0
 _ROLLBACK_CHECK_SECONDS = 2.0
 _REPORTED_LIMIT = 1000
@@ -108,13 +109,13 @@ class Informer(Generic[T]):
         self._page_size = page_size
         self._idle_seconds = idle_seconds
         self._clock = clock
-        self._position: str | None = None  # the resourceVersion to watch from; None = list first
-        self._failures = 0  # in a row
+        self._position: str | None = None  # The resourceVersion to watch from. None means that a list is needed first.
+        self._failures = 0  # The number of consecutive failures.
         self._was_unreachable = False
         self._synced = asyncio.Event()
         self.obstacle: str | None = None  # why listing fails, or None
-        self._blind_since: float | None = None  # when `obstacle` was first set
-        self.is_unserved = False  # the obstacle is that the API server does not know the kind
+        self._blind_since: float | None = None  # When listing began to fail.
+        self.is_unserved = False  # True if listing fails because the API server does not know the resource.
         self._active_at = clock()
         self._reported: set[str] = set()
 
@@ -268,7 +269,8 @@ class Informer(Generic[T]):
         except WentBack:
             raise
         except SandberthError as error:
-            LOG.debug("The newest version of %s is not known: %s", self.path, error)  # the watch logs the cause
+            # A debug message is enough here, because the watch logs the cause.
+            LOG.debug("The newest version of %s is not known: %s", self.path, error)
 
     def _compare(self, version: int, passed: int) -> None:
         """Compare a consistent list's version with the watch position at the time of the request."""

@@ -151,7 +151,7 @@ def cluster_access(
 def _is_absent(file: Path) -> bool:
     try:
         return not file.exists()
-    except OSError:  # Reading the file will name the cause.
+    except OSError:  # Reading the file later gives a better error message.
         return False
 
 
@@ -218,7 +218,7 @@ def _access(merged: MergedKubeconfig, context_name: str | None, load: Loader) ->
     # 4. Load the certificates and the token.
     tls, loaded = _load(cluster, user, {"server": server, **authority}, certificate, load)
 
-    # 5. A token file wins over a token. A plugin runs only if the user has no other credentials.
+    # 5. A token file takes precedence over a token. A plugin runs only if the user has no other credentials.
     tokens: TokenSource = StaticToken(loaded.token)
     if user.get("tokenFile"):
         tokens = TokenFile(user.path(user.get("tokenFile")), fallback=loaded.token)
@@ -290,7 +290,7 @@ def _file_or_data(entry: NamedEntry, field: str) -> dict[str, str]:
         return {f"{field}-data": data} if data else {}
     try:
         return {field: str(entry.path(name).resolve(strict=True))}
-    except (OSError, ValueError, RuntimeError) as error:  # A loop of links raises RuntimeError.
+    except (OSError, ValueError, RuntimeError) as error:  # A symlink loop raises RuntimeError.
         raise entry.error(f"has a {field} that cannot be read: {error}") from error
 
 

@@ -15,7 +15,8 @@ from typing import Any
 from sandberth.core.errors import SandberthError
 from sandberth.kube.documents import paste_hint, read_documents, text_of
 
-# A type is a dict of known fields, a list with the type of its items, or a class. `bytes` stands for base64 text.
+# These tables describe the kubeconfig schema. A dict lists known fields, a list holds the type of its items, and a
+# class is a scalar type. `bytes` stands for base64 text.
 _EXTENSIONS = [{"name": str, "extension": object}]
 _CLUSTER = {
     "server": str,

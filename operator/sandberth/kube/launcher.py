@@ -15,15 +15,17 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 
 ARCHITECTURES: Final = ("amd64", "arm64")
-CONFIGMAP: Final = "sandberth-launcher-v1"  # it is immutable, so a changed launcher needs a new name
+CONFIGMAP: Final = "sandberth-launcher-v1"  # The ConfigMap is immutable, so a changed launcher needs a new name.
 EXECUTABLE: Final = "/.sandberth/bin/launcher"
 PROGRAM_FILE: Final = "/.sandberth/claim/program"
-MAX_PROGRAM_BYTES: Final = 200 * 1024  # all annotations of a Pod may have 256 KiB
+# The command goes into an annotation, and a Pod's annotations are limited to 256 KiB.
+MAX_PROGRAM_BYTES: Final = 200 * 1024
 _BINARIES = Path(__file__).parents[1] / "launcher"
 _DOLLAR = re.compile(r"\$(?:\$|\((?P<name>[^)]*)\)|(?P<wide>[^\x00-\x7f]))?")
 _DOLLAR_WITHOUT_NAME = re.compile(r"\$(?:\$|(?P<wide>[^\x00-\x7f]))?")
-_NAME = re.compile(r"(?!\.$|\.\.)[-._a-zA-Z][-._a-zA-Z0-9]*")  # valid in every version of Kubernetes
-_KEY = re.compile(r"[-._a-zA-Z0-9]+")  # of a ConfigMap or Secret
+# Environment variable names that are valid in every version of Kubernetes.
+_NAME = re.compile(r"(?!\.$|\.\.)[-._a-zA-Z][-._a-zA-Z0-9]*")
+_KEY = re.compile(r"[-._a-zA-Z0-9]+")  # Valid keys of a ConfigMap or Secret.
 _NOT_TEXT = re.compile(r"[\x00\ud800-\udfff]")
 _ONLY_REFERENCES = re.compile(r"(?:\$\([^)]*\))*")
 _ALWAYS_SET = frozenset({"KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", "KUBERNETES_PORT"})
@@ -102,15 +104,18 @@ class _Scope:
 
     def __init__(self, sourced: set[str], env_from: Sequence[Any]) -> None:
         self.plain: dict[str, str] = {}
-        self._inherited = set(_ALWAYS_SET - sourced)  # the launcher has the value that a kubelet would insert
+        # Variables for which the launcher's environment already has the value that a kubelet would substitute.
+        self._inherited = set(_ALWAYS_SET - sourced)
         self._optional: set[str] = set()
-        self._characters_left = MAX_PROGRAM_BYTES  # each variable can double the one before it
+        # Limit the total size, because each $(VAR) expansion can double the one before it.
+        self._characters_left = MAX_PROGRAM_BYTES
         if not all(isinstance(source, Mapping) for source in env_from):
             raise ProgramError("envFrom must be a list of objects")
         prefixes = [_text(source.get("prefix") or "", "envFrom[].prefix") for source in env_from]
         if not all(_NAME.fullmatch(prefix) for prefix in prefixes if prefix):
             raise ProgramError(f"envFrom[].prefix {_NAME_RULE}")
-        self._prefixes = tuple(prefixes) if len(prefixes) <= 100 else ("",)  # each reference is compared with all
+        # Every $(VAR) reference is compared with every prefix, so replace a long list with one that matches all.
+        self._prefixes = tuple(prefixes) if len(prefixes) <= 100 else ("",)
 
     def define(self, entry: Mapping[str, Any], field: str) -> None:
         name, value = entry["name"], entry.get("value")
@@ -127,7 +132,8 @@ class _Scope:
 
     def expanded(self, given: object, field: str) -> str:
         def replacement(match: re.Match[str]) -> str:
-            if match.lastgroup == "wide":  # kubelets split the character into bytes
+            # Kubelets would corrupt a non-ASCII character after $ by splitting it into bytes.
+            if match.lastgroup == "wide":
                 raise ProgramError(f"{field} has $ before a character that is not ASCII; write $$")
             value = self._reference(match["name"], field) if match.lastgroup else "$$"
             self._spend(max(0, len(value) - len(match[0])))
@@ -135,7 +141,8 @@ class _Scope:
 
         text = _text(given, field)
         self._spend(len(text) + 1)
-        end = text.rfind(")") + 1  # after it, the search for the end of each "$(" would take quadratic time
+        # Stop looking for "$(" after the last ")", because that search would take quadratic time.
+        end = text.rfind(")") + 1
         return _DOLLAR.sub(replacement, text[:end]) + _DOLLAR_WITHOUT_NAME.sub(replacement, text[end:])
 
     def _reference(self, name: str, field: str) -> str:

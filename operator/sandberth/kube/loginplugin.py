@@ -27,7 +27,7 @@ _V1, _V1BETA1 = "client.authentication.k8s.io/v1", "client.authentication.k8s.io
 _MODES = ("Never", "IfAvailable", "Always")
 _EXTENSION = "client.authentication.k8s.io/exec"
 _TIMEOUT_SECONDS = 300.0  # A person may have to log in with a browser.
-_EARLY_SECONDS = 60.0  # a token that is about to expire is renewed before it does
+_EARLY_SECONDS = 60.0  # Renew a token this long before it expires.
 _SHOWN_OUTPUT = 500
 _STDIN, _STDERR = 0, 2
 _TOLD_OF_THE_CLUSTER = (
@@ -52,7 +52,7 @@ class LoginCommand:
     environment: Mapping[str, str] = field(repr=False)
     api_version: str
     interactive_mode: str
-    cluster: Mapping[str, Any] | None = None  # passed to the plugin if requested
+    cluster: Mapping[str, Any] | None = None  # Cluster details for the plugin, if `provideClusterInfo` is set.
     hint: str = ""
 
     @classmethod

@@ -53,7 +53,7 @@ def shape_of(sandbox: Sandbox, pool: PoolSpec, default_user: RunAs) -> Shape:
             spec = launcher.without_program(spec)
     else:
         pod = base_pod_spec(sandbox.spec)
-        del spec["placement"]["nodeSelector"]  # it is part of the pod spec now
+        del spec["placement"]["nodeSelector"]  # The nodeSelector has been merged into the Pod spec above.
         if pool.on_claim:
             pod["containers"] = [launcher.without_program(pod["containers"][0]), *pod["containers"][1:]]
         spec["podTemplate"] = {"spec": pod}

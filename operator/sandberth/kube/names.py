@@ -19,31 +19,40 @@ NODECAPACITY_KIND: Final = "NodeCapacity"
 NAMESPACE: Final = "sandberth-system"
 FLAGS_CONFIGMAP: Final = "sandberth-flags"
 INSTALLED_FLAGS_CONFIGMAP: Final = "sandberth-installed-flags"
-FLAGS_STATUS_CONFIGMAP: Final = "sandberth-flags-status"  # the values in force, written by the operator
-INVALID_FLAG: Final = "InvalidFlag"  # an Event reason
+# The operator writes the flag values that it is using into this ConfigMap.
+FLAGS_STATUS_CONFIGMAP: Final = "sandberth-flags-status"
+INVALID_FLAG: Final = "InvalidFlag"  # The reason of the Event for a feature flag with an invalid value.
 LOW_OVERCOMMIT: Final = "LowOvercommit"
 OPERATOR_SERVICE_ACCOUNT: Final = "sandberth-operator"
 OPERATOR_LEASE: Final = "sandberth-operator"
 REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter"
 API_REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter-api"
-SCHEDULER_NAME: Final = "sandberth"  # the profile of kube-scheduler that asks `sandberth scores`
-SCHEDULER_SERVICE_ACCOUNT: Final = "sandberth-scheduler"  # also the name of its Deployment and its Lease
+SCHEDULER_NAME: Final = "sandberth"  # The kube-scheduler profile that uses `sandberth scores` as its extender.
+# This is also the name of the scheduler's Deployment and Lease.
+SCHEDULER_SERVICE_ACCOUNT: Final = "sandberth-scheduler"
 
 PREFIX: Final = "sandberth.dev/"
 ATTEMPT_LABEL: Final = f"{PREFIX}attempt"
 NOMINAL_CPU_ANNOTATION: Final = f"{PREFIX}nominal-cpu"
 NOMINAL_MEMORY_ANNOTATION: Final = f"{PREFIX}nominal-memory"
-NODE_NAME_ANNOTATION: Final = f"{PREFIX}node-name"  # the chosen node, if kube-scheduler binds the Pod
+# Records the node that the operator chose, on a Pod that kube-scheduler binds.
+NODE_NAME_ANNOTATION: Final = f"{PREFIX}node-name"
 NODE_UID_ANNOTATION: Final = f"{PREFIX}node-uid"
 GENERATION_ANNOTATION: Final = f"{PREFIX}generation"
-SPEC_ANNOTATION: Final = f"{PREFIX}spec"  # a digest of the spec, if the Sandbox has a shutdown time
-POOL_LABEL: Final = f"{PREFIX}pool"  # the name of the pool that created a Pod; it stays after the claim
-WARM_LABEL: Final = f"{PREFIX}warm"  # until the claim: a digest of what a Sandbox must have in common with the Pod
-CLAIMED_ANNOTATION: Final = f"{PREFIX}claimed"  # the Pod's own UID, so a copy does not belong to the Sandbox
-PROGRAM_ANNOTATION: Final = f"{PREFIX}program"  # command and variables for the launcher
-RESYNC_ANNOTATION: Final = f"{PREFIX}resync"  # removed soon after the claim, so the kubelet syncs the Pod again
-OBSERVED_VERSION_ANNOTATION: Final = f"{PREFIX}observed-version"  # the resourceVersion of the flags behind a status
-HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"  # of the operator's namespace
+SPEC_ANNOTATION: Final = f"{PREFIX}spec"  # Holds a digest of the Sandbox's spec, if the Sandbox has a shutdown time.
+POOL_LABEL: Final = f"{PREFIX}pool"  # Names the pool that created a Pod. It stays after a Sandbox claims the Pod.
+# Marks an unclaimed warm Pod. The value is a digest of the fields that a Sandbox must match to claim it.
+WARM_LABEL: Final = f"{PREFIX}warm"
+# Holds the claimed Pod's own UID, so that a copy of the Pod is not mistaken for the Sandbox's.
+CLAIMED_ANNOTATION: Final = f"{PREFIX}claimed"
+# Tells the launcher in a warm Pod which command to run, with which variables.
+PROGRAM_ANNOTATION: Final = f"{PREFIX}program"
+# Removed soon after a Sandbox claims a warm Pod, to make the kubelet sync the Pod again.
+RESYNC_ANNOTATION: Final = f"{PREFIX}resync"
+# The resourceVersion of the flags ConfigMap that the status ConfigMap reflects.
+OBSERVED_VERSION_ANNOTATION: Final = f"{PREFIX}observed-version"
+# Set on the operator's namespace to allow host features, such as hostPath, in Sandboxes.
+HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"
 
 
 class Phase(StrEnum):

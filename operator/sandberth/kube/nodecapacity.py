@@ -38,12 +38,13 @@ class Report(ApiModel):
     sequence: int = Field(ge=0, strict=True)
     interval_seconds: float = Field(ge=0.1, le=86_400, strict=True)
     complete: bool = Field(True, strict=True)
-    reported_at: Annotated[str, WithJsonSchema({"type": "string", "format": "date-time"})]  # not validated
+    # The timestamp's format is not validated when a report is read.
+    reported_at: Annotated[str, WithJsonSchema({"type": "string", "format": "date-time"})]
     node_uid: str = Field(alias="nodeUID")
     capacity: Amounts | None = None
-    allocated: Amounts  # nominal sizes of sandboxes + effective requests of all other pods
-    requested: Amounts | None = None  # effective requests of all pods
-    used: Amounts | None = None  # None: the usage is unknown
+    allocated: Amounts  # The sizes of Sandboxes before overcommit, plus the effective requests of all other Pods.
+    requested: Amounts | None = None  # The sum of the effective requests of all Pods on the node.
+    used: Amounts | None = None  # None if the node's usage is unknown.
     pods: int = Field(0, ge=0, strict=True)
     sandboxes: tuple[str, ...] = Field((), max_length=MAX_REPORTED_SANDBOXES)
 
@@ -57,8 +58,8 @@ class NodeCapacityView(ApiModel):
     """The operator's accounting for the node."""
 
     accounted: Amounts
-    in_progress: int = Field(0, ge=0)  # creates without a response yet
-    unconfirmed: int = Field(0, ge=0)  # created, not in the last report
+    in_progress: int = Field(0, ge=0)  # Pod creates that have no response yet.
+    unconfirmed: int = Field(0, ge=0)  # Pods that were created but are not in the node's last report.
     sandboxes: int = Field(0, ge=0)
 
 

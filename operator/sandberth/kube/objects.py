@@ -91,7 +91,8 @@ class Condition(ApiModel):
     type: str
     status: ConditionStatus
     reason: str
-    message: Annotated[str, AfterValidator(_cut)] = ""  # a longer text would make the whole status invalid
+    # Truncate the message, because an overlong one would invalidate the whole status.
+    message: Annotated[str, AfterValidator(_cut)] = ""
     last_transition_time: Timestamp
     observed_generation: int | None = Field(None, ge=0)
 

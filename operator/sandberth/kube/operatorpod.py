@@ -8,11 +8,11 @@ from sandberth.kube import names
 
 Object = Mapping[str, Any]
 
-# program -> the name of its Deployment and its Lease
+# Maps each program to the name of its Deployment and its Lease.
 OBJECT_NAMES = {"operator": names.OPERATOR_LEASE, "scheduler": names.SCHEDULER_SERVICE_ACCOUNT}
 PAGE_OPTION = "--dashboard-port"
 PAGE_VARIABLE = "SANDBERTH_DASHBOARD_PORT"
-_HOST_NAME_LIMIT = 63  # a kernel's host name is cut to this, the name of a Pod is not
+_HOST_NAME_LIMIT = 63  # A Pod's host name is truncated to this length, although its name may be longer.
 
 
 class NoOperatorPod(SandberthError):  # noqa: N818 - a result, not a fault

@@ -12,7 +12,7 @@ from sandberth.core.constraints import NAME_FIELD
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
-_STRONGEST = 100  # the largest weight of a preference
+_STRONGEST = 100  # The largest weight that a preferred node affinity can have.
 
 
 def pin(pod_spec: dict[str, Any], node_name: str, *, selects_nodes: bool) -> None:
@@ -63,7 +63,7 @@ def _not_empty(terms: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
 def _prefer(pod_spec: dict[str, Any], node_name: str) -> None:
     affinity, node_affinity = _affinity_of(pod_spec)
     wishes = node_affinity.get(_PREFERRED) or []
-    if isinstance(wishes, list):  # otherwise the API server reports the error
+    if isinstance(wishes, list):  # Leave a malformed value for the API server to reject.
         wish = {"weight": _STRONGEST, "preference": {"matchFields": [_named(node_name)]}}
         node_affinity[_PREFERRED] = [*wishes, wish]
     pod_spec["affinity"] = {**affinity, "nodeAffinity": node_affinity}

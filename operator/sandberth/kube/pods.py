@@ -31,7 +31,7 @@ from sandberth.kube.podmodel import (
 )
 
 _NOTHING: Final[Amounts] = MappingProxyType({})
-_MOST_CPU: Final = 100_000_000  # millicores; as the schema bounds a Sandbox's size
+_MOST_CPU: Final = 100_000_000  # In millicores. The Sandbox schema has the same limit.
 _MOST_MEMORY: Final = 2**50
 _TERMINAL: Final = frozenset({"Succeeded", "Failed"})
 ORDINARY_WAITS: Final = frozenset({"ContainerCreating", "PodInitializing", ""})
@@ -47,8 +47,8 @@ class Warm(msgspec.Struct, frozen=True):
     pool_uid: str
     pool_name: str
     digest: str
-    on_claim: bool  # its container waits for a program
-    limits: Requests  # as a quota counts them
+    on_claim: bool  # Whether the container waits to be given its command when a Sandbox claims the Pod.
+    limits: Requests  # The Pod's resource limits, as a ResourceQuota counts them.
 
 
 class Claimed(msgspec.Struct, frozen=True):
@@ -70,14 +70,15 @@ class PodFacts(msgspec.Struct, frozen=True):
     name: str
     namespace: str
     resource_version: int
-    # The bound node. Before binding: the chosen node for a Sandbox's Pod; for other Pods the node nominated by
-    # preemption, or "".
+    # The node that the Pod is bound to. Before binding, it is the node that the operator chose for a Sandbox's Pod. For
+    # other Pods it is the node nominated by preemption, or "".
     node_name: str
-    node_uid: str  # of the Node that the operator chose; "" if the pod was bound to another
+    node_uid: str  # The UID of the Node that the operator chose, or "" if the Pod was bound to another.
     attempt_id: str | None
     owner_uid: str | None
-    nominal: Resources  # as written by the operator; missing values come from the effective request
-    generation: int | None  # of the Sandbox that the pod was made from
+    # The size before overcommit, from the operator's annotations or else from the Pod's effective requests.
+    nominal: Resources
+    generation: int | None  # The generation of the Sandbox when this Pod was built from it.
     requests: Requests
     phase: str
     deleting: bool
@@ -86,23 +87,23 @@ class PodFacts(msgspec.Struct, frozen=True):
     ready: bool
     reason: str
     message: str
-    started_at: str | None  # earliest known start among the current container instances
-    finished_at: str | None  # the last container's end, in a terminal phase
-    restarts: int  # summed over all containers
+    started_at: str | None  # The earliest known start time of the Pod's current containers.
+    finished_at: str | None  # When the last container ended, if the Pod is in a terminal phase.
+    restarts: int  # The sum of the restart counts of all containers.
     waiting_reason: str
     waiting_message: str
     ran: bool
-    exit_code: int | None  # the first that is not 0
+    exit_code: int | None  # The first non-zero exit code among the containers, if there is one.
     exit_reason: str
     exit_message: str
     disruption: str | None  # why the pod is being, or was, evicted
     bound: bool = True
-    exit_container: str = ""  # whose exit code that is, in a pod with several containers
-    ended: str = ""  # which containers have ended in a Pod that has not, and how
+    exit_container: str = ""  # The container that `exit_code` comes from, if the Pod has several.
+    ended: str = ""  # Describes the containers that have ended while the Pod is still running.
     unschedulable: str | None = None  # kube-scheduler's message if it could not bind the pod
     warm: Warm | None = None
     claimed: Claimed | None = None
-    spec_digest: str = ""  # of the Sandbox that the pod was made from
+    spec_digest: str = ""  # A digest of the Sandbox spec that this Pod was built from.
 
     @property
     def controller_uid(self) -> str | None:
@@ -219,7 +220,7 @@ def _controller(metadata: Metadata, spec: PodSpec) -> tuple[str | None, Warm | N
     if annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid:
         claimed = Claimed(owner.name, labels.get(names.POOL_LABEL, ""), names.RESYNC_ANNOTATION in annotations)
         return owner.uid, None, claimed
-    # Any other Pod of a Sandbox has its name, so a copy under another name does not belong to it.
+    # A Pod that is not from a pool has its Sandbox's name, so a copy under another name does not belong to it.
     return owner.uid if owner.name == metadata.name else None, None, None
 
 

@@ -13,14 +13,14 @@ from http import HTTPStatus
 from sandberth.kube.listening import listening_socket
 
 LOG = logging.getLogger(__name__)
-Check = Callable[[], str | None]  # returns the problem, or None if healthy
+Check = Callable[[], str | None]  # A health check returns a description of the problem, or None if healthy.
 
 _REQUEST_SECONDS = 5.0
 _REQUEST_BYTES = 8192
 _RESPONSE_SECONDS = 10.0
 _CHUNK_BYTES = 2**16
-_COOLDOWN_FACTOR = 9  # times the duration of the last rendering
-_MAX_COOLDOWN_SECONDS = 1.0  # scrapers have short timeouts
+_COOLDOWN_FACTOR = 9  # Wait this many times as long as the last rendering of the metrics took before the next.
+_MAX_COOLDOWN_SECONDS = 1.0  # Cap that wait between renderings, because scrapers have short timeouts.
 _TEXT = "text/plain; charset=utf-8"
 
 
@@ -60,10 +60,11 @@ class ProbeServer:
 
     def __init__(self, *, alive: Check, ready: Check, exposition: Callable[[], bytes]) -> None:
         self._checks = {"/livez": alive, "/readyz": ready}
-        self.documents: Callable[[str], bytes | None] = lambda _: None  # returns the JSON for any other path
+        # Returns the JSON body for any path other than the probes and the metrics.
+        self.documents: Callable[[str], bytes | None] = lambda _: None
         self._metrics = _Renderer(exposition)
         self._listener: asyncio.Server | None = None
-        self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}  # oldest first
+        self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}  # The open connections, oldest first.
         self.port = 0
 
     async def start(self, host: str, port: int) -> None:
@@ -81,7 +82,8 @@ class ProbeServer:
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if len(self._connections) >= self.max_connections:
-            self._drop(next(iter(self._connections)))  # the oldest, so that idle clients cannot block a probe
+            # Drop the oldest connection, so that idle clients cannot block a probe.
+            self._drop(next(iter(self._connections)))
         task = self._connections[writer] = asyncio.create_task(self._serve(reader, writer))
         task.add_done_callback(lambda _: self._drop(writer))
 
@@ -92,7 +94,8 @@ class ProbeServer:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            writer.transport.set_write_buffer_limits(0)  # `drain` must leave nothing for `abort` to discard
+            # Make `drain` wait until everything is sent, because `abort` discards buffered data.
+            writer.transport.set_write_buffer_limits(0)
             async with asyncio.timeout(_REQUEST_SECONDS):
                 request = await reader.readuntil(b"\r\n\r\n")
             method, _, rest = request.decode("latin-1").partition(" ")
@@ -103,7 +106,8 @@ class ProbeServer:
             )
             async with asyncio.timeout(_RESPONSE_SECONDS):
                 for start in range(0, 0 if method == "HEAD" else len(body), _CHUNK_BYTES):
-                    writer.write(body[start : start + _CHUNK_BYTES])  # one write would buffer a copy per connection
+                    # Write in chunks, because a single write would buffer a copy of the body for each connection.
+                    writer.write(body[start : start + _CHUNK_BYTES])
                     await writer.drain()
                 del body
                 writer.write_eof()

@@ -6,7 +6,7 @@ Standard library only: a reporter writes them, and the process on every node sta
 from typing import Final, NamedTuple
 
 MAX_REPORTED_SANDBOXES: Final = 2000
-MAX_AMOUNT: Final = 2**63 - 1  # the Kubernetes limit
+MAX_AMOUNT: Final = 2**63 - 1  # The largest quantity that Kubernetes can represent.
 _DIGITS: Final = 19
 _SHOWN: Final = 128
 

@@ -18,7 +18,7 @@ from random import Random
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 
-EQUAL_JITTER = (0.5, 1.0)  # never exceeds the longest delay
+EQUAL_JITTER = (0.5, 1.0)  # Jitter only shortens a delay, so the maximum delay is never exceeded.
 _LONGEST_RETRY_AFTER_SECONDS = 60.0  # a misconfigured proxy must not stall a Sandbox forever
 
 
@@ -31,7 +31,8 @@ class Failure(StrEnum):
     UNANSWERED = "unanswered"
 
 
-# Class -> first and longest delay in seconds. After an outage the longest retry delay is 8 s (the last two rows).
+# The first and the longest retry delay in seconds for each kind of failure. The last two rows keep the delay after an
+# outage at 8 s or less.
 _PAUSES = {
     Failure.REFUSED: (1.0, 60.0),
     Failure.MOVED_ON: (0.1, 4.0),
@@ -61,7 +62,7 @@ def pause_after(error: SandberthError, failures: int, rng: Random) -> float:
     asked_for = retry_after_seconds(error)
     if not asked_for:
         return pause
-    # Jitter, because the server sent the same delay for many requests.
+    # Add jitter, because the server sends the same Retry-After for many requests.
     return max(pause, min(asked_for, _LONGEST_RETRY_AFTER_SECONDS) * rng.uniform(1.0, 1.2))
 
 
@@ -96,9 +97,9 @@ class Outcome(StrEnum):
     """The result of a create."""
 
     CREATED = "created"
-    EXISTS = "exists"  # created by an earlier try or by another client
-    REFUSED = "refused"  # definitely not created
-    UNKNOWN = "unknown"  # maybe created; only repeating the create resolves it
+    EXISTS = "exists"  # The object was created by an earlier try or by another client.
+    REFUSED = "refused"  # The object was definitely not created.
+    UNKNOWN = "unknown"  # The object may have been created. Only repeating the create can tell.
 
 
 def outcome_of(error: SandberthError) -> Outcome:

@@ -41,21 +41,22 @@ STORAGE_RANGE = "ephemeralStorage must be a quantity from 1Mi to less than 1Pi, 
 EXTENDED_RANGE = "an extended resource must be a whole number from 1 to 1000000000"
 EXTENDED_NAME = "an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu"
 
-# 99999 CPUs are allowed and 100k are not, so that a size in bytes by mistake does not pass for CPUs.
+# CPU is limited to below 100,000 cores, so that a memory size entered by mistake is rejected.
 CpuQuantity = Annotated[AnyQuantity, AfterValidator(bounded(cpu_millicores, 1, 100_000_000, CPU_RANGE))]
 MemoryQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, MEMORY_RANGE))]
 StorageQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, STORAGE_RANGE))]
 
 
 def _check_extended(text: str) -> str:
-    # A tenth of a device does not exist; whole_bytes would round it up.
+    # Extended resources such as GPUs must be whole numbers. `whole_bytes` would silently round a fraction up.
     if not re.fullmatch(r"[1-9][0-9]{0,9}", text) or int(text) > 1_000_000_000:
         raise ValueError(EXTENDED_RANGE)
     return text
 
 
 ExtendedQuantity = Annotated[AnyQuantity, AfterValidator(_check_extended)]
-Switch = Annotated[bool | None, AfterValidator(lambda value: value or None)]  # false equals absent
+# A boolean field where false is the same as unset.
+Switch = Annotated[bool | None, AfterValidator(lambda value: value or None)]
 
 
 class SecretReference(ApiModel):
@@ -172,7 +173,8 @@ class SandboxSpec(ApiModel):
     stdin: Switch = None
     tty: Switch = None
     pod_template: PodTemplate | None = None
-    resources: SandboxResources = Field(default_factory=SandboxResources)  # pydantic would copy one that holds a map
+    # Use a factory, because pydantic deep-copies a default value that contains a dict.
+    resources: SandboxResources = Field(default_factory=SandboxResources)
     placement: PlacementWishes = Field(default_factory=PlacementWishes)
     lifetime: Lifetime = Lifetime()
     recovery: Literal["Recreate", "Never"] = "Recreate"
@@ -225,7 +227,7 @@ class NominalSize(ApiModel):
 class DecisionFlags(ApiModel):
     """The flags that a decision was made with; percentages as in the ConfigMap."""
 
-    k: AnyQuantity  # a number or "all"
+    k: AnyQuantity  # How many nodes are compared for each placement: a number or "all".
     overcommit_percent: int = Field(ge=1)
     alpha: int = Field(ge=0)
     sampler: str
@@ -236,7 +238,7 @@ class Candidate(ApiModel):
 
     node: str
     score: float
-    accounted: str  # CPU as a quantity
+    accounted: str  # The CPU that the operator counted on this node, as a quantity.
     in_progress: int = Field(0, ge=0)
     report_age_seconds: int | None = Field(None, ge=0)
 
@@ -244,7 +246,7 @@ class Candidate(ApiModel):
 class Decision(ApiModel):
     """The last placement decision, also one that found no node (`node` is None)."""
 
-    attempt: int = Field(0, ge=0)  # the n of the attempt ID `<uid>.<n>`; 0 = none was made yet
+    attempt: int = Field(0, ge=0)  # The n in the attempt ID `<uid>.<n>`, or 0 before the first attempt.
     node: str | None = None
     score: float | None = None
     view: Literal["metrics", "in-progress", "optimistic", "reconciled"] | None = None
@@ -253,9 +255,9 @@ class Decision(ApiModel):
     candidates: tuple[Candidate, ...] = Field((), max_length=MAX_CANDIDATES)
     rejected: dict[str, int] = Field(default_factory=dict)
     decided_at: Timestamp | None = None
-    pool: str | None = None  # the SandboxPool of a warm start
-    pod_uid: str | None = Field(None, alias="podUID")  # the warm Pod that this attempt claims
-    cold_attempt: int | None = Field(None, ge=1)  # this coming attempt must not claim a warm Pod
+    pool: str | None = None  # The SandboxPool that the warm Pod came from, if one was used.
+    pod_uid: str | None = Field(None, alias="podUID")  # The UID of the warm Pod that this attempt claims.
+    cold_attempt: int | None = Field(None, ge=1)  # The number of a future attempt that must not use a warm Pod.
     suspended_pod: str | None = None  # the name of the Pod that must be gone before a resume
 
 

@@ -12,7 +12,7 @@ from sandberth.kube.objects import ApiModel, ApiObject, Condition, describe
 from sandberth.kube.sandbox import Sandbox, SandboxSpec, TemplateMetadata
 
 _UNIT_SECONDS = {"h": 3600, "m": 60, "s": 1}
-# Deployment tools add these keys to each object. Nothing isolates Pods by them.
+# Deployment tools add labels and annotations with these prefixes to every object. No policy isolates Pods by them.
 _TOOL_PREFIXES = (
     "kubectl.kubernetes.io/",
     "applyset.kubernetes.io/",

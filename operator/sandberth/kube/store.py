@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
-Listener = Callable[[T | None, T | None], object]  # the result is ignored
+# Called with the old and the new object. Its return value is ignored.
+Listener = Callable[[T | None, T | None], object]
 
 LOG = logging.getLogger(__name__)
-_TOMBSTONES = 8_192  # 30 s at 300 deletions a second; stale events arrive much sooner
+_TOMBSTONES = 8_192  # Remember this many deletions: about 30 s at 300 per second. Stale events arrive much sooner.
 
 
 class Key(NamedTuple):
@@ -45,9 +46,10 @@ class Store(Generic[T]):
     def __init__(self, key: Callable[[T], Key] = attribute_key, *, tombstones: int = _TOMBSTONES) -> None:
         self._key = key
         self._items: dict[str, T] = {}
-        self._versions: dict[str, int] = {}  # uid of a present object -> newest resourceVersion seen
-        self._uids: dict[tuple[str, str], str] = {}  # (namespace, name) -> uid
-        self._tombstones: dict[str, int] = {}  # uid seen gone -> resourceVersion up to which it is stale
+        self._versions: dict[str, int] = {}  # The newest resourceVersion seen for each existing object, by UID.
+        self._uids: dict[tuple[str, str], str] = {}  # Maps (namespace, name) to the object's UID.
+        # Maps a deleted object's UID to the resourceVersion up to which its events are stale.
+        self._tombstones: dict[str, int] = {}
         self._tombstone_limit = tombstones
         self._listeners: list[Listener[T]] = []
         self._passed = 0
@@ -111,7 +113,8 @@ class Store(Generic[T]):
         known = self._versions.get(key.uid)
         if known is None:
             self._add_tombstone(key.uid, key.resource_version)
-        elif key.resource_version >= known:  # equal: sources exist that report a deletion with the last state
+        # Accept an equal version, because some sources report a deletion with the object's last state.
+        elif key.resource_version >= known:
             self._remove(key.uid, key.resource_version)
 
     def revise(self, item: T) -> None:

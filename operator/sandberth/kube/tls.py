@@ -9,7 +9,8 @@ def client_context(authority: str | Path | None, *, verify: bool = True) -> ssl.
     context = ssl.create_default_context(cafile=authority)
     # Python 3.13 sets this flag. It rejects CAs without key identifiers, such as those of EKS, which kubectl accepts.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # As in Go, any certificate of the file is trusted, also one that is not a root, and a Common Name names no host.
+    # As in Go, trust every certificate in the CA file even if it is not a root, and ignore the Common Name as a host
+    # name.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.hostname_checks_common_name = False
     if not verify:

@@ -13,7 +13,7 @@ from sandberth.kube.sandbox import Sandbox
 from sandberth.kube.sandboxpool import SandboxPool
 
 _SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
-_NAME_PREFIX_LENGTH = 45  # the whole name must fit into a host name
+_NAME_PREFIX_LENGTH = 45  # The Pod's whole name must fit into a host name of 63 characters.
 
 
 def slot_name(pool: SandboxPool, slot: int) -> str:

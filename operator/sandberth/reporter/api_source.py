@@ -30,12 +30,12 @@ from sandberth.reporter.usage import NodeMetrics
 from sandberth.reporter.writing import HttpReportApi, Outcome, Writer
 
 LOG = logging.getLogger(__name__)
-# Concurrent reports: few, so that creates do not queue behind them at the API server, but enough to finish within a 20
-# s interval at 80 ms per response.
+# Write few reports at once, so that Pod creates do not queue behind them at the API server, but enough to finish within
+# a 20 s interval at 80 ms per response.
 _FEWEST_AT_ONCE = 4
 _NODES_TO_EACH = 250
 _LONGEST_REQUEST_SECONDS = 10.0
-_SILENT_SECONDS = 120.0  # a silent watch is followed by a list sooner than this
+_SILENT_SECONDS = 120.0  # The cache is stale after this long without activity. A silent watch triggers a list sooner.
 _DEAD_SECONDS = 300.0
 
 
@@ -47,7 +47,8 @@ class ApiReporter:
     ) -> None:
         request_seconds = min(_LONGEST_REQUEST_SECONDS, max(1.0, settings.interval_seconds))
         self.settings = settings
-        in_order: Store[PodFacts] = Store(tombstones=0)  # one stream, in its own order: nothing stale arrives
+        # A single watch delivers events in order, so deleted Pods need no tombstones.
+        in_order: Store[PodFacts] = Store(tombstones=0)
         self.pods: Informer[PodFacts] = Informer(client, pod_path(), in_order, decode_pod)
         self.nodes: Informer[Node] = Informer(client, node_path(), Store(node_key), decode_node)
         self.capacities: Informer[Capacity] = Informer(client, capacity_path(), Store(capacity_key), decode_capacity)
@@ -59,7 +60,7 @@ class ApiReporter:
         self._client = client
         self._request_seconds = request_seconds
         self._metrics = NodeMetrics(client, request_seconds)
-        self._failing: dict[str, str] = {}  # node -> why its last report failed
+        self._failing: dict[str, str] = {}  # The error of each node whose last report failed.
         self._is_held_back = False
         self.capacities.store.subscribe(self._capacity_changed)
         self.nodes.store.subscribe(self._node_changed)
@@ -143,7 +144,7 @@ class ApiReporter:
         if not due:
             return
         if self.settings.usage is UsageSource.METRICS and (slots is None or 0 in slots):
-            await self._metrics.refresh()  # once per interval, even with staggered reports
+            await self._metrics.refresh()  # Read the node metrics once per interval, even with staggered reports.
         before = dict(self._failing)
         places = asyncio.Semaphore(max(_FEWEST_AT_ONCE, len(due) // _NODES_TO_EACH))
         await _all(self._report(capacity, node, places) for capacity, node in due)
@@ -189,7 +190,7 @@ class ApiReporter:
 
     def _is_cache_stale(self) -> bool:
         """Return whether the cached pods are too old to report. A late report is better than a wrong one."""
-        # A rejected watch is not silent, but its cache is just as stale.
+        # A watch that the API server keeps rejecting shows activity, but its cache is just as stale.
         age = max(self.pods.seconds_since_activity(), self.pods.seconds_blind())
         held_back = age > _SILENT_SECONDS
         if held_back and not self._is_held_back:

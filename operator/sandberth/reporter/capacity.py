@@ -47,7 +47,7 @@ class Capacity(msgspec.Struct, frozen=True, gc=False):
     uid: str
     name: str
     resource_version: int
-    node_uid: str | None  # of the Node that owns it
+    node_uid: str | None  # The UID of the Node that owns this NodeCapacity.
     epoch: int
     sequence: int
     interval_seconds: float = _USUAL_INTERVAL_SECONDS

@@ -14,7 +14,7 @@ from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.kubeconfig import ClusterAccess
 from sandberth.kube.paths import JSON
 
-MAX_RESPONSE_BYTES: Final = 64 * 2**20  # 100 pods are about 1 MiB
+MAX_RESPONSE_BYTES: Final = 64 * 2**20  # This is ample, because a list of 100 Pods is about 1 MiB.
 
 
 class Connection:

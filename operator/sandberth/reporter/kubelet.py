@@ -23,7 +23,7 @@ from sandberth.reporter.settings import KubeletSettings
 LOG = logging.getLogger(__name__)
 
 PODS_PATH: Final = "/pods"
-RUNNING_PATH: Final = "/runningpods/"  # needs nodes/pods too
+RUNNING_PATH: Final = "/runningpods/"  # Like /pods, this endpoint needs the permission nodes/pods.
 STATS_PATH: Final = "/stats/summary?only_cpu_and_memory=true"
 _MIRROR_ANNOTATION: Final = "kubernetes.io/config.mirror"
 _NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME, which `ssl` has no name for
@@ -146,7 +146,7 @@ def read_pods(content: bytes, pod_uid: str = "") -> KubeletPods:
         raise KubeletError("list", f"{PODS_PATH} is not a list of pods: {error}") from error
     if answer.kind != "PodList":
         raise KubeletError("list", f"{PODS_PATH} is not a list of pods but {answer.kind!r:.80}")
-    found: list[tuple[PodFacts, bool]] = []  # and whether it is a mirror
+    found: list[tuple[PodFacts, bool]] = []  # Each Pod, with whether it is a mirror Pod.
     unreadable = []
     for item in answer.items or ():
         try:

@@ -23,13 +23,14 @@ from sandberth.reporter.settings import KubeletSettings
 from sandberth.reporter.writing import HttpReportApi
 
 _LONGEST_REQUEST_SECONDS = 10.0
-_REQUESTS_AN_INTERVAL = 4  # a hanging request must leave time for the others
+# A request may take this fraction (1/n) of the report interval, so that one that hangs leaves time for the others.
+_REQUESTS_AN_INTERVAL = 4
 
 
 def become_process(settings: KubeletSettings) -> NoReturn:
     """Replace this process with the reporter, keeping the process ID."""
     text = msgspec.json.encode(settings).decode()
-    # -P prevents files in the working directory from shadowing modules.
+    # Python's -P option keeps files in the working directory from shadowing modules.
     os.execv(sys.executable, [sys.executable, "-P", "-m", "sandberth.reporter.kubelet_process", text])  # noqa: S606
 
 

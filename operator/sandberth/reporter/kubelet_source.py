@@ -79,11 +79,12 @@ class KubeletReporter:
         self._api = api
         self._rng = rng
         self._clock = clock
-        self._seen: Capacity | None = None  # the object that is reported to; None: to be read
+        # The NodeCapacity that reports are written to, or None if it must be read first.
+        self._seen: Capacity | None = None
         self._unready: str | None = "no report is written yet"
         self._pods = 0
-        self._counted: tuple[PodFacts, ...] = ()  # in the last snapshot
-        self._failures = 0  # in a row
+        self._counted: tuple[PodFacts, ...] = ()  # The Pods that the last snapshot of the node counted.
+        self._failures = 0  # The number of consecutive failures.
         self._retry: asyncio.TimerHandle | None = None
         self._ticked_at = clock()
         self._reports = Trouble(LOG, f"Node {settings.node_name} is reported.")

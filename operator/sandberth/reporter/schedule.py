@@ -69,7 +69,7 @@ class Schedule:
 
     async def _follow(self, start: float, tick: Tick) -> None:
         """Tick at every slot after `start`, until triggered."""
-        index = 0  # slots since the start that have had their tick
+        index = 0  # The number of time slots that have been handled since the start.
         while True:
             following = int((self._clock() - start) / self._slot_seconds) + 1
             self._tell_pace(following - index)

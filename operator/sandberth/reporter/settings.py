@@ -9,16 +9,16 @@ from sandberth.core.resources import ZERO, Resources
 class UsageSource(StrEnum):
     """Where a report's `used` comes from."""
 
-    METRICS = "metrics"  # measured: metrics.k8s.io, or the kubelet's stats
-    REQUESTS = "requests"  # effective requests, for local clusters that run no containers
-    NONE = "none"  # left out
+    METRICS = "metrics"  # Usage is measured, by metrics.k8s.io or the kubelet's stats.
+    REQUESTS = "requests"  # Pod requests stand in for usage, on local clusters that run no containers.
+    NONE = "none"  # Reports contain no usage.
 
 
 class Phase(StrEnum):
     """The timing of reports across nodes."""
 
-    SYNC = "sync"  # all at once
-    STAGGERED = "staggered"  # spread over the interval, with a fixed slot for each node
+    SYNC = "sync"  # All nodes report at the same moment.
+    STAGGERED = "staggered"  # Each node reports at its own fixed offset within the interval.
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,15 +35,15 @@ class KubeletSettings:
     """Settings of the per-node reporter as plain values. "" means unset."""
 
     node_name: str
-    address: str  # of the kubelet
+    address: str  # The address of the node's kubelet.
     port: int = 10_250
-    authority: str = ""  # CA file for the kubelet's certificate; "": the cluster's CA
-    server_name: str = ""  # expected certificate name; "": the address
+    authority: str = ""  # The CA file for the kubelet's certificate. If empty, the cluster's CA is used.
+    server_name: str = ""  # The name expected in the kubelet's certificate. If empty, the address is used.
     insecure_tls: bool = False
-    pod_uid: str = ""  # of the reporter's own pod: a list without it is incomplete
-    allocatable: Resources = ZERO  # of the node; zero if it is unknown
+    pod_uid: str = ""  # The UID of the reporter's own Pod. A Pod list that lacks it is incomplete.
+    allocatable: Resources = ZERO  # The node's allocatable resources, or zero if they are unknown.
     interval_seconds: float = 20.0
     usage: UsageSource = UsageSource.METRICS
     kubeconfig: str = ""
-    metrics_host: str = "::"  # all addresses: probes and scrapes come from outside the Pod
+    metrics_host: str = "::"  # Listen on all addresses, because probes and scrapes come from outside the Pod.
     metrics_port: int = 8080

@@ -25,8 +25,8 @@ class Snapshot:
     truncated, but the totals are not.
     """
 
-    allocated: Resources  # nominal sizes of sandboxes + effective requests of all other pods
-    requested: Resources  # effective requests of all pods
+    allocated: Resources  # The sizes of Sandboxes before overcommit, plus the effective requests of all other Pods.
+    requested: Resources  # The sum of the effective requests of all Pods on the node.
     pods: int
     sandboxes: tuple[str, ...]
     complete: bool
@@ -35,7 +35,7 @@ class Snapshot:
 def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
     """Return the allocations of one node's pods. Ended pods do not count."""
     allocated_cpu = allocated_memory = requested_cpu = requested_memory = count = 0
-    lines: dict[str, str] = {}  # by attempt ID
+    lines: dict[str, str] = {}  # The report's entry for each Sandbox Pod, by attempt ID.
     for pod in pods:
         if pod.terminal:
             continue
@@ -45,7 +45,9 @@ def take_snapshot(pods: Iterable[PodFacts]) -> Snapshot:
         requested_memory += requested.memory_bytes
         line, size = _line(pod)
         if line is not None and lines.setdefault(pod.attempt_id or "", line) is not line:
-            size = requested.size  # a copied label; a duplicate ID would invalidate the list
+            # This Pod copies another's attempt ID. Count it as an ordinary Pod, because a duplicate would invalidate
+            # the report.
+            size = requested.size
         allocated_cpu += size.cpu_millicores
         allocated_memory += size.memory_bytes
     return Snapshot(
@@ -75,7 +77,7 @@ class NodeDescription:
     """The node's part of a report. `used` is None if the usage is unknown."""
 
     uid: str
-    capacity: Resources  # allocatable, as the schema defines the field: the score divides by it
+    capacity: Resources  # The node's allocatable resources, not its raw capacity. The load score divides by this.
     used: Resources | None
 
 

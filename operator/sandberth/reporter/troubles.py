@@ -9,7 +9,7 @@ class Trouble:
     def __init__(self, log: logging.Logger, over: str) -> None:
         self._log = log
         self._over = over
-        self.cause = ""  # "" while nothing is wrong
+        self.cause = ""  # The current problem, or "" while nothing is wrong.
 
     def begin(self, cause: str, text: str) -> None:
         """Log the text, unless the cause is unchanged."""

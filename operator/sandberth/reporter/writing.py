@@ -21,13 +21,14 @@ from sandberth.reporter.capacity import Capacity, decode_capacity
 
 LOG = logging.getLogger(__name__)
 Body = dict[str, Any]
-Make = Callable[[int, int], Body]  # (epoch, sequence) -> status.report from the newest snapshot
-# (method, path, body, content type) -> the response; raises ApiError and Unreachable
+# Builds `status.report` from the newest snapshot, given the epoch and the sequence number.
+Make = Callable[[int, int], Body]
+# Takes method, path, body and content type, and returns the response body. Raises ApiError or Unreachable.
 Send = Callable[[str, str, Any, str], Awaitable[bytes]]
 
 _ATTEMPTS = 5
 _SILENT_INTERVALS = 10
-_OPTIONAL = ("capacity", "used")  # a merge patch keeps omitted fields
+_OPTIONAL = ("capacity", "used")  # These fields must be cleared explicitly, because a merge patch keeps omitted fields.
 
 
 class ReportApi(Protocol):
@@ -44,7 +45,7 @@ class Outcome(StrEnum):
     """The result of one report."""
 
     WRITTEN = "written"
-    OUTDONE = "outdone"  # another reporter has a higher epoch and keeps the object while it reports
+    OUTDONE = "outdone"  # Another reporter has taken over this node with a higher epoch.
     GONE = "gone"  # the object was deleted or replaced; the watch will report it
 
 
@@ -55,7 +56,7 @@ class History:
     epoch: int = 0
     sequence: int = 0
     highest: int = 0  # the highest epoch seen from any reporter
-    other: tuple[int, int] | None = None  # epoch and sequence of the last report of a reporter that has taken over
+    other: tuple[int, int] | None = None  # The epoch and sequence number last seen from a reporter that has taken over.
     other_seen_s: float = 0.0
 
 
@@ -65,7 +66,7 @@ class Writer:
     def __init__(self, api: ReportApi, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._api = api
-        self._histories: dict[str, History] = {}  # UID of a NodeCapacity -> what we reported there
+        self._histories: dict[str, History] = {}  # What this reporter has written to each NodeCapacity, by UID.
 
     def knows(self, uid: str) -> bool:
         """Return whether a report to the object of that UID was ever tried."""
@@ -109,7 +110,8 @@ class Writer:
             except ApiError as error:
                 if error.not_found:
                     return Outcome.GONE
-                # A failed test and a schema or policy rejection both return 422, so read the object.
+                # A failed JSON Patch `test` and a schema or policy rejection all return 422. Read the object to tell
+                # them apart.
                 is_test = bool(history.epoch) and error.status == 422
                 if attempt == _ATTEMPTS or not (is_test or error.conflict):
                     raise

@@ -10,9 +10,9 @@ from sandberth.client.tasks import cancel
 from sandberth.shell import streams
 
 LOG = logging.getLogger(__name__)
-_EXIT_SECONDS = 15.0  # from the end of the log until the Pod shows the exit
-_ROTATION_BYTES = 10 * 2**20  # the kubelet's default
-_LINE_PREFIX_BYTES = 40  # time and stream, in the node's file
+_EXIT_SECONDS = 15.0  # How long to wait after the log ends for the Pod's status to show the exit.
+_ROTATION_BYTES = 10 * 2**20  # By default, the kubelet rotates a container's log at this size.
+_LINE_PREFIX_BYTES = 40  # The node's log file prefixes each line with a timestamp and the stream's name.
 _RETRY_SECONDS = 1.0
 _LISTEN_SECONDS = 0.2
 
@@ -48,13 +48,14 @@ async def follow_program(sandbox: AsyncSandbox, *, stdin: bool, tty: bool) -> Ex
     async with AsyncExitStack() as stack:
         process = None
         if stdin or tty:
-            with suppress(SandboxNotRunning):  # it has ended already
+            with suppress(SandboxNotRunning):  # The program may have ended already.
                 process = await stack.enter_async_context(sandbox.attach(stdin=stdin, tty=tty))
         if process is None:
             return await _follow_log(sandbox)
         if tty:
             return await _show_terminal(sandbox, process, stdin=stdin)
-        stack.push_async_callback(cancel, asyncio.create_task(process.wait()))  # unread output would block the program
+        # Keep reading the attached output, because unread output would block the program.
+        stack.push_async_callback(cancel, asyncio.create_task(process.wait()))
         async with streams.sending_input(process, stdin=True, terminal=False):
             return await _follow_log(sandbox)
 
@@ -63,12 +64,12 @@ async def _follow_log(sandbox: AsyncSandbox) -> Exit:
     tail = None
     while True:
         with suppress(Unreachable, TimeoutError):
-            with suppress(SandboxNotRunning):  # the program could not start
+            with suppress(SandboxNotRunning):  # There is no log if the program could not start.
                 await _show_log(sandbox, tail)
             return await sandbox.wait_exit(timeout=_EXIT_SECONDS)
         LOG.warning("the log stream broke, so some output may be missing")
         await asyncio.sleep(_RETRY_SECONDS)
-        await sandbox.refresh()  # raises if the API server stays away
+        await sandbox.refresh()  # This raises an error if the API server stays unreachable.
         tail = 0
 
 
@@ -84,9 +85,10 @@ async def _show_log(sandbox: AsyncSandbox, tail: int | None) -> None:
 
 async def _show_terminal(sandbox: AsyncSandbox, process: AsyncProcess, *, stdin: bool) -> Exit:
     """Show the log so far, then the attached output. The log has only whole lines, so it lacks a prompt."""
-    attached = await _listen(process)  # the API server answers before it has attached
+    # Wait briefly for output, because the API server responds before it has attached.
+    attached = await _listen(process)
     logged = b"".join([chunk async for chunk in sandbox.log_bytes()]).replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
-    attached += await _listen(process)  # what is in the log may still be on its way
+    attached += await _listen(process)  # Output that is already in the log may still arrive on the attached stream.
     if process.is_over:
         return await _follow_log(sandbox)
     if stdin:

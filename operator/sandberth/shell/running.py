@@ -15,7 +15,7 @@ from sandberth.shell.waiting import wait_for_start
 
 LOG = logging.getLogger(__name__)
 _NOT_STARTED = (Phase.PENDING, Phase.STARTING)
-_STATUS_SECONDS = 3.0  # for the end of a container to show in its Pod
+_STATUS_SECONDS = 3.0  # How long to wait for a container's exit to appear in its Pod's status.
 _SIGNAL_SECONDS = 5.0
 _KILLED = 137
 _START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - in the Sandbox, where every user can write it
@@ -64,10 +64,10 @@ async def run(client: AsyncClient, options: Run) -> int:
             ended = await _prepare(sandbox, options)
             return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
         except BaseException as error:
-            # A kept Sandbox that runs may hold results, so only a signal stops it.
+            # With --keep, a running Sandbox may hold results, so stop it after a signal but not after an error.
             is_spared = options.keep and isinstance(error, Exception) and sandbox.phase not in _NOT_STARTED
             if stays and not is_spared:
-                with suppress(SandberthError):  # the first error says more
+                with suppress(SandberthError):  # A failed cleanup must not hide the original error.
                     await (sandbox.stop() if options.keep else sandbox.delete())
             raise
 
@@ -110,10 +110,11 @@ async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
 async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int:
     if options.copies and options.command:
         started = await sandbox.exec(["sh", "-c", f": >{_START_FILE}"])
-        if started.exit_code != _KILLED:  # a short program ends the container, and this command with it
+        # A short program can end the container and kill this exec too, which is not an error.
+        if started.exit_code != _KILLED:
             started.check()
     await streams.write(f"{sandbox.name}\n".encode())
-    if ended and ended.message:  # the runtime could not start it
+    if ended and ended.message:  # A message means that the container runtime could not start the program.
         _explain(ended, options)
         return ended.code
     return 0
@@ -125,7 +126,8 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
         code = await programs.run_command(sandbox, command, stdin=options.stdin, tty=options.tty)
         if code == _KILLED:
             with suppress(TimeoutError):
-                _explain(await sandbox.wait_exit(timeout=_STATUS_SECONDS), options)  # raises if the Pod was deleted
+                # This raises an error if the Pod was deleted.
+                _explain(await sandbox.wait_exit(timeout=_STATUS_SECONDS), options)
                 return code
             LOG.warning("the program was killed; if it needs more than %s, raise --memory", options.fields["memory"])
         if options.keep:
@@ -134,7 +136,7 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
     try:
         ended = await programs.follow_program(sandbox, stdin=options.stdin, tty=options.tty)
     except asyncio.CancelledError:
-        # As a container's first process, a program such as Python ignores the SIGTERM of the delete, but not SIGINT.
+        # Send SIGINT, because as PID 1 a program such as Python ignores the SIGTERM that deleting the Pod sends.
         with suppress(SandberthError, TimeoutError):
             await asyncio.wait_for(sandbox.exec(["sh", "-c", "kill -INT 1"]), _SIGNAL_SECONDS)
         raise

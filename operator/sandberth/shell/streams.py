@@ -56,7 +56,7 @@ async def sending_input(process: AsyncProcess, *, stdin: bool, terminal: bool) -
 
 
 async def _send_input(process: AsyncProcess) -> None:
-    with suppress(OSError):  # unreadable input, as under nohup, is empty
+    with suppress(OSError):  # Treat unreadable input, as under nohup, as empty.
         while data := await in_thread(_read):
             await process.write(data)
     await process.close_stdin()
@@ -79,7 +79,7 @@ def _raw_input() -> Iterator[None]:
 
     settings = termios.tcgetattr(STDIN)
     try:
-        tty.setraw(STDIN, termios.TCSADRAIN)  # keeps what was typed ahead
+        tty.setraw(STDIN, termios.TCSADRAIN)  # TCSADRAIN keeps input that the user has already typed.
         yield
     finally:
         with suppress(termios.error):  # the terminal may be closed

@@ -11,7 +11,7 @@ from sandberth.kube.names import ReadyReason, SandboxCondition
 
 LOG = logging.getLogger(__name__)
 _LOOK_SECONDS = 0.05
-_SILENT_SECONDS = 2.0  # a usual start needs no comment
+_SILENT_SECONDS = 2.0  # Print nothing for this long, because a normal start needs no explanation.
 
 
 async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
@@ -24,14 +24,15 @@ async def wait_for_start(sandbox: AsyncSandbox, seconds: float) -> Exit | None:
     try:
         while not (await asyncio.wait([waiting], timeout=_LOOK_SECONDS))[0]:
             reason, message = _obstacle(sandbox)
-            if reason == ReadyReason.IMAGE_PULL_FAILED and "QPS exceeded" not in message:  # the kubelet's rate limit
+            # "QPS exceeded" is only the kubelet's rate limit on image pulls, which passes by itself.
+            if reason == ReadyReason.IMAGE_PULL_FAILED and "QPS exceeded" not in message:
                 text = f"cannot pull its image; check the name, and that the nodes can reach it: {message}"
                 raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
             if "no command specified" in message:
                 text = "has no command, and neither has its image; add one after the image"
                 raise SandboxNotReady(sandbox.namespace, sandbox.name, text, reason=reason, message=message)
             if reason == ReadyReason.CONTAINER_ENDED:
-                with suppress(TimeoutError):  # it may be another container
+                with suppress(TimeoutError):  # The container that ended may not be the main one.
                     return await sandbox.wait_exit(timeout=_SILENT_SECONDS)
             if reason and reason != said and time.monotonic() - began > _SILENT_SECONDS:
                 LOG.info("waiting: %s%s", reason, message and f": {message}")

@@ -33,7 +33,7 @@ class Outcome:
     evenness: Evenness
     counts: tuple[int, ...]
     tally: Tally
-    history: tuple[Moment, ...] = ()  # only for the first run
+    history: tuple[Moment, ...] = ()  # The history is recorded only for the first run.
 
 
 def simulate(settings: Settings, view: View, run: int, tick: Tick | None = None) -> Outcome:

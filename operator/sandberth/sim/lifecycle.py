@@ -22,7 +22,8 @@ from sandberth.sim.world import World
 
 RETRY_US = 100_000
 NOWHERE: frozenset[str] = frozenset()
-PendingRequest = tuple[Request, int, frozenset[str]]  # number of the attempt, nodes not to try
+# A request, its attempt number, and the nodes that it must not try.
+PendingRequest = tuple[Request, int, frozenset[str]]
 
 
 class Lifecycle:
@@ -152,12 +153,13 @@ class Lifecycle:
         self._tally.starting -= 1
         if attempt.deleting:
             self._tally.ended += 1
-        elif attempt.refused and self._clock.now_us > self._end_us:  # blind replicas would try full nodes for ever
+        # Give up when the simulation is over, because replicas that cannot see full nodes would retry for ever.
+        elif attempt.refused and self._clock.now_us > self._end_us:
             self._tally.refused += 1
             self._tally.waiting += 1
         else:
             took_us = self._clock.now_us - (attempt.answer_us - attempt.request.create_us)
-            # With zero latency, full nodes would otherwise reject it in an endless loop.
+            # Wait before retrying. With zero latency, full nodes would otherwise reject the Pod in an endless loop.
             proceed = self._wait if attempt.refused and took_us < RETRY_US else self._place
             proceed((attempt.request, attempt.number + 1, excluded))
 
@@ -218,7 +220,7 @@ class Lifecycle:
         if attempt.orphaned or (attempt.refused and self._watch is None):
             self._end_seen(attempt)
         elif self._watch is None:
-            owner.pod_seen(attempt)  # the response itself says that it runs
+            owner.pod_seen(attempt)  # Without a Pod watch, the create's response counts as seeing the Pod run.
         self._world.compare(attempt.node)
 
     def _shared(self, sight: tuple[Attempt, Replica]) -> None:

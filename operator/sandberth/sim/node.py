@@ -19,20 +19,20 @@ class Attempt:
     attempt_id: str
     number: int
     request: Request
-    owner: int  # the replica that placed it
+    owner: int  # The index of the operator replica that chose the node.
     node: "TrueNode"
     node_uid: str
     pod: PodAllocation
     answer_us: int = 0
-    present: bool = False  # it runs
-    lost: bool = False  # its node failed
-    refused: bool = False  # its node did not admit it
+    present: bool = False  # Whether the Pod is running on its node.
+    lost: bool = False  # Whether the Pod's node has failed.
+    refused: bool = False  # Whether the node refused to admit the Pod.
     answered: bool = False
-    orphaned: bool = False  # its node was seen to be gone before its create was answered
+    orphaned: bool = False  # Whether the operator saw the node disappear before the create got its response.
     deleting: bool = False
     running_seen: bool = False
     end_seen: bool = False
-    shown_at_us: int = 0  # the watch shows nothing more of it before this
+    shown_at_us: int = 0  # The earliest time at which the watch may deliver this Pod's next event.
 
 
 @dataclass(slots=True, eq=False)
@@ -49,9 +49,10 @@ class TrueNode:
     sandbox_cpu: int = 0
     need_cpu: int = 0
     warm_cpu: int = 0
-    warm: dict[str, Resources] = field(default_factory=dict)  # running Pods of the pool
+    warm: dict[str, Resources] = field(default_factory=dict)  # The running warm Pods on this node.
     present: dict[str, Resources] = field(default_factory=dict)
-    assigned: dict[str, Attempt] = field(default_factory=dict)  # running, or may still be created
+    # The Pods that are running on this node or may still be created on it.
+    assigned: dict[str, Attempt] = field(default_factory=dict)
     unseen_ends: dict[str, Attempt] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

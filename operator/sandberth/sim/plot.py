@@ -31,7 +31,7 @@ def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> No
 
     shown = [outcome for outcome in outcomes if outcome.run == 0]
     style: Any = {"font.size": 9, "svg.hashsalt": "sandberth", "axes.edgecolor": _FAINT, "text.color": _INK}
-    style |= {"svg.fonttype": "none"}  # text as text: a third of the size
+    style |= {"svg.fonttype": "none"}  # Keeping text as text instead of outlines shrinks the SVG to a third.
     with rc_context(style):
         figure = Figure(figsize=(max(6.0, 2.6 * len(shown)), 5.4), dpi=120, facecolor="white", layout="constrained")
         grid = figure.add_gridspec(2, len(shown), height_ratios=(1.15, 1))
@@ -86,7 +86,8 @@ def _write_count(panel: Any, position: int, count: int, most: int) -> None:
 def _draw_history(panel: Any, outcomes: Sequence[Outcome]) -> None:
     """Draw the CV of allocated/capacity over time. Of two overlapping lines, the second is dashed."""
     for number, outcome in enumerate(outcomes):
-        start_s = 0.03 * outcome.history[-1].seconds  # nearly empty nodes would distort the scale
+        # Skip the start, where nearly empty nodes would distort the scale.
+        start_s = 0.03 * outcome.history[-1].seconds
         moments = [moment for moment in outcome.history if moment.seconds > start_s]
         moments = moments[:: 1 + len(moments) // MAX_POINTS]
         panel.plot(

@@ -15,7 +15,7 @@ from sandberth.core.resources import Requests, Resources
 from sandberth.sim.node import GIB, TrueNode
 from sandberth.sim.world import World
 
-# The pace of the operator's refill.
+# These values match the pace at which the real operator refills a pool.
 MAX_STARTING_PER_NODE = 4
 _BATCH_US = 50_000
 _NO_NODE_RETRY_US = 1_000_000
@@ -42,10 +42,10 @@ class Pool:
         )
         self._latencies = world.stream("pool latencies")
         self._slots = count(1)
-        self._pods: dict[str, WarmPod] = {}  # by UID
-        self._starting: dict[str, str] = {}  # Pod UID -> node UID
-        self._ready: dict[str, dict[str, WarmPod]] = {}  # node name -> Pods by UID, oldest first
-        self._kept: set[str] = set()  # UIDs of nodes whose capacity sandboxes wait for
+        self._pods: dict[str, WarmPod] = {}  # All Pods of the pool, by UID.
+        self._starting: dict[str, str] = {}  # Maps the UID of each starting Pod to the UID of its node.
+        self._ready: dict[str, dict[str, WarmPod]] = {}  # The ready Pods by node name, then by UID, oldest first.
+        self._kept: set[str] = set()  # The UIDs of the nodes whose capacity is kept for waiting Sandboxes.
         self._refill_at_us: int | None = None
 
     def start(self) -> None:
@@ -88,7 +88,7 @@ class Pool:
 
     def _end(self, warm: WarmPod) -> None:
         self._remove(warm)
-        self._ledger.release(warm.uid)  # its create may be open
+        self._ledger.release(warm.uid)  # The Pod's create may still be in flight.
         self._ledger.pod_ended(warm.uid, warm.uid, warm.node.name)
         warm.node.remove_warm(warm.uid)
         warm.node.need_cpu -= self._cpu
@@ -112,7 +112,7 @@ class Pool:
 
     def _refill(self, _: None) -> None:
         if self._refill_at_us != self._clock.now_us:
-            return  # an earlier refill has replaced this one
+            return  # This refill was rescheduled to an earlier time.
         self._refill_at_us = None
         starting = Counter(self._starting.values())
         while len(self._pods) < self._size:

@@ -22,8 +22,8 @@ class Replica:
         self.view: View = parameters.view
         self._parameters = parameters
         self._rng = rng
-        self._accounts: dict[int, Account] = {}  # index of the node -> account
-        self._indices: dict[str, int] = {}  # UID of the node -> index
+        self._accounts: dict[int, Account] = {}  # The ledger's account of each node, by node index.
+        self._indices: dict[str, int] = {}  # Maps a node's UID to its index.
 
     def node_appeared(self, node: TrueNode) -> None:
         """See a Node and what other Pods run there."""

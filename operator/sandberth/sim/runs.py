@@ -16,10 +16,11 @@ from sandberth.sim.engine import Outcome, simulate
 from sandberth.sim.measures import percentiles, summary
 from sandberth.sim.settings import Settings
 
-Progress = Callable[[float], None]  # takes the share that is done
+Progress = Callable[[float], None]  # A progress callback. Its argument is the fraction of the work that is done.
 Task = tuple[Settings, View, int]
 
-WORTH_A_PROCESS = 30_000  # sandboxes in all; with fewer, starting processes takes longer than the runs
+# With fewer Sandboxes than this in total, starting worker processes takes longer than the runs.
+WORTH_A_PROCESS = 30_000
 DECIMALS = 6
 
 

@@ -24,11 +24,12 @@ _STORM: dict[str, Any] = {
     "projected_usage": True,
 }
 
-# Name -> differences from the article's benchmark: 500 sandboxes in 25 s on 10 nodes that report at 20 s.
+# How each scenario differs from the default, which is the benchmark of the article that Sandberth is based on: 500
+# Sandboxes in 25 s on 10 nodes that report every 20 s.
 _DIFFERENCES: dict[str, dict[str, Any]] = {
     "article": {},
-    "BenchmarkPlacementDistribution": {},  # its name in the article
-    "no-reports": {"heartbeat": None},  # except the initial one
+    "BenchmarkPlacementDistribution": {},  # The article's own name for the default scenario.
+    "no-reports": {"heartbeat": None},  # Nodes send only their initial report.
     "burst": {"burst": 500, "rate": 0, "create_latency": fixed(1)},
     "churn": _CHURN,
     "storm": _STORM,
@@ -37,7 +38,8 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "nodes": 99,
         "node_cpu": (48, 96, 192),
         "sandbox_cpu": (1, 2, 4, 8),
-        "rate": 8 / 15,  # of 3.75 CPUs on average: 2 CPUs a second for each node, as in churn
+        # At an average size of 3.75 CPUs, this is 2 CPUs per second and node, as in the churn scenario.
+        "rate": 8 / 15,
         "sampler": Sampler.DECK,
         "projected_usage": True,
     },

@@ -23,41 +23,41 @@ class Settings:
 
     scenario: str = "article"
     nodes: int = 10
-    node_cpu: tuple[float, ...] = (192,)  # repeated over the nodes
+    node_cpu: tuple[float, ...] = (192,)  # The CPUs of each node. The values are repeated to cover all nodes.
     duration: float = 25
-    rate: float = 20  # sandboxes a second
+    rate: float = 20  # New Sandboxes per second.
     rate_is_per_node: bool = False
-    arrivals: str = "even"  # or poisson
-    burst: int = 0  # sandboxes at the start, spread over `burst_seconds`
+    arrivals: str = "even"  # Either "even" or "poisson".
+    burst: int = 0  # Extra Sandboxes that arrive at the start, spread over `burst_seconds`.
     burst_seconds: float = 1
     heartbeat: Distribution | None = _EVERY_20_S
-    heartbeat_phase: str = "sync"  # or staggered
-    create_latency: Distribution = _AFTER_A_MILLISECOND  # of a delete, too
-    sandbox_cpu: tuple[float, ...] = (1,)  # one of them, each as likely
-    lifetime: Distribution = _FOR_EVER  # 0: for ever
-    self_exit: float = 0  # share of the sandboxes that end by themselves, before their lifetime does
-    exit_watch_delay: Distribution | None = _SOON  # None: no watch on Pods
+    heartbeat_phase: str = "sync"  # Either "sync" or "staggered".
+    create_latency: Distribution = _AFTER_A_MILLISECOND  # Deletes have the same latency as creates.
+    sandbox_cpu: tuple[float, ...] = (1,)  # Each Sandbox gets one of these CPU sizes, with equal probability.
+    lifetime: Distribution = _FOR_EVER  # With a lifetime of 0, Sandboxes are never deleted.
+    self_exit: float = 0  # The fraction of Sandboxes that exit by themselves before their lifetime ends.
+    exit_watch_delay: Distribution | None = _SOON  # With None, the operator does not watch Pods.
     usage_ratio: float = 1
     replicas: int = 1
-    share_delay: Distribution | None = None  # None: replicas see each other's sandboxes only in reports
-    node_failures: int = 0  # nodes that fail in a run, each once
+    share_delay: Distribution | None = None  # With None, replicas see each other's Sandboxes only in node reports.
+    node_failures: int = 0  # The number of nodes that fail during a run, each once.
     failure_detection: float = 40
     node_repair: float = 60
     report_loss: float = 0
     report_delay: Distribution = _AT_ONCE
-    noise: int = 4  # CPUs of other pods on each node: a whole number from 0 to this, as in the article's benchmark
-    sample_size: int | None = 3  # None: all
+    noise: int = 4  # Background Pods take a random whole number of CPUs on each node, from 0 to this.
+    sample_size: int | None = 3  # How many nodes are compared for each placement. None means all.
     overcommit: int = 400
     alpha: int = 50
     sampler: Sampler = Sampler.UNIFORM
     projected_usage: bool = False
     too_many_starting: bool = False
     max_starting: int = 3
-    measure_after: float | None = None  # None: measured once, at the end
+    measure_after: float | None = None  # With None, the load is measured only once, at the end.
     accounting: tuple[View, ...] = tuple(View)
     seed: int = 0
     repeat: int = 1
-    pool: int | None = None  # ready Pods; needs replicas = 1
+    pool: int | None = None  # The size of the warm pool. It can be simulated only with one replica.
     claim_latency: Distribution = _CLAIM
 
     @property

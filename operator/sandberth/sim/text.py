@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 MAX_BARS = 40
-WIDTH = 100  # of the table, so that no column is cut
+WIDTH = 100  # The table is rendered at this width, so that no column is cut off.
 LEGEND = (
     "CV COUNT: spread of the sandboxes per node, the article's measure. CV ALLOC.: spread of the share of each node\n"
     "that any Pod has allocated: the fairer one, because an exact balancer also levels what else runs there.\n"

@@ -22,9 +22,9 @@ class Request:
     at_us: int
     cpu_millicores: int
     create_us: int
-    delete_us: int  # how long its delete takes
-    lifetime_us: int | None  # from its start to its delete
-    exit_us: int | None  # from its start to its end by itself
+    delete_us: int  # How long the request to delete this Sandbox takes.
+    lifetime_us: int | None  # The time from the Sandbox's start until it is deleted.
+    exit_us: int | None  # The time from the Sandbox's start until it exits by itself.
 
 
 def requests(settings: Settings, run: int) -> Iterator[Request]:

@@ -16,17 +16,18 @@ class Tally:
     """Counts of one run. `undercount` counts events after which a replica counted a node too low."""
 
     asked: int = 0
-    waiting: int = 0  # sandboxes that fit on no node
-    starting: int = 0  # placed sandboxes that are not running
+    waiting: int = 0  # The number of Sandboxes that fit on no node.
+    starting: int = 0  # The number of Sandboxes that have a node but are not running yet.
     ended: int = 0
     refused: int = 0
-    failed: int = 0  # attempts that ended with their node
+    failed: int = 0  # The number of Pods that were lost because their node failed.
     undercount: int = 0
-    overcount_max: int = 0  # millicores
+    overcount_max: int = 0  # The most CPU, in millicores, that the operator counted beyond a node's true load.
     hits: int = 0
     misses: int = 0
-    preempted: int = 0  # warm Pods that gave way
-    start_us: dict[int, int] = field(default_factory=dict)  # with a pool: request number -> time to its first start
+    preempted: int = 0  # The number of warm Pods that were deleted to free capacity for a Sandbox.
+    # With a pool, maps each request's number to the time until its Sandbox first started.
+    start_us: dict[int, int] = field(default_factory=dict)
 
 
 class World:

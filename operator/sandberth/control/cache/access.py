@@ -6,8 +6,8 @@ import msgspec
 
 from sandberth.kube.errors import ApiError, Unreachable
 
-_GRACE_SECONDS = 15.0  # replacing a role or renewing a token causes brief rejections
-BLIND_SECONDS = 30.0  # a starting API server returns all kinds of errors
+_GRACE_SECONDS = 15.0  # Tolerate brief rejections, which occur when a role is replaced or a token is renewed.
+BLIND_SECONDS = 30.0  # Tolerate failing reads this long, because a starting API server returns all kinds of errors.
 
 
 class Access:
@@ -15,8 +15,10 @@ class Access:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._rejected: dict[str, tuple[float, str]] = {}  # resource -> first rejection, latest message
-        self._failing: dict[str, tuple[float, float, str]] = {}  # -> first and last failure in a row, newest message
+        # For each resource: the time of the first rejected read, and the latest error message.
+        self._rejected: dict[str, tuple[float, str]] = {}
+        # For each resource: the times of the first and last consecutive failure, and the latest error message.
+        self._failing: dict[str, tuple[float, float, str]] = {}
 
     @property
     def is_refused(self) -> bool:

@@ -22,7 +22,8 @@ def allocation_of(pod: PodFacts) -> PodAllocation:
         pod_uid=pod.uid,
         attempt_id=pod.attempt_id,
         node_name=pod.node_name,
-        nominal=pod.nominal,  # also if the Pod lost its label; equals the requests if no Sandbox owns it
+        # The size before overcommit applies even if the Pod lost its label. Without a Sandbox, it equals the requests.
+        nominal=pod.nominal,
         requests=pod.requests,
         starting=own and pod.phase == "Pending",
     )

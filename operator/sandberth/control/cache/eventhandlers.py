@@ -66,7 +66,7 @@ class EventHandlers:
         self._state = state
         self._seen_s = seen_s or (lambda _: state.now_s())
         self._subscribers: list[Subscriber] = []
-        # Node UID -> NodeCapacity UID and its rejected report, which every later event of that object repeats.
+        # Remembers each node's rejected report and the UID of its NodeCapacity, because later events repeat the report.
         self._rejected: dict[str, tuple[str, ReportModel]] = {}
 
     def connect(self) -> None:
@@ -188,13 +188,15 @@ class EventHandlers:
             self._index(old, present=False)
             ledger.pod_ended(old.uid, old.attempt_id, old.node_name)
         elif old is not None and old.warm is not None and pod.warm is None and pod.node_name:
-            ledger.pod_claimed(allocation_of(pod))  # or orphaned, and then it gets no attempt ID
+            # The warm Pod was claimed by a Sandbox or orphaned. An orphan gets no attempt ID.
+            ledger.pod_claimed(allocation_of(pod))
         self._index(pod, present=new is not None)
         if new is None or new.terminal:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif pod.node_name:
             ledger.pod_observed(allocation_of(pod))
-        elif old is not None and old.owner_uid is None:  # it may still count on its nominated node
+        # An unbound Pod without a Sandbox may still be counted on its nominated node.
+        elif old is not None and old.owner_uid is None:
             ledger.pod_ended(old.uid, None, old.node_name)
         ledger.pods_passed(self._state.streams.pods.resource_version)
         self._state.warm.pod_changed(old, new)

@@ -26,7 +26,7 @@ from sandberth.kube.paths import configmap_path
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"
 _UNKNOWN_SHOWN = 5
-_EVENT_BURST = 1_000  # the ConfigMap's editor needs an Event for every problem
+_EVENT_BURST = 1_000  # This is high, so that whoever edits the ConfigMap gets an Event for every problem.
 
 
 class FlagSource:
@@ -35,12 +35,12 @@ class FlagSource:
     def __init__(self, state: State, changed: Callable[[], None]) -> None:
         self._state = state
         self._changed = changed
-        self.version = 0  # the last resourceVersion applied
+        self.version = 0  # The resourceVersion of the ConfigMap that was applied last.
         self._reported: frozenset[tuple[str, str]] = frozenset()
-        self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # kind of problem -> number of keys
+        self.wrong = {names.INVALID_FLAG: 0, _UNKNOWN_FLAG: 0}  # Counts the keys that have each kind of problem.
         self.is_read = False
-        self.configmap: Mapping[str, Any] | None = None  # the version in force
-        self.installed_lines = ""  # the annotation of installed values, kept for when it is lost
+        self.configmap: Mapping[str, Any] | None = None  # The ConfigMap whose flags are currently in use.
+        self.installed_lines = ""  # The flag values chosen at installation, kept in case the ConfigMap loses them.
         self.observed = asyncio.Event()  # set whenever the ConfigMap was read
         self._show(state.flags)
 
@@ -59,7 +59,8 @@ class FlagSource:
         version, api, namespace = self.version, self._state.api, self._state.settings.namespace
         body = await api.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
         self.installed_lines = self.installed_lines or await read_installed_flags(api.client, namespace, body)
-        if body is not None or self.version == version:  # otherwise it was created during the read
+        # Ignore "not found" if the watch delivered the ConfigMap during this read.
+        if body is not None or self.version == version:
             self.observe(body)
         self.observed.set()
 

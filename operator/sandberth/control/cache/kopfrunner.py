@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import kopf
-from kopf._core.reactor.inventory import ResourceMemories, ResourceMemory  # `spawn_tasks` takes it; it is not exported
+
+# kopf does not export these classes, but `spawn_tasks` needs them.
+from kopf._core.reactor.inventory import ResourceMemories, ResourceMemory
 
 from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
@@ -101,7 +103,7 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
     result.scanning.disabled = True
     result.peering.standalone = True
     result.queueing.worker_limit = None
-    result.queueing.idle_timeout = 0.01  # an idle worker keeps its last object in memory
+    result.queueing.idle_timeout = 0.01  # Stop idle workers quickly, because each keeps its last object in memory.
     result.queueing.exit_timeout = 1
     result.watching.inactivity_timeout = IDLE_SECONDS
     result.watching.chunk_size = PAGE_SIZE
@@ -149,7 +151,7 @@ async def run(
         stop_flag=stop,
         standalone=True,
         clusterwide=True,
-        # Unused without peering. kopf's default needs a user name, which a container's UID may lack.
+        # kopf needs the identity only for peering, but its default looks up a user name, which a container may lack.
         identity="sandberth",  # type: ignore[arg-type]
     )
     started()
@@ -169,7 +171,7 @@ async def _end_rest() -> None:
             task.cancel()
         await asyncio.wait(
             rest, timeout=_ENDING_SECONDS
-        )  # a watch may take its first cancellation for a lost connection
+        )  # Cancel repeatedly, because a watch may mistake a cancellation for a lost connection.
 
 
 def _is_kopfs(task: "asyncio.Task[Any]") -> bool:

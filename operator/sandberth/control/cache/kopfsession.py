@@ -47,7 +47,7 @@ class _FilteredWatch:
         async for chunk in self._body.iter_chunked(size):
             *lines, rest = (rest + chunk).split(b"\n")
             yield b"".join(self._filtered(line) + b"\n" for line in lines if line)
-        # kopf reconnects without a pause, also when something ends every watch at once.
+        # kopf reconnects without a pause, so wait here to avoid a hot loop if every watch is closed at once.
         await asyncio.sleep(opened_s + _SHORTEST_WATCH_SECONDS - time.monotonic())
 
     def _filtered(self, line: bytes) -> bytes:
@@ -80,8 +80,8 @@ def session_for(
 
     async def send(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
         request.server_hostname = access.server_hostname
-        # The token is no header of the session, because aiohttp sends those to a proxy too, without TLS.
-        # Only the API server gets it, not the target of a redirect.
+        # Add the token to each request, because aiohttp also sends session headers to a proxy, without TLS. Only the
+        # API server gets the token, not the target of a redirect.
         if token is not None and (request.url.scheme, request.url.host, request.url.port) == origin:
             request.headers["Authorization"] = f"Bearer {token}"
         response = await handler(request)

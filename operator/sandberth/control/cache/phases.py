@@ -9,7 +9,7 @@ from itertools import islice
 
 from sandberth.control.cache.streams import CachedSandbox
 
-_AT_ONCE = 10  # waits returned per reason and call
+_AT_ONCE = 10  # Each call returns at most this many long-pending Sandboxes for each reason.
 
 
 class PhaseCounts:
@@ -21,8 +21,10 @@ class PhaseCounts:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self.phases: Counter[str] = Counter()
-        self._waits: dict[str, dict[str, float]] = {}  # reason -> UID -> since when, the longest wait first
-        self._unreported: dict[str, dict[str, float]] = {}  # the waits that have no Event yet
+        # For each reason, maps a Sandbox's UID to the start of its wait, oldest first.
+        self._waits: dict[str, dict[str, float]] = {}
+        # The pending Sandboxes for which no Event has been recorded yet.
+        self._unreported: dict[str, dict[str, float]] = {}
 
     def changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Apply a Sandbox change to the counts."""

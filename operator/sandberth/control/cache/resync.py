@@ -46,7 +46,7 @@ class _Stream(msgspec.Struct):
     store: Store[Any]
     observe: Callable[[Mapping[str, Any]], None]
     path_of: Callable[[Key], str]
-    event_counts: int = 0  # kopf's event count at the last resync
+    event_counts: int = 0  # How many events kopf had delivered at the last resync.
     missed_in_a_row: int = 0
 
 
@@ -64,7 +64,7 @@ class Resync:
         self._something_relisted = asyncio.Event()
         self.access = Access(state.now_s)
         self.obstacle: str | None = None
-        self.unserved: str | None = None  # `obstacle`, if it is a missing CRD
+        self.unserved: str | None = None  # The reason why listing fails, but only if that is a missing CRD.
         self.pools_appeared = asyncio.Event()
         streams = state.streams
         self._pools = _Stream(
@@ -135,7 +135,7 @@ class Resync:
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, next_round_s - self._state.now_s())):
                     await self._something_relisted.wait()
-                    await asyncio.sleep(_SETTLING_SECONDS)  # kopf's list is still being applied
+                    await asyncio.sleep(_SETTLING_SECONDS)  # Give kopf time to apply the list that it has just read.
             self._something_relisted.clear()
             wanted, self._relisted = self._relisted, set()
             is_round = self._state.now_s() >= next_round_s
@@ -172,7 +172,8 @@ class Resync:
         self.access.answered(stream.name)
         if is_round:
             event_counts, stream.event_counts = stream.event_counts, self._state.streams.event_counts[stream.name]
-            is_silent = missed and event_counts == stream.event_counts  # a slow stream still has events
+            # A watch that missed changes is only slow, not dead, if it still delivers events.
+            is_silent = missed and event_counts == stream.event_counts
             stream.missed_in_a_row = stream.missed_in_a_row + 1 if is_silent else 0
         if missed:
             LOG.warning("The stream of %s had missed %d changes.", stream.name, missed)
@@ -185,7 +186,7 @@ class Resync:
                 await read()
             except WentBack:
                 raise
-            except Exception as error:  # a proxy can return anything
+            except Exception as error:  # Catch everything, because a proxy can return any response.
                 self.obstacle = f"{what} cannot be read: {error if _is_known(error) else repr(error)}"
                 self.access.failed(what, error)
                 self.unserved = self.obstacle if isinstance(error, NotServed) else None
@@ -241,7 +242,7 @@ class Resync:
         deleted = _deleted(store, present, int(page.metadata.resource_version))
         if not changed and not deleted:
             return 0
-        await asyncio.sleep(_GRACE_SECONDS)  # lets events in flight arrive
+        await asyncio.sleep(_GRACE_SECONDS)  # Let watch events that are still in flight arrive first.
         deleted = [key for key in deleted if key.uid in store]
         for key in deleted:
             store.end(key)

@@ -26,9 +26,9 @@ from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool, read_pool
 from sandberth.kube.store import Key, Store, mapping_key
 
 LOG = logging.getLogger(__name__)
-NEW = "New"  # phase of a Sandbox without a status
-OTHER = "Other"  # replaces an unknown reason
-_PHASES = {phase.value: phase.value for phase in Phase}  # all Sandboxes share these strings
+NEW = "New"  # The phase that is counted for a Sandbox without a status.
+OTHER = "Other"  # The reason that is counted in place of any unknown one.
+_PHASES = {phase.value: phase.value for phase in Phase}  # Cached Sandboxes share these strings to save memory.
 _REASONS = {reason.value: reason.value for reason in PlacedReason} | {PlacedReason.SUSPENDED.value: ""}
 
 
@@ -41,10 +41,10 @@ class CachedSandbox:
     name: str
     resource_version: int
     content: bytes
-    problem: str = ""  # why the spec is left out of the content
+    problem: str = ""  # If the spec could not be encoded into `content`, this says why.
     phase: str = NEW
-    waits_for: str = ""  # the reason of a Pending Sandbox's condition Placed, unless it is suspended
-    has_whole_status: bool = True  # False: the status could not be encoded and is empty in `content`
+    waits_for: str = ""  # The reason of the Placed condition of a Pending Sandbox; empty if it is suspended.
+    has_whole_status: bool = True  # False if the status could not be encoded and is empty in `content`.
     claimed_pod: str = ""  # the UID of the warm Pod that a Running Sandbox names in its status
 
     def parse(self) -> Sandbox:
@@ -62,9 +62,10 @@ def cached_sandbox(body: Mapping[str, Any]) -> CachedSandbox:
     except (TypeError, RecursionError):
         wrong = [part for part in ("spec", "status") if not _can_be_encoded(kept[part])]
         problem = f"{' and '.join(wrong)}: nested too deeply, or a number too large: nothing that a Pod can hold"
-        content = orjson.dumps({**kept, **{part: {} for part in wrong}, "spec": {}})  # without a spec it is not placed
+        # Store an empty spec, so that this Sandbox is never given a node.
+        content = orjson.dumps({**kept, **{part: {} for part in wrong}, "spec": {}})
     version = int(metadata["resourceVersion"])
-    content = bytes(memoryview(content))  # orjson's buffer is up to three times as large as its content
+    content = bytes(memoryview(content))  # Copy the bytes, because orjson's buffer is up to three times as large.
     phase, waits_for = _phase_and_reason(kept["status"])
     return CachedSandbox(
         metadata["uid"],
@@ -141,10 +142,11 @@ class Streams:
             "nodecapacities": self.capacities,
             "sandboxpools": self.pools,
         }
-        self.event_counts: Counter[str] = Counter()  # events from kopf by stream, to detect a dead watch
-        self.unreadable: Counter[str] = Counter()  # partly or wholly unreadable object versions, by kind
-        self._logged: dict[str, str] = {}  # UID of a Node or NodeCapacity -> last logged problem
-        self.unverified: set[str] = set()  # Sandboxes that are read again before acting on them
+        self.event_counts: Counter[str] = Counter()  # Counts kopf's events for each resource, to detect a dead watch.
+        self.unreadable: Counter[str] = Counter()  # Counts the object versions that could not be fully parsed, by kind.
+        self._logged: dict[str, str] = {}  # The problem that was logged last for each Node or NodeCapacity, by UID.
+        # Sandboxes that must be read from the API server before the operator acts on them.
+        self.unverified: set[str] = set()
         self.sandboxes.subscribe(self._sandbox_changed)
 
     def observe_sandbox(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:

@@ -24,7 +24,8 @@ class CachedPool:
     """A readable pool, with the hits and misses that its status does not have yet."""
 
     pool: SandboxPool
-    shape: tuple[int, Shape | None] | None = None  # of the template, with its generation
+    # Caches the pool's generation with the template fields that a Sandbox must match.
+    shape: tuple[int, Shape | None] | None = None
     hits: int = 0
     misses: int = 0
     last_miss: str | None = None
@@ -34,17 +35,20 @@ class WarmPods:
     """The unclaimed Pods of all pools. `changed` gets the UID of a pool whose Pods or counts changed."""
 
     def __init__(self, ledger: Ledger) -> None:
-        self.pools: dict[str, dict[str, CachedPool]] = {}  # namespace -> name -> pool
-        self.pods: dict[str, PodFacts] = {}  # by UID
-        self.by_pool: dict[str, dict[str, PodFacts]] = {}  # pool UID -> Pod UID -> Pod
-        self.used: dict[tuple[str, str], dict[str, PodFacts]] = {}  # namespace and name of a pool -> live claimed Pods
+        self.pools: dict[str, dict[str, CachedPool]] = {}  # SandboxPools by namespace, then by name.
+        self.pods: dict[str, PodFacts] = {}  # The Pods of all pools, by UID.
+        self.by_pool: dict[str, dict[str, PodFacts]] = {}  # Pods by the UID of their pool, then by their own UID.
+        # The live Pods that Sandboxes have claimed, by the namespace and name of their pool.
+        self.used: dict[tuple[str, str], dict[str, PodFacts]] = {}
         self.discarded: set[str] = set()  # UIDs of Pods that must be deleted
-        self.last_claim_s = -inf  # when a Pod was last handed over
+        self.last_claim_s = -inf  # When a Sandbox last claimed a warm Pod.
         self.changed: Callable[[str], None] = lambda _: None
         self._ledger = ledger
-        self._ready: dict[tuple[str, str, str], dict[str, dict[str, PodFacts]]] = {}  # see `ready`
-        self._held: dict[str, str] = {}  # Sandbox UID -> Pod UID
-        self._holders: Counter[str] = Counter()  # by Pod UID; two leaders can choose the same Pod
+        # The index of ready warm Pods that the method `ready` reads.
+        self._ready: dict[tuple[str, str, str], dict[str, dict[str, PodFacts]]] = {}
+        self._held: dict[str, str] = {}  # Maps a Sandbox's UID to the UID of the warm Pod that is reserved for it.
+        # Counts the reservations of each Pod, because two leaders can choose the same Pod.
+        self._holders: Counter[str] = Counter()
 
     def ready(self, pool: SandboxPool, digest: str) -> Mapping[str, Mapping[str, PodFacts]]:
         """Return the Pods of one shape that can be claimed, by node name and UID."""

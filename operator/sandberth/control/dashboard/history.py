@@ -8,7 +8,7 @@ from sandberth.core.evenness import evenness
 from sandberth.core.fleet import Fleet
 
 INTERVAL_SECONDS = 5.0
-LENGTH = 361  # half an hour, both ends included
+LENGTH = 361  # The number of samples in half an hour, including both ends.
 
 
 class Spread(NamedTuple):

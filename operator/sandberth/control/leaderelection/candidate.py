@@ -94,7 +94,7 @@ class Candidate:
         self.valid_until_s = -inf  # the leader must not write after this time
         self._record: Record | None = None
         self._was_read = False
-        self._is_current = False  # whether `_record` comes from the last response
+        self._is_current = False  # Whether `_record` comes from the API server's latest response.
         self._expiry_s = -inf  # when the Lease expires unless it changes
         self._next_try_s = -inf
 
@@ -106,7 +106,7 @@ class Candidate:
             return Wait(self._next_try_s - now_s)
         if not self._is_current:
             return Read()
-        self._is_current = False  # the next decision always needs a new read
+        self._is_current = False  # The next decision must read the Lease again.
         if self._is_free(now_s):
             return Write(self._record)
         self._next_try_s = min(now_s + self.timing.poll_seconds, self._expiry_s)

@@ -24,7 +24,7 @@ from sandberth.kube.paths import lease_path
 
 LOG = logging.getLogger(__name__)
 _API_VERSION = "coordination.k8s.io/v1"
-_RELEASED_SECONDS = 1  # the API rejects 0; with an empty holder no candidate waits for it
+_RELEASED_SECONDS = 1  # The API server rejects a Lease duration of 0. Nobody waits for a Lease without a holder.
 _RELEASES = 3
 
 
@@ -59,11 +59,13 @@ class Election:
         self._leave = leave
         self._now_s = now_s
         self._sleep = sleep
-        self._body: dict[str, Any] = {}  # the last response, kept to preserve other writers' fields
+        # The Lease as last received, kept so that updates preserve other writers' fields.
+        self._body: dict[str, Any] = {}
         self._logged_holder: str | None = None
         self._is_failing = False
         self._sent_at_s = 0.0
-        self._sent_time = ""  # the renewTime of our newest write, by which a read recognises it; "" before the first
+        # The renewTime of our last write, used to recognise that write when the Lease is read. It is empty at first.
+        self._sent_time = ""
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -106,7 +108,7 @@ class Election:
                 except ApiError as error:
                     if not error.conflict or attempt == _RELEASES:
                         raise
-                    continue  # the cancelled renewal was carried out in between
+                    continue  # The cancelled renewal still reached the API server, so try again.
                 LOG.info("The Lease is released.")
                 return
         except SandberthError as error:
@@ -124,7 +126,7 @@ class Election:
         self.trouble = None
         self.candidate.seen(_record(body, self.candidate.timing) if body else None, self._now_s())
         if self.holder == self.candidate.identity and body["spec"].get("renewTime") == self._sent_time:
-            self._note_written()  # the write's response was lost
+            self._note_written()  # Our write succeeded, although its response was lost.
         if self.holder != self._logged_holder and not self.candidate.leads:
             self._logged_holder = self.holder
             LOG.info("Standing by: the Lease is held by %s.", self.holder or "nobody")
@@ -168,7 +170,7 @@ class Election:
     def _failed(self, error: SandberthError) -> None:
         self.candidate.failed(self._now_s())
         if isinstance(error, ApiError) and (error.conflict or error.already_exists):
-            return  # another candidate was faster
+            return  # Another replica wrote the Lease first, which is not an error.
         self._metrics.lease_errors.inc()
         if isinstance(error, ApiError) and error.status in {401, 403}:
             self.trouble = f"access to the Lease {names.OPERATOR_LEASE} is rejected: {error}"

@@ -34,5 +34,5 @@ def _watch(leadership: Leadership) -> None:
         left = leadership.seconds_left
         if left > 0:
             time.sleep(min(left, _CHECK_SECONDS))
-        elif not leadership.is_over:  # a shutdown may have ended it since the last check
+        elif not leadership.is_over:  # A normal shutdown may have ended the leadership since the last check.
             leave_at_once("its Lease was not renewed in time")

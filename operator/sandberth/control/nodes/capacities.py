@@ -35,7 +35,7 @@ class Capacities:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._errors: dict[str, int] = {}  # name -> errors in a row
+        self._errors: dict[str, int] = {}  # Counts consecutive errors for each node name.
         self.queue: WorkQueue[str] = WorkQueue(self.ensure)
 
     async def ensure(self, name: str) -> None:
@@ -43,7 +43,7 @@ class Capacities:
         node = self._state.fleet.by_name(name)
         if node is None:
             self._errors.pop(name, None)
-            return  # the garbage collector deletes it with its Node
+            return  # The garbage collector deletes the NodeCapacity together with its Node.
         capacity = self._state.streams.capacities.by_name("", name)
         try:
             if capacity is not None and capacity.owner_node_uid != node.facts.uid:
@@ -83,7 +83,7 @@ class Capacities:
             if found is None:
                 raise
             created = found
-            self.queue.add_after(name, 0.1)  # the next pass checks its owner
+            self.queue.add_after(name, 0.1)  # The next reconcile checks the owner of the existing NodeCapacity.
         self._state.streams.observe_capacity(created)
 
     async def write_view(self, node: Node, now: datetime) -> bool:
@@ -159,7 +159,7 @@ def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tup
 
 def _is_full(node: Node, overcommit_percent: int) -> bool:
     account, allocatable, limit = node.account, node.facts.allocatable, node.settings.max_sandboxes
-    return not account.warm and (  # warm Pods are claimed or give way
+    return not account.warm and (  # A node with warm Pods is not full, because they can be claimed or preempted.
         len(account.allocations) >= allocatable.pods
         or account.requested_cpu >= allocatable.cpu_millicores
         or account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores

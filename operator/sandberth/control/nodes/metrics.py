@@ -24,7 +24,7 @@ class NodeSample:
     accounted: Resources
     unconfirmed: Resources
     now_s: float
-    overcommit_percent: int  # the default for nodes without their own
+    overcommit_percent: int  # The cluster-wide value, used for nodes that do not set their own.
 
 
 @dataclass(frozen=True, slots=True)

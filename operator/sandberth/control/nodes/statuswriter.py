@@ -22,8 +22,8 @@ TICK_SECONDS = 0.25
 _TICKS_PER_ROUND = 40
 _WRITES_AT_ONCE = 8
 _LOAD_WRITES_PER_TICK = 4
-_BURST_PODS, _BURST_SECONDS = 20, 3.0  # a burst adds or removes more Pods than this within this time
-_BACKLOG = 16  # this many Sandboxes without a status pause the round
+_BURST_PODS, _BURST_SECONDS = 20, 3.0  # More Pod additions or removals than this within this time count as a burst.
+_BACKLOG = 16  # Node status writes pause while this many new Sandboxes are waiting for their first status.
 _LONGEST_PAUSE_SECONDS = 30.0
 
 
@@ -35,7 +35,7 @@ class NodeStatusWriter:
         self._capacities = capacities
         self._backlog = backlog
         self._changed: set[str] = set()
-        self._load_changed: dict[str, None] = {}  # the newest last
+        self._load_changed: dict[str, None] = {}  # An ordered set of the nodes whose load has changed, newest last.
         self._pod_times = deque([-inf], maxlen=_BURST_PODS + 1)
         self._no_backlog_at_s = state.now_s()
         self._position = 0
@@ -91,11 +91,12 @@ class NodeStatusWriter:
             return False
         report_orphans(self._state, node)
         if node.account.in_progress:
-            self.load_changed(uid)  # the response to a create may come after its Pod's event
+            # Check this node again, because a create's response may arrive after the Pod's event.
+            self.load_changed(uid)
         try:
             return await self._capacities.write_view(node, utc(self._state.wall_s()))
         except SandberthError as error:
-            if isinstance(error, ApiError) and error.conflict:  # a report came first
+            if isinstance(error, ApiError) and error.conflict:  # The reporter updated the object first.
                 self.node_changed(uid)
             else:
                 LOG.info("The status of NodeCapacity %s was not written: %s", node.facts.name, error)

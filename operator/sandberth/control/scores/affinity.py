@@ -8,7 +8,7 @@ import msgspec
 from sandberth.core.fleet import Fleet
 from sandberth.kube.constraints import constraints_of
 
-_MOST_COMPARISONS = 100_000  # one Pod must not delay the responses for others
+_MOST_COMPARISONS = 100_000  # Bound the work for one Pod, so that it cannot delay the responses for others.
 
 
 class _Preference(msgspec.Struct):

@@ -3,7 +3,7 @@
 from sandberth.control.cache.cluster import State
 from sandberth.kube.pods import PodFacts
 
-_MOST_PODS = 10_000  # only requests for Pods that do not exist can pile up
+_MOST_PODS = 10_000  # This limit is reached only if scores are requested for many Pods that do not exist.
 
 
 class InProgress:
@@ -11,7 +11,7 @@ class InProgress:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._versions: dict[str, int] = {}  # Pod UID -> the version that kube-scheduler asked about
+        self._versions: dict[str, int] = {}  # The resourceVersion of each Pod that kube-scheduler asked about, by UID.
         state.streams.pods.subscribe(self._pod_changed)
 
     def __len__(self) -> int:

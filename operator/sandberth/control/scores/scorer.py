@@ -25,8 +25,9 @@ from sandberth.kube.podmodel import Pod
 from sandberth.kube.pods import PodFacts, nominal_of, pod_facts
 from sandberth.kube.template import DEFAULT_SCHEDULER, preferences
 
-SMALLEST = Resources(100, 200 * 2**20)  # what kube-scheduler's own scores assume without requests
-_TIE_BREAK_SCORE = 1  # the full score could outweigh a soft topology spread or a light preference
+SMALLEST = Resources(100, 200 * 2**20)  # kube-scheduler's own scoring assumes this size for a Pod without requests.
+# Use a low score for a tie-break, because the maximum could outweigh a soft topology spread or a weak preference.
+_TIE_BREAK_SCORE = 1
 _decode_pod = msgspec.json.Decoder(Pod).decode
 
 
@@ -46,7 +47,7 @@ class Scorer:
             self._state.flags.parameters,
             view=View.RECONCILED,
             alpha_percent=self._settings.usage_weight_percent,
-            projected_usage=False,  # it would count a new Pod's size twice against the measured load
+            projected_usage=False,  # Projected usage would count a new Pod's size twice on top of the measured load.
             sampler=Sampler.UNIFORM,
         )
 

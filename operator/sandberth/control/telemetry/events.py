@@ -18,13 +18,13 @@ from sandberth.kube import names
 from sandberth.kube.errors import ApiError
 
 LOG = logging.getLogger(__name__)
-BURST = 10  # of one reason at once
-SECONDS_EACH = 6.0  # time to earn one more Event
+BURST = 10  # At most this many Events with the same reason are sent at once.
+SECONDS_EACH = 6.0  # After a burst, the rate limit allows one more Event per this interval.
 AGAIN_SECONDS = 300.0  # minimum time between updates of an Event's count
-_PENDING_SECONDS = 60.0  # unsent Events are kept this long, for a replica that becomes leader
+_PENDING_SECONDS = 60.0  # Unsent Events are kept this long, in case this replica becomes the leader.
 _PENDING_LIMIT = 200
 _SENT_LIMIT = 1_000
-_MESSAGE_BYTES = 1_024  # the API server's limit
+_MESSAGE_BYTES = 1_024  # The API server's limit on the length of an Event's message.
 _NAME_LIMIT = 200
 
 Key = tuple[str, str, str]
@@ -55,9 +55,9 @@ class _Event:
     message: str
     name: str
     since_s: float
-    is_case: bool = False  # not repeated by another leader
+    is_case: bool = False  # True for a one-off Event, whose count a later leader must not increase.
     count: int = 1
-    sent_s: float | None = None  # None: it was never sent
+    sent_s: float | None = None  # When the Event was last sent, or None if it never was.
 
     def body(self, now: str) -> dict[str, Any]:
         return {
@@ -98,7 +98,8 @@ class Events:
 
     _sent: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
     _pending: OrderedDict[Key, _Event] = field(default_factory=OrderedDict)
-    _allowances: dict[str, _Allowance] = field(default_factory=dict)  # by reason, of which there are few
+    # One rate limit for each Event reason. There are only a few reasons.
+    _allowances: dict[str, _Allowance] = field(default_factory=dict)
 
     def allows(self, about: About, reason: str, now_s: float) -> bool:
         """Return whether the rate limit allows this Event, for callers that can try again later."""
@@ -150,9 +151,9 @@ class Events:
         self._pending.clear()
         for key, event in pending:
             if now_s - event.since_s > _PENDING_SECONDS:
-                continue  # the previous leader has reported it
+                continue  # The Event is so old that the previous leader has reported it.
             is_new, event.sent_s = event.sent_s is None, now_s
-            self._sent[key] = event  # before the await, so repeats during the request are counted
+            self._sent[key] = event  # Record it before the request, so that repeats during the request are counted.
             self._sent.move_to_end(key)
             if len(self._sent) > _SENT_LIMIT:
                 self._sent.popitem(last=False)
@@ -173,13 +174,13 @@ class Events:
                 if not error.not_found:
                     raise
             else:
-                return  # else it has expired meanwhile
+                return  # The existing Event was updated. If it has expired, it is created again below.
         try:
             await api.create_event(event.about.namespace, event.body(now))
         except ApiError as error:
             if not error.already_exists:
                 raise
-            if not event.is_case:  # an earlier leader created it, and only the response has its count
+            if not event.is_case:  # An earlier leader created this Event, and only the response shows its count.
                 again = {"message": event.message, "lastTimestamp": now}
                 event.count += (await api.patch_event(event.about.namespace, event.name, again)).get("count", 0)
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 EVERY_ONE = {"every_one": True}
 _WINDOW_SECONDS = 10.0
 _LINES = 20
-_KINDS = 1000  # bounds memory if a caller formats messages before logging
+_KINDS = 1000  # Track at most this many message templates, in case a caller formats messages before logging.
 
 
 class RepeatFilter(logging.Filter):
@@ -19,7 +19,8 @@ class RepeatFilter(logging.Filter):
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
         self._clock = clock
-        self._kinds: dict[tuple[str, str], tuple[float, int]] = {}  # kind -> start of its window, lines in it
+        # For each kind of message: when its time window began, and how many lines it has had since.
+        self._kinds: dict[tuple[str, str], tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether the line is written."""

@@ -28,7 +28,7 @@ _DECISION_BUCKETS = (25e-6, 50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 1
 _REQUEST_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _START_BUCKETS = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _LIFETIME_BUCKETS = (1, 10, 60, 300, 900, 3600, 4 * 3600, 12 * 3600, 24 * 3600, 7 * 24 * 3600)
-UNANSWERED = "none"  # replaces the status code
+UNANSWERED = "none"  # The status code label of a request that got no response.
 PLACED, FALLBACK, NO_NODE = "placed", "second-choice", "none"
 DELETED = "Deleted"  # the end reason of a Sandbox deleted while running
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
@@ -76,7 +76,8 @@ class Metrics:
             "sandberth_placements", "Decisions, by accounting mode and outcome.", ["view", "outcome"],
             registry=registry,
         )  # fmt: skip
-        for view in (View.METRICS, View.OPTIMISTIC, View.RECONCILED):  # the modes that flags can select
+        # These are the accounting modes that the feature flags can select.
+        for view in (View.METRICS, View.OPTIMISTIC, View.RECONCILED):
             for outcome in (PLACED, FALLBACK, NO_NODE):
                 self._placements.labels(view, outcome)
         self.placement_seconds = Histogram(
@@ -229,7 +230,7 @@ class Metrics:
         """Count one response of the API server. This is the `Client`'s callback."""
         resource, _ = resource_of(path)
         series = self._answers.get((verb, resource, status))
-        if series is None:  # looking up labels is slower than counting
+        if series is None:  # Cache the series, because looking up labels is slower than incrementing.
             count = self._requests.labels(verb, resource, str(status) if status else UNANSWERED)
             times = None if verb == "watch" else self._request_seconds.labels(verb, resource)
             series = self._answers[verb, resource, status] = count, times

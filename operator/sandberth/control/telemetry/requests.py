@@ -162,7 +162,8 @@ class Api:
         try:
             return await request
         except SandberthError as error:
-            exists = isinstance(error, ApiError) and error.already_exists  # not a sign of overload
+            # AlreadyExists is not a sign that the API server is overloaded.
+            exists = isinstance(error, ApiError) and error.already_exists
             is_busy = not exists and failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
             reason = error.kind if isinstance(error, ApiError) else "Unreachable"
             self._metrics.api_errors.labels(verb, resource, reason).inc()

@@ -18,4 +18,4 @@ async def give_back() -> None:
     trim = trimmer()
     while trim is not None:
         await asyncio.sleep(_PAUSE_SECONDS)
-        await asyncio.to_thread(trim, 0)  # it releases the GIL, so the event loop keeps running
+        await asyncio.to_thread(trim, 0)  # malloc_trim releases the GIL, so the event loop keeps running.
