@@ -165,6 +165,7 @@ def nothing(look: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ClusterSnapshot, "own_namespace", "home")
     monkeypatch.setattr(look, "list", no_objects)
     monkeypatch.setattr(look.state.api, "get", no_object)
+    monkeypatch.setattr(look, "_client", look.state.api)
 
 
 @pytest.mark.usefixtures("nothing")
