@@ -1,4 +1,4 @@
-"""One replica's part in the election against a server that keeps one Lease and can refuse, hang, and lose answers."""
+"""Tests leader election against a fake server that stores one Lease and can reject requests or lose responses."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,7 +20,10 @@ FORBIDDEN = ApiError(403, "Forbidden", 'cannot get resource "leases"')
 
 
 class LeaseServer:
-    """One Lease; `faults` are what the next requests end in (None lets one through), LOST after it was carried out."""
+    """Stores one Lease. Each request raises the next entry of `faults`, or succeeds if that entry is None.
+
+    A write that meets `LOST` is stored first, so only its response is lost.
+    """
 
     def __init__(self) -> None:
         self.lease: dict[str, Any] | None = None
@@ -79,7 +82,7 @@ class LeaseServer:
 
 
 class Replica:
-    """One process of the election, in a time of its own that passes only while it waits."""
+    """One candidate of the election. Its clock advances only while it sleeps."""
 
     def __init__(self, server: LeaseServer, identity: str, seconds: float = 15.0) -> None:
         self.now_s = 1000.0
@@ -100,7 +103,7 @@ class Replica:
         )
 
     async def turns(self, count: int) -> None:
-        """Let it go on until it has waited so often, or has left."""
+        """Run the election until it has slept `count` times or the replica has exited."""
         self._sleeps_left = count
         with suppress(asyncio.CancelledError):
             await asyncio.create_task(self.election.run())
@@ -122,7 +125,7 @@ async def server() -> LeaseServer:
     return LeaseServer()
 
 
-async def test_the_first_one_makes_the_lease_and_may_write(server: LeaseServer) -> None:
+async def test_first_replica_creates_the_lease_and_becomes_leader(server: LeaseServer) -> None:
     replica = Replica(server, "one")
     assert not replica.leadership.holds
 
@@ -135,7 +138,7 @@ async def test_the_first_one_makes_the_lease_and_may_write(server: LeaseServer) 
     assert replica.leadership.holds
 
 
-async def test_the_second_one_stands_by_while_the_first_renews(server: LeaseServer) -> None:
+async def test_second_replica_stays_on_standby_while_the_leader_renews_the_lease(server: LeaseServer) -> None:
     one, two = Replica(server, "one"), Replica(server, "two")
 
     for _ in range(30):
@@ -147,7 +150,7 @@ async def test_the_second_one_stands_by_while_the_first_renews(server: LeaseServ
     assert two.left == one.left == []
 
 
-async def test_the_second_one_takes_over_from_one_that_fell_silent_and_what_others_wrote_stays(
+async def test_standby_takes_over_an_expired_lease_and_keeps_its_other_fields(
     server: LeaseServer,
 ) -> None:
     server.hold("gone", strategy="kept", leaseTransitions=4)
@@ -161,7 +164,7 @@ async def test_the_second_one_takes_over_from_one_that_fell_silent_and_what_othe
     assert two.now_s - 1000.0 >= 15.0
 
 
-async def test_of_two_that_are_fast_one_gets_the_lease(server: LeaseServer) -> None:
+async def test_only_one_of_two_racing_replicas_acquires_the_lease(server: LeaseServer) -> None:
     server.hold("")
     one, two = Replica(server, "one"), Replica(server, "two")
 
@@ -172,7 +175,7 @@ async def test_of_two_that_are_fast_one_gets_the_lease(server: LeaseServer) -> N
     assert server.holder == ("one" if one.leadership.holds else "two")
 
 
-async def test_a_lost_race_is_no_fault_and_the_loser_stands_by(server: LeaseServer) -> None:
+async def test_replica_that_loses_the_race_for_the_lease_stands_by_without_an_error(server: LeaseServer) -> None:
     server.hold("")
     replica = Replica(server, "one")
     server.faults = [None, ApiError(409, "Conflict", "somebody was faster")]
@@ -185,7 +188,7 @@ async def test_a_lost_race_is_no_fault_and_the_loser_stands_by(server: LeaseServ
     assert replica.election.trouble is None
 
 
-async def test_a_take_whose_answer_is_lost_counts_from_when_it_was_sent(server: LeaseServer) -> None:
+async def test_lease_expiry_counts_from_the_request_if_the_response_is_lost(server: LeaseServer) -> None:
     replica = Replica(server, "one")
     server.faults = [None, LOST]
 
@@ -196,7 +199,7 @@ async def test_a_take_whose_answer_is_lost_counts_from_when_it_was_sent(server: 
     assert replica.leadership.seconds_left < Timing(15.0).deadline_seconds
 
 
-async def test_a_leader_that_cannot_renew_leaves_before_the_lease_can_be_taken(server: LeaseServer) -> None:
+async def test_leader_that_cannot_renew_exits_before_the_lease_expires(server: LeaseServer) -> None:
     replica = Replica(server, "one")
     await replica.turns(1)
     server.faults = [Unreachable("GET", "/lease", TimeoutError())] * 100
@@ -208,7 +211,7 @@ async def test_a_leader_that_cannot_renew_leaves_before_the_lease_can_be_taken(s
     assert replica.now_s - 1000.0 < 15.0
 
 
-async def test_a_leader_whose_lease_is_anothers_leaves(server: LeaseServer) -> None:
+async def test_leader_exits_when_another_replica_holds_the_lease(server: LeaseServer) -> None:
     replica = Replica(server, "one")
     await replica.turns(1)
     server.hold("two")
@@ -218,7 +221,7 @@ async def test_a_leader_whose_lease_is_anothers_leaves(server: LeaseServer) -> N
     assert replica.left == ["the Lease is held by two"]
 
 
-async def test_a_refused_lease_is_told_until_it_is_not_refused_any_more(server: LeaseServer) -> None:
+async def test_forbidden_lease_read_is_reported_until_a_read_succeeds(server: LeaseServer) -> None:
     server.hold("other")
     replica = Replica(server, "one")
     assert replica.election.trouble == "the Lease has not been read yet"
@@ -233,7 +236,7 @@ async def test_a_refused_lease_is_told_until_it_is_not_refused_any_more(server: 
     assert replica.election.trouble is None
 
 
-async def test_an_api_server_that_is_away_is_no_trouble_of_a_standby(server: LeaseServer) -> None:
+async def test_standby_reports_no_election_problem_while_the_api_server_is_unreachable(server: LeaseServer) -> None:
     server.hold("other")
     replica = Replica(server, "one")
     await replica.turns(1)
@@ -244,7 +247,7 @@ async def test_an_api_server_that_is_away_is_no_trouble_of_a_standby(server: Lea
     assert replica.election.trouble is None
 
 
-async def test_a_released_lease_is_free_at_once(server: LeaseServer) -> None:
+async def test_standby_acquires_a_released_lease_without_waiting_for_expiry(server: LeaseServer) -> None:
     one, two = Replica(server, "one"), Replica(server, "two")
     await one.turns(1)
     await two.turns(1)
@@ -257,7 +260,7 @@ async def test_a_released_lease_is_free_at_once(server: LeaseServer) -> None:
     assert not one.leadership.holds
 
 
-async def test_a_release_gives_up_nothing_that_is_anothers_by_now(server: LeaseServer) -> None:
+async def test_release_does_not_clear_a_lease_that_another_replica_now_holds(server: LeaseServer) -> None:
     one = Replica(server, "one")
     await one.turns(1)
     server.hold("two")
@@ -267,7 +270,7 @@ async def test_a_release_gives_up_nothing_that_is_anothers_by_now(server: LeaseS
     assert server.holder == "two"
 
 
-async def test_a_standby_releases_nothing_and_sends_nothing(server: LeaseServer) -> None:
+async def test_standby_does_not_write_the_lease_on_release(server: LeaseServer) -> None:
     server.hold("other")
     replica = Replica(server, "one")
     await replica.turns(3)
@@ -277,7 +280,7 @@ async def test_a_standby_releases_nothing_and_sends_nothing(server: LeaseServer)
     assert (server.holder, server.writes) == ("other", 0)
 
 
-async def test_a_release_that_meets_the_last_renewal_is_tried_again(server: LeaseServer) -> None:
+async def test_lease_release_is_retried_after_a_conflict(server: LeaseServer) -> None:
     one = Replica(server, "one")
     await one.turns(1)
     server.faults = [None, ApiError(409, "Conflict", "the renewal came in between")]

@@ -65,12 +65,14 @@ async def explained(pod: dict[str, Any], responses: list[Response], started: str
         (a_pod(nodeName="", schedulingGates=[{"name": "quota"}]), [NO_RECORD], "SchedulingGated", "quota"),
     ],
 )
-async def test_each_case_is_explained(pod: dict[str, Any], responses: list[Response], reason: str, words: str) -> None:
+async def test_explain_pod_gives_the_reason_and_message_for_each_scheduling_outcome(
+    pod: dict[str, Any], responses: list[Response], reason: str, words: str
+) -> None:
     answer = await explained(pod, responses)
 
     assert answer.reason == reason
     assert words in answer.message
 
 
-async def test_a_restart_after_the_binding_explains_a_missing_record() -> None:
+async def test_explain_pod_attributes_a_missing_decision_to_a_scheduler_restart_after_binding() -> None:
     assert (await explained(a_pod(), [NO_RECORD], started=AFTER)).reason == "Restarted"

@@ -1,4 +1,4 @@
-"""One policy for each class of failure: what each answer is, and how long it makes us wait."""
+"""Tests how API errors are classified, and how long the retry delay is for each class."""
 
 from random import Random
 
@@ -29,21 +29,23 @@ NO_ANSWER = Unreachable("PATCH", "/x", TimeoutError())
         (SandberthError("not sent"), Failure.UNANSWERED),
     ],
 )
-def test_every_failure_is_of_one_class(error: SandberthError, failure: Failure) -> None:
+def test_api_errors_are_classified_as_refused_conflicting_busy_or_unanswered(
+    error: SandberthError, failure: Failure
+) -> None:
     assert failure_of(error) is failure
 
 
 @pytest.mark.parametrize("error", [NO_ANSWER, ApiError(503, "", ""), ApiError(409, "Conflict", "")])
-def test_what_heals_by_itself_is_tried_at_once_at_first_and_never_seldom(error: SandberthError) -> None:
+def test_retry_delay_for_transient_errors_starts_short_and_stays_under_ten_seconds(error: SandberthError) -> None:
     assert pause_after(error, 1, Random(1)) < 0.5
     assert 3 < pause_after(error, 1000, Random(1)) < 10
 
 
-def test_what_is_refused_is_tried_seldom_in_the_end() -> None:
+def test_retry_delay_for_a_forbidden_request_grows_to_about_a_minute() -> None:
     assert 45 < pause_after(ApiError(403, "Forbidden", ""), 1000, Random(1)) < 75
 
 
-def test_a_pause_that_the_server_asks_for_is_kept_and_not_by_all_at_the_same_moment() -> None:
+def test_retry_delay_honours_retry_after_and_adds_jitter() -> None:
     busy, rng = ApiError(429, "TooManyRequests", "", retry_after_seconds=2), Random(1)
 
     pauses = [pause_after(busy, 1, rng) for _ in range(100)]
@@ -53,7 +55,7 @@ def test_a_pause_that_the_server_asks_for_is_kept_and_not_by_all_at_the_same_mom
     assert len(set(pauses)) > 90
 
 
-def test_a_pause_of_a_day_is_a_mistake_and_not_kept() -> None:
+def test_retry_after_of_a_day_is_capped() -> None:
     busy = ApiError(503, "", "", retry_after_seconds=86_400)
 
     assert pause_after(busy, 1, Random(1)) <= 75

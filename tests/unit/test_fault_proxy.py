@@ -1,4 +1,4 @@
-"""The fault proxy: each fault is what its name says, to the requests it is about and to no others."""
+"""Tests that the fault proxy injects each fault into matching requests only."""
 
 import asyncio
 from collections import Counter
@@ -54,11 +54,13 @@ async def client(proxy: Proxy) -> AsyncIterator[Client]:
         ),
     ],
 )
-def test_a_request_is_called_what_a_role_calls_it(method: str, path: str, query: dict[str, str], call: Call) -> None:
+def test_fault_proxy_maps_a_request_to_its_rbac_verb_and_resource(
+    method: str, path: str, query: dict[str, str], call: Call
+) -> None:
     assert call_of(method, path, query) == call
 
 
-def test_rules_strike_in_the_shares_that_they_name() -> None:
+def test_fault_rules_are_chosen_with_their_configured_probability() -> None:
     rules = [Rule(Fault.STATUS, status=429, probability=0.3), Rule(Fault.CUT, probability=0.1)]
     rng = Random(1)
 
@@ -68,7 +70,7 @@ def test_rules_strike_in_the_shares_that_they_name() -> None:
     assert 900 < struck[rules[1]] < 1_100
 
 
-def test_a_rule_spares_other_verbs_resources_and_namespaces_and_ends_after_its_count() -> None:
+def test_fault_rule_applies_only_to_matching_requests_and_only_up_to_its_count() -> None:
     rule = Rule(Fault.DROP, verbs=["create"], resources=["pods"], namespace="team", count=1)
     rng = Random(1)
 
@@ -79,7 +81,9 @@ def test_a_rule_spares_other_verbs_resources_and_namespaces_and_ends_after_its_c
     assert chosen([rule], Call("create", "pods", "team"), rng) is None
 
 
-async def test_requests_and_answers_pass_unchanged(server: ScriptedServer, client: Client, proxy: Proxy) -> None:
+async def test_fault_proxy_without_rules_forwards_requests_and_responses_unchanged(
+    server: ScriptedServer, client: Client, proxy: Proxy
+) -> None:
     server.answer({"kind": "Pod", "name": "ä"})
 
     answer = await client.post(PODS, {"name": "ä"}, {"fieldValidation": "Strict"})
@@ -92,7 +96,9 @@ async def test_requests_and_answers_pass_unchanged(server: ScriptedServer, clien
     assert proxy.answered == {("create", "pods", 200): 1}
 
 
-async def test_a_dropped_request_never_arrives(server: ScriptedServer, client: Client, proxy: Proxy) -> None:
+async def test_drop_and_reset_faults_keep_the_request_from_the_server(
+    server: ScriptedServer, client: Client, proxy: Proxy
+) -> None:
     for fault in (Fault.DROP, Fault.RESET):
         proxy.rules = [Rule(fault)]
         with pytest.raises(Unreachable):
@@ -102,7 +108,7 @@ async def test_a_dropped_request_never_arrives(server: ScriptedServer, client: C
     assert proxy.struck == {"drop": 1, "reset": 1}
 
 
-async def test_a_cut_request_arrives_and_its_answer_does_not(
+async def test_cut_fault_delivers_the_request_but_loses_the_response(
     server: ScriptedServer, client: Client, proxy: Proxy
 ) -> None:
     server.answer({})
@@ -114,7 +120,9 @@ async def test_a_cut_request_arrives_and_its_answer_does_not(
     assert len(server.seen) == 1
 
 
-async def test_a_status_is_answered_in_the_servers_place(server: ScriptedServer, client: Client, proxy: Proxy) -> None:
+async def test_status_fault_returns_an_error_without_contacting_the_server(
+    server: ScriptedServer, client: Client, proxy: Proxy
+) -> None:
     proxy.rules = [Rule(Fault.STATUS, status=429, retry_after_seconds=2)]
 
     with pytest.raises(ApiError) as caught:
@@ -125,14 +133,14 @@ async def test_a_status_is_answered_in_the_servers_place(server: ScriptedServer,
 
 
 @pytest.mark.parametrize(("fault", "arrived"), [(Fault.BLACKHOLE, 0), (Fault.UNHEARD, 1)])
-async def test_a_blackholed_request_hangs_until_the_faults_end(
+async def test_blackholed_request_hangs_until_the_fault_is_removed(
     fault: Fault, arrived: int, server: ScriptedServer, client: Client, proxy: Proxy
 ) -> None:
     server.answer({})
     proxy.rules = [Rule(fault)]
     asking = asyncio.create_task(client.post(PODS, {}))
     async with asyncio.timeout(30):
-        while not proxy._holding:  # noqa: ASYNC110 - nothing announces it
+        while not proxy._holding:  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(0.01)
 
     done, _ = await asyncio.wait({asking}, timeout=0.3)
@@ -144,14 +152,14 @@ async def test_a_blackholed_request_hangs_until_the_faults_end(
     assert len(server.seen) == arrived
 
 
-async def test_a_throttled_answer_arrives_whole(server: ScriptedServer, client: Client, proxy: Proxy) -> None:
+async def test_throttled_response_arrives_complete(server: ScriptedServer, client: Client, proxy: Proxy) -> None:
     server.answer({"text": "x" * 300})
     proxy.rules = [Rule(Fault.THROTTLE, bytes_per_second=2000)]
 
     assert await client.get(PODS) == {"text": "x" * 300}
 
 
-async def test_a_trap_springs_before_or_after_the_server_heard_of_it(
+async def test_trap_fault_runs_its_action_before_or_after_the_server_receives_the_request(
     server: ScriptedServer, client: Client, proxy: Proxy
 ) -> None:
     server.answer({})
@@ -164,19 +172,21 @@ async def test_a_trap_springs_before_or_after_the_server_heard_of_it(
     assert sprung == [0, 1]
 
 
-async def test_a_silent_watch_stays_open_and_says_nothing(server: ScriptedServer, client: Client, proxy: Proxy) -> None:
+async def test_silenced_watch_stays_open_after_the_server_closes_it(
+    server: ScriptedServer, client: Client, proxy: Proxy
+) -> None:
     server.watch(line("ADDED", {}), then="hang")
     async with aclosing(client.watch_lines("/api/v1/pods")) as lines:
         await anext(lines)
 
         assert proxy.silence(["pods"]) == 1
-        server.close()  # the server's end is not passed on either
+        server.close()  # The proxy must hide this close from the client too.
 
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(lines), 0.5)
 
 
-async def test_a_watch_is_told_what_the_server_did_not_say_and_is_reset(
+async def test_fault_proxy_can_inject_a_watch_event_and_reset_the_watch(
     server: ScriptedServer, client: Client, proxy: Proxy
 ) -> None:
     server.watch(line("ADDED", {}), then="hang")

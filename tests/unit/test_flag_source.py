@@ -1,4 +1,4 @@
-"""The flags' ConfigMap as it reaches the operator: late, twice, in the wrong order, and for somebody else."""
+"""Tests how the operator handles late, repeated and reordered events of the flags ConfigMap."""
 
 from typing import Any, cast
 
@@ -25,7 +25,9 @@ async def source(bench: Bench) -> FlagSource:
     return FlagSource(bench.state, lambda: None)
 
 
-async def test_news_of_the_end_that_comes_after_a_new_map_changes_nothing(bench: Bench, source: FlagSource) -> None:
+async def test_late_deletion_of_an_old_flags_configmap_does_not_reset_the_flags(
+    bench: Bench, source: FlagSource
+) -> None:
     source.observe(a_map(5, best_of_k_alpha="10"))
     source.observe(a_map(12, best_of_k_alpha="70"))
 
@@ -35,7 +37,7 @@ async def test_news_of_the_end_that_comes_after_a_new_map_changes_nothing(bench:
     assert bench.state.flags.best_of_k_alpha == 70
 
 
-async def test_the_end_of_the_map_returns_every_key_to_its_default(bench: Bench, source: FlagSource) -> None:
+async def test_deleting_the_flags_configmap_resets_flags_to_their_defaults(bench: Bench, source: FlagSource) -> None:
     source.observe(a_map(5, best_of_k_alpha="10"))
 
     source.deleted(a_map(6))
@@ -43,7 +45,7 @@ async def test_the_end_of_the_map_returns_every_key_to_its_default(bench: Bench,
     assert bench.state.flags.best_of_k_alpha == 50
 
 
-async def test_an_older_version_changes_nothing(bench: Bench, source: FlagSource) -> None:
+async def test_older_version_of_the_flags_configmap_is_ignored(bench: Bench, source: FlagSource) -> None:
     source.observe(a_map(5, best_of_k_alpha="10"))
 
     source.observe(a_map(4, best_of_k_alpha="90"))
@@ -52,7 +54,9 @@ async def test_an_older_version_changes_nothing(bench: Bench, source: FlagSource
 
 
 @pytest.mark.parametrize("other", [{"name": "others"}, {"namespace": "elsewhere"}])
-async def test_another_map_changes_nothing(bench: Bench, source: FlagSource, other: dict[str, str]) -> None:
+async def test_configmap_with_another_name_or_namespace_does_not_change_the_flags(
+    bench: Bench, source: FlagSource, other: dict[str, str]
+) -> None:
     source.observe(a_map(5, best_of_k_alpha="10"))
 
     source.observe(a_map(9, **other, best_of_k_alpha="90"))
@@ -74,7 +78,9 @@ class EventApi:
         self.events[name] = body
 
 
-async def test_what_two_operators_tell_of_one_version_is_one_event(caplog: pytest.LogCaptureFixture) -> None:
+async def test_two_operators_create_one_event_for_the_same_invalid_flags_version(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     api = EventApi()
     for _ in range(2):
         bench = Bench()
@@ -91,7 +97,7 @@ async def test_what_two_operators_tell_of_one_version_is_one_event(caplog: pytes
     assert len(api.events) == 2
 
 
-async def test_what_a_standby_saw_long_ago_is_not_told_when_it_leads(bench: Bench, source: FlagSource) -> None:
+async def test_invalid_flag_event_queued_an_hour_ago_is_not_posted(bench: Bench, source: FlagSource) -> None:
     api = EventApi()
     bench.state.api = cast("Any", api)
     source.observe(a_map(5, best_of_k_alpha="nonsense"))
@@ -102,7 +108,7 @@ async def test_what_a_standby_saw_long_ago_is_not_told_when_it_leads(bench: Benc
     assert api.events == {}
 
 
-async def test_every_key_that_is_wrong_now_counts(source: FlagSource) -> None:
+async def test_invalid_and_unknown_flags_are_counted_until_they_are_corrected(source: FlagSource) -> None:
     source.observe(a_map(5, best_of_k_alpha="much", best_of_k_alfa="1", best_of_k_beta="2", gamma="3"))
     wrong = dict(source.wrong)
     source.observe(a_map(6, best_of_k_alpha="10"))

@@ -1,4 +1,4 @@
-"""The flags: how each value is spelled, and what holds when one cannot be read."""
+"""Tests how flag values are parsed, and which value applies if one is invalid."""
 
 import base64
 import re
@@ -52,14 +52,14 @@ def flags() -> Flags:
     return Flags()
 
 
-def test_the_defaults_are_the_published_ones(flags: Flags) -> None:
+def test_flag_defaults_match_the_published_design(flags: Flags) -> None:
     assert flags.by_key() == DESIGN_DEFAULTS
     assert set(DESIGN_DEFAULTS) == KEYS
 
 
 @pytest.mark.parametrize("text", ["true", "1", "yes", "on", "TRUE", "Yes", "oN", "  true\n"])
 @pytest.mark.parametrize("key", [OPTIMISTIC, RECONCILED, CAPPED, PROJECTED])
-def test_every_spelling_of_true(flags: Flags, key: str, text: str) -> None:
+def test_boolean_flag_accepts_every_spelling_of_true(flags: Flags, key: str, text: str) -> None:
     reading = read({key: text}, flags)
 
     assert reading.flags.by_key()[key] == "true"
@@ -68,7 +68,7 @@ def test_every_spelling_of_true(flags: Flags, key: str, text: str) -> None:
 
 @pytest.mark.parametrize("text", ["false", "0", "no", "off", "FALSE", "No", "oFF", "\tfalse "])
 @pytest.mark.parametrize("key", [OPTIMISTIC, RECONCILED, CAPPED, PROJECTED])
-def test_every_spelling_of_false(key: str, text: str) -> None:
+def test_boolean_flag_accepts_every_spelling_of_false(key: str, text: str) -> None:
     reading = read({key: text}, UNUSUAL)
 
     assert reading.flags.by_key()[key] == "false"
@@ -76,7 +76,7 @@ def test_every_spelling_of_false(key: str, text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", " ", "y", "n", "t", "f", "2", "-1", "1.0", "NaN", "none", "truee", "on off"])
-def test_any_other_boolean_keeps_the_last_good_one(text: str) -> None:
+def test_invalid_boolean_flag_keeps_its_last_valid_value(text: str) -> None:
     reading = read({OPTIMISTIC: text}, UNUSUAL)
 
     assert reading.flags.sandbox_placement_optimistic_resource_accounting
@@ -102,7 +102,7 @@ def test_any_other_boolean_keeps_the_last_good_one(text: str) -> None:
         (SAMPLER, "UNIFORM", "uniform"),
     ],
 )
-def test_good_values_are_taken(flags: Flags, key: str, text: str, value: str) -> None:
+def test_valid_flag_values_are_accepted_and_normalised(flags: Flags, key: str, text: str, value: str) -> None:
     reading = read({key: text}, flags)
 
     assert reading.flags.by_key()[key] == value
@@ -127,7 +127,7 @@ def test_good_values_are_taken(flags: Flags, key: str, text: str, value: str) ->
         (SAMPLER, "best"),
     ],
 )
-def test_a_bad_value_keeps_the_last_good_one_and_is_named_once(key: str, text: str) -> None:
+def test_invalid_flag_keeps_its_last_valid_value_and_is_reported_once(key: str, text: str) -> None:
     reading = read({key: text, **{other: v for other, v in UNUSUAL.by_key().items() if other != key}}, UNUSUAL)
 
     assert reading.flags == UNUSUAL
@@ -146,21 +146,21 @@ def test_a_bad_value_keeps_the_last_good_one_and_is_named_once(key: str, text: s
         (ALPHA, "half", "whole number"),
     ],
 )
-def test_a_problem_says_what_would_be_right(flags: Flags, key: str, text: str, said: str) -> None:
+def test_invalid_flag_message_describes_the_valid_values(flags: Flags, key: str, text: str, said: str) -> None:
     (problem,) = read({key: text}, flags).problems
 
     assert said in problem.message
 
 
 @pytest.mark.parametrize(("value", "keys"), WRONG.values(), ids=WRONG.keys())
-def test_a_value_that_is_wrong_for_several_keys_is_named_for_each(value: str, keys: frozenset[str]) -> None:
+def test_value_that_is_invalid_for_several_flags_is_reported_for_each(value: str, keys: frozenset[str]) -> None:
     reading = read({**UNUSUAL.by_key(), **dict.fromkeys(keys, value)}, UNUSUAL)
 
     assert reading.flags == UNUSUAL
     assert {problem.key for problem in reading.problems} == keys
 
 
-def test_a_bad_value_does_not_hold_back_the_other_keys() -> None:
+def test_invalid_flag_does_not_prevent_other_flags_from_changing() -> None:
     last_good = Flags(best_of_k_sample_size=5)
 
     reading = read({K: "-3", R: "NaN", ALPHA: "70", OPTIMISTIC: "on"}, last_good)
@@ -171,7 +171,7 @@ def test_a_bad_value_does_not_hold_back_the_other_keys() -> None:
     assert [problem.key for problem in reading.problems] == [R, K]
 
 
-def test_the_last_good_value_survives_a_series_of_bad_ones(flags: Flags) -> None:
+def test_flag_keeps_its_last_valid_value_through_several_invalid_updates(flags: Flags) -> None:
     for text in ("7", "", "NaN", "0"):
         flags = read({K: text}, flags).flags
 
@@ -179,20 +179,20 @@ def test_the_last_good_value_survives_a_series_of_bad_ones(flags: Flags) -> None
 
 
 @pytest.mark.parametrize("data", [None, {}])
-def test_a_missing_map_means_the_defaults_and_says_which_keys_went_back(data: dict[str, str] | None) -> None:
+def test_missing_flags_configmap_restores_defaults_and_lists_the_reset_keys(data: dict[str, str] | None) -> None:
     reading = read(data, UNUSUAL)
 
     assert reading.flags == Flags()
     assert reading.returned == tuple(sorted(KEYS))
 
 
-def test_a_missing_map_is_no_news_where_the_defaults_held(flags: Flags) -> None:
+def test_missing_flags_configmap_reports_nothing_if_flags_already_had_their_defaults(flags: Flags) -> None:
     reading = read(None, flags)
 
     assert (reading.flags, reading.returned, reading.problems, reading.unknown) == (flags, (), (), ())
 
 
-def test_only_a_value_that_changes_by_its_absence_is_reported_as_returned() -> None:
+def test_flag_is_reported_as_reset_only_if_removing_its_key_changed_its_value() -> None:
     last_good = Flags(best_of_k_sample_size=5, best_of_k_alpha=70)
 
     reading = read({ALPHA: "50", CAP: "4"}, last_good)
@@ -201,14 +201,14 @@ def test_only_a_value_that_changes_by_its_absence_is_reported_as_returned() -> N
     assert reading.flags == Flags(max_starting_instances_per_node=4)
 
 
-def test_unknown_keys_are_named_and_do_nothing(flags: Flags) -> None:
+def test_unknown_flag_keys_are_reported_and_ignored(flags: Flags) -> None:
     reading = read({"best-of-k-can-fit": "false", "best_of_k_sample_size": "9", "": "x", K: "4"}, flags)
 
     assert reading.unknown == ("", "best-of-k-can-fit", "best_of_k_sample_size")
     assert reading.flags == Flags(best_of_k_sample_size=4)
 
 
-def test_what_is_written_out_reads_back_as_it_was() -> None:
+def test_flags_survive_a_round_trip_through_configmap_data() -> None:
     for flags in (Flags(), UNUSUAL):
         assert read(flags.by_key(), Flags()).flags == flags
 
@@ -222,7 +222,7 @@ def test_what_is_written_out_reads_back_as_it_was() -> None:
         (True, True, View.RECONCILED),
     ],
 )
-def test_the_two_accounting_flags_choose_the_view(optimistic: bool, reconciled: bool, view: View) -> None:
+def test_two_accounting_flags_select_the_accounting_view(optimistic: bool, reconciled: bool, view: View) -> None:
     flags = Flags(
         sandbox_placement_optimistic_resource_accounting=optimistic, sandbox_placement_id_reconciliation=reconciled
     )
@@ -230,17 +230,17 @@ def test_the_two_accounting_flags_choose_the_view(optimistic: bool, reconciled: 
     assert flags.view is view
 
 
-def test_the_core_gets_plain_values(flags: Flags) -> None:
+def test_flags_convert_to_placement_parameters(flags: Flags) -> None:
     assert flags.parameters == Parameters(3, 400, 50, View.METRICS, None)
     assert UNUSUAL.parameters == Parameters(None, 150, 7, View.RECONCILED, 9, Sampler.DECK, projected_usage=True)
 
 
-def test_flags_are_swapped_as_a_whole(flags: Flags) -> None:
+def test_flags_object_is_immutable(flags: Flags) -> None:
     with pytest.raises(ValueError, match="frozen"):
         flags.__setattr__("best_of_k_alpha", 1)
 
 
-def test_the_documented_table_names_every_key_with_its_installed_value() -> None:
+def test_configuration_docs_list_every_flag_with_its_installed_value() -> None:
     page = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text()
 
     rows = re.findall(r"^\| `([a-z-]+)` \| (\S+) \|", page, re.MULTILINE)
@@ -263,14 +263,14 @@ SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/c
         ({"sandbox-placement-id-reconciliation": "true"}, "reconciled", True, {OPTIMISTIC, PROJECTED}),
     ],
 )
-def test_what_people_set_wins_over_what_is_installed(data, view, projected, installed):
+def test_flags_set_by_users_override_installed_values(data, view, projected, installed):
     reading = read_configmap(SHIPPED | {"data": data})
 
     assert (reading.flags.view, reading.flags.best_of_k_projected_usage) == (view, projected)
     assert (reading.installed, reading.returned, reading.unknown) == (installed, (), ())
 
 
-def test_installed_values_from_elsewhere_apply_only_if_the_annotation_is_missing():
+def test_fallback_installed_flags_apply_only_if_the_annotation_is_missing():
     lines = "best-of-k-alpha=7"
 
     assert read_configmap({"metadata": {}}, installed_lines=lines).flags == Flags(best_of_k_alpha=7)
@@ -281,7 +281,7 @@ def test_installed_values_from_elsewhere_apply_only_if_the_annotation_is_missing
     ("data", "inactive"),
     [({}, set()), ({OPTIMISTIC: "off"}, {PROJECTED}), ({OPTIMISTIC: "off", PROJECTED: "on"}, set())],
 )
-def test_installed_projected_usage_is_inactive_while_accounting_is_off(data, inactive):
+def test_installed_projected_usage_flag_is_inactive_while_accounting_is_off(data, inactive):
     assert read_configmap(SHIPPED | {"data": data}).inactive == inactive
 
 
@@ -297,13 +297,13 @@ def test_a_flag_value_with_unmatched_or_doubled_quotes_is_invalid(value):
     assert [problem.key for problem in read({OPTIMISTIC: value}, Flags()).problems] == [OPTIMISTIC]
 
 
-def test_accounting_is_off_and_that_is_reported_if_no_installed_values_are_left():
+def test_accounting_flags_are_reset_and_reported_when_installed_values_disappear():
     reading = read_configmap({"metadata": {}}, read_configmap(SHIPPED).flags)
 
     assert (reading.flags, reading.returned) == (Flags(), (PROJECTED, OPTIMISTIC))
 
 
-def test_a_wrong_line_of_the_annotation_is_named_and_the_others_count():
+def test_invalid_line_in_the_installed_flags_annotation_is_reported_and_other_lines_apply():
     text = "best-of-k-alpha = 7\r\n\r\nbest-of-k-sampler=dice\r\n"
 
     reading = read_configmap({"metadata": {"annotations": {"sandberth.dev/installed-flags": text}}})
@@ -312,7 +312,7 @@ def test_a_wrong_line_of_the_annotation_is_named_and_the_others_count():
     assert reading.unknown == ("sandberth.dev/installed-flags: best-of-k-sampler=dice",)
 
 
-def test_values_from_files_saved_on_windows_are_read():
+def test_flag_values_with_windows_encodings_and_line_endings_are_read():
     wide = base64.b64encode("5\r\n".encode("utf-16")).decode()
 
     reading = read_configmap(

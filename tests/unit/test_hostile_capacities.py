@@ -1,4 +1,4 @@
-"""NodeCapacities and Nodes that are wrong in places: what can be read holds, the rest is named once."""
+"""Tests partly invalid NodeCapacities and Nodes: valid fields still apply, and invalid ones are logged once."""
 
 import logging
 from typing import Any
@@ -24,7 +24,7 @@ def a_capacity(version: int = 1, **fields: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("time", ["0000-01-01T00:00:00Z", "0001-01-01T00:00:00+14:00"])
-def test_a_time_that_no_calendar_has_costs_nothing(time: str) -> None:
+def test_node_report_with_an_out_of_range_timestamp_is_still_accepted(time: str) -> None:
     streams = Streams()
 
     streams.observe_capacity(a_capacity(status={"report": a_report(reportedAt=time)}))
@@ -33,7 +33,9 @@ def test_a_time_that_no_calendar_has_costs_nothing(time: str) -> None:
     assert capacity.status.report is not None
 
 
-def test_a_wrong_setting_costs_neither_the_other_settings_nor_the_report(caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_node_capacity_setting_leaves_other_settings_and_the_report_usable(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     streams, spec = Streams(), {"overcommitPercent": "lots", "maxSandboxes": 3, "unschedulable": True}
 
     streams.observe_capacity(a_capacity(spec=spec, status={"report": a_report()}))
@@ -45,7 +47,7 @@ def test_a_wrong_setting_costs_neither_the_other_settings_nor_the_report(caplog:
     assert "NodeCapacity node-a cannot be read completely: spec.overcommitPercent: " in caplog.text
 
 
-def test_a_wrong_report_costs_no_setting(caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_node_report_leaves_the_node_capacity_settings_usable(caplog: pytest.LogCaptureFixture) -> None:
     streams = Streams()
 
     streams.observe_capacity(a_capacity(spec={"unschedulable": True}, status={"report": a_report(epoch=True)}))
@@ -56,7 +58,9 @@ def test_a_wrong_report_costs_no_setting(caplog: pytest.LogCaptureFixture) -> No
     assert "status.report.epoch: " in caplog.text
 
 
-def test_what_is_wrong_is_told_once_until_it_changes(caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_node_capacity_is_logged_once_and_again_only_after_it_was_valid(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.WARNING)
     streams, wrong = Streams(), {"maxStarting": -1}
 
@@ -74,7 +78,7 @@ def test_what_is_wrong_is_told_once_until_it_changes(caplog: pytest.LogCaptureFi
     ("outcome", "fault"),
     [("outdated", {"epoch": 0}), ("other-node", {"nodeUID": "other"}), ("unreadable", {"sandboxes": ["?"]})],
 )
-async def test_a_rejected_report_counts_once_however_often_its_object_changes(outcome, fault):
+async def test_rejected_node_report_is_counted_once_however_often_its_object_changes(outcome, fault):
     state = Bench().state
     EventHandlers(state).connect()
     uid = state.fleet.by_name("node-a").facts.uid
@@ -91,7 +95,7 @@ async def test_a_rejected_report_counts_once_however_often_its_object_changes(ou
     assert counts == {"taken": 2, outcome: 2}
 
 
-def test_a_node_that_cannot_be_read_counts_as_it_was_before(caplog: pytest.LogCaptureFixture) -> None:
+def test_unreadable_node_update_keeps_the_previous_version_in_the_cache(caplog: pytest.LogCaptureFixture) -> None:
     streams = Streams()
     streams.observe_node(a_capacity(1))
 
@@ -113,7 +117,9 @@ def test_a_node_that_cannot_be_read_counts_as_it_was_before(caplog: pytest.LogCa
         ({"sandboxes": ["a.1 1 1", "a.1 1 1"]}, "status.report.sandboxes[1]: a.1 is listed twice"),
     ],
 )
-def test_a_report_that_says_what_cannot_be_is_refused_by_field(fields: dict[str, Any], message: str) -> None:
+def test_node_report_with_an_impossible_value_is_rejected_with_the_field_name(
+    fields: dict[str, Any], message: str
+) -> None:
     report = Report.model_validate(a_report(**fields))
 
     with pytest.raises(ValueError, match=r"^status\.report") as refusal:
@@ -122,11 +128,12 @@ def test_a_report_that_says_what_cannot_be_is_refused_by_field(fields: dict[str,
     assert str(refusal.value).startswith(message)
 
 
-def test_a_status_that_cannot_be_kept_leaves_a_sandbox_that_cannot_be_read() -> None:
+def test_sandbox_whose_status_cannot_be_encoded_is_cached_as_unreadable() -> None:
     metadata = {"name": "box", "namespace": "team", "uid": "u", "resourceVersion": "7"}
     spec = {"image": "busybox", "resources": {"cpu": 1, "memory": "1Gi"}}
 
     seen = cached_sandbox({"metadata": metadata, "spec": spec, "status": {"phase": "Failed", "x": 2**70}})
 
     assert seen.problem.startswith("status: ")
-    assert b"busybox" not in seen.content  # it may have ended: nothing is placed on half of what is known
+    # The Sandbox may have finished, so its spec is dropped to keep it from being placed.
+    assert b"busybox" not in seen.content

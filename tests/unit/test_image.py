@@ -1,4 +1,4 @@
-"""What goes into the image of Sandberth, and what stays out."""
+"""Tests the contents of Sandberth's container image."""
 
 import re
 from pathlib import Path
@@ -19,7 +19,7 @@ def hashes(file: str) -> dict[str, set[str]]:
     }
 
 
-def test_the_image_has_the_versions_that_the_tests_ran_with() -> None:
+def test_container_image_pins_the_same_package_versions_as_the_tests() -> None:
     image, everything = pins("constraints-image.txt"), pins("constraints.txt")
 
     assert image
@@ -28,7 +28,7 @@ def test_the_image_has_the_versions_that_the_tests_ran_with() -> None:
     assert all(found and found <= known[name] for name, found in hashes("constraints-image.txt").items())
 
 
-def test_the_image_has_every_dependency() -> None:
+def test_container_image_pins_every_project_dependency() -> None:
     project = (ROOT / "pyproject.toml").read_text()
     wanted = re.findall(
         r'^    "([A-Za-z-]+)>=', project.partition("\ndependencies = [")[2].partition("]")[0], re.MULTILINE
@@ -40,7 +40,7 @@ def test_the_image_has_every_dependency() -> None:
     assert missing == set()
 
 
-def test_the_image_runs_as_nobody_in_particular_and_brings_no_compiler_or_index() -> None:
+def test_container_image_runs_as_non_root_and_its_last_stage_has_no_build_tools() -> None:
     final = (ROOT / "Dockerfile").read_text().rpartition("\nFROM ")[2]
 
     assert "USER 65532:65532" in final

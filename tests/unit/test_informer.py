@@ -1,4 +1,4 @@
-"""The informer against a scripted server: it ends up in step after every fault, and tells what vanished meanwhile."""
+"""Tests against a scripted server that the informer recovers from every fault and reports missed deletions."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ _LOOK_SECONDS = 0.001
 
 @dataclass(frozen=True)
 class Thing:
-    """What these tests decode: an object with a value."""
+    """The object that these tests decode. It has metadata and one value."""
 
     uid: str
     namespace: str
@@ -59,7 +59,7 @@ def decode(content: bytes) -> Thing:
 
 
 class Follower:
-    """An informer at work, its server, and what its store's listeners were told."""
+    """Holds a running informer and its server, and records the notifications of its store."""
 
     def __init__(self, server: ScriptedServer, informer: Informer[Thing]) -> None:
         self.server = server
@@ -89,12 +89,12 @@ class Follower:
 
 @pytest.fixture
 def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Return how long the informer would have paused, each time; it does not."""
+    """Skip the informer's backoff sleeps, and return a list that records their durations."""
     noted: list[float] = []
     sleep = asyncio.sleep
 
     async def note(seconds: float) -> None:
-        if seconds > _LOOK_SECONDS:  # the patience of these tests is no pause
+        if seconds > _LOOK_SECONDS:  # The polling sleeps of these tests are not backoff.
             noted.append(seconds)
         await sleep(0)
 
@@ -103,9 +103,9 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 
 async def until(claim: Callable[[], bool]) -> None:
-    """Return once the claim holds."""
+    """Wait until `claim` returns true."""
     async with asyncio.timeout(DEADLINE_SECONDS):
-        while not claim():  # noqa: ASYNC110 - nothing announces it
+        while not claim():  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(_LOOK_SECONDS)
 
 
@@ -115,7 +115,8 @@ async def following(
     access_client: Client,
     *,
     idle_seconds: float = DEADLINE_SECONDS,
-    clock: Callable[[], float] = lambda: 0.0,  # it stands still: a watch that ends is a short one, also if it took long
+    # This clock never advances, so every watch counts as short-lived, even on a slow machine.
+    clock: Callable[[], float] = lambda: 0.0,
 ) -> AsyncIterator[Follower]:
     informer = Informer(
         access_client, PATH, Store[Thing](), decode, rng=Random(0), page_size=2, idle_seconds=idle_seconds, clock=clock
@@ -144,7 +145,9 @@ async def client(server: ScriptedServer) -> AsyncIterator[Client]:
         yield opened
 
 
-async def test_it_lists_then_watches_from_there(server: ScriptedServer, client: Client) -> None:
+async def test_informer_lists_and_then_watches_from_the_resource_version_of_the_list(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(a_list(a_pod("a", 1), version=10))
     server.watch(line("ADDED", a_pod("b", 11)), line("MODIFIED", a_pod("a", 12)), line("DELETED", a_pod("b", 13)))
 
@@ -159,7 +162,7 @@ async def test_it_lists_then_watches_from_there(server: ScriptedServer, client: 
     assert "resourceVersion" not in server.queries(watch=False)[0]
 
 
-async def test_a_list_of_many_pages_is_taken_in_as_one(server: ScriptedServer, client: Client) -> None:
+async def test_informer_reads_all_pages_of_a_list_before_it_is_synced(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(a_pod("a", 1), a_pod("b", 2), version=10, more="page 2"))
     server.answer(a_list(a_pod("c", 3), version=10))
 
@@ -172,7 +175,9 @@ async def test_a_list_of_many_pages_is_taken_in_as_one(server: ScriptedServer, c
     assert follower.informer.lists == 1
 
 
-async def test_an_expired_page_starts_the_list_anew(server: ScriptedServer, client: Client) -> None:
+async def test_informer_restarts_the_list_when_the_continue_token_expires(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(a_list(a_pod("a", 1), version=10, more="page 2"))
     server.answer(status(410, "Expired"), status=410)
     server.answer(a_list(a_pod("b", 15), version=20))
@@ -184,7 +189,7 @@ async def test_an_expired_page_starts_the_list_anew(server: ScriptedServer, clie
     assert [query.get("continue") for query in server.queries(watch=False)] == [None, "page 2", None]
 
 
-async def test_an_empty_cluster_is_in_step_too(server: ScriptedServer, client: Client) -> None:
+async def test_informer_syncs_on_an_empty_list(server: ScriptedServer, client: Client) -> None:
     server.answer({"metadata": {"resourceVersion": "7"}, "items": None})
 
     async with following(server, client) as follower:
@@ -193,7 +198,7 @@ async def test_an_empty_cluster_is_in_step_too(server: ScriptedServer, client: C
     assert follower.store.resource_version == 7
 
 
-async def test_bookmarks_move_the_place_to_watch_from(server: ScriptedServer, client: Client) -> None:
+async def test_informer_resumes_the_watch_from_the_last_bookmark(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10))
     server.watch(a_bookmark(50))
     server.watch(line("ADDED", a_pod("a", 51)), then="hang")
@@ -207,7 +212,7 @@ async def test_bookmarks_move_the_place_to_watch_from(server: ScriptedServer, cl
 
 
 @pytest.mark.parametrize("how", ["in the stream", "as an answer", "error 500 in the stream"])
-async def test_a_lost_place_is_healed_by_a_list_that_tells_deletions(
+async def test_informer_relists_after_a_watch_error_and_reports_missed_deletions(
     server: ScriptedServer, client: Client, how: str
 ) -> None:
     server.answer(a_list(a_pod("a", 1), a_pod("b", 2), version=10))
@@ -225,7 +230,7 @@ async def test_a_lost_place_is_healed_by_a_list_that_tells_deletions(
     assert server.queries(watch=True)[-1]["resourceVersion"] == "20"
 
 
-async def test_an_object_deleted_while_the_list_is_read_is_told_by_the_watch(
+async def test_informer_reports_a_deletion_that_happened_during_a_paged_list(
     server: ScriptedServer, client: Client
 ) -> None:
     server.answer(a_list(a_pod("a", 1), a_pod("b", 2), version=10))
@@ -237,7 +242,7 @@ async def test_an_object_deleted_while_the_list_is_read_is_told_by_the_watch(
         await follower.until_told("+a", "+b", "-a")
 
 
-async def test_a_connection_cut_inside_a_line_goes_on_from_the_last_event(
+async def test_informer_resumes_from_the_last_complete_event_after_a_connection_reset(
     server: ScriptedServer, client: Client
 ) -> None:
     server.answer(a_list(version=10))
@@ -251,20 +256,20 @@ async def test_a_connection_cut_inside_a_line_goes_on_from_the_last_event(
     assert follower.informer.lists == 1
 
 
-async def test_a_silent_watch_is_opened_again_after_a_list(server: ScriptedServer, client: Client) -> None:
+async def test_informer_reopens_a_watch_that_stays_idle_too_long(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10)).answer(a_list(version=10))
     server.watch(then="hang")
     server.watch(line("ADDED", a_pod("a", 11)), then="hang")
 
     async with following(server, client, idle_seconds=0.2, clock=time.monotonic) as follower:
         await server.until_seen(3)
-        follower.informer._idle_seconds = DEADLINE_SECONDS  # the next one has the time that a stalled machine needs
+        follower.informer._idle_seconds = DEADLINE_SECONDS  # The second watch must not time out on a slow machine.
         await follower.until_told("+a")
 
     assert [query["resourceVersion"] for query in server.queries(watch=True)][:2] == ["10", "10"]
 
 
-async def test_server_errors_are_waited_out(server: ScriptedServer, client: Client) -> None:
+async def test_informer_retries_list_and_watch_after_server_errors(server: ScriptedServer, client: Client) -> None:
     for _ in range(2):
         server.answer(status(500, "InternalError"), status=500)
     server.answer(a_list(version=10))
@@ -279,7 +284,7 @@ async def test_server_errors_are_waited_out(server: ScriptedServer, client: Clie
     assert follower.informer.lists == 1
 
 
-async def test_a_forbidden_watch_lists_again_until_it_is_allowed(server: ScriptedServer, client: Client) -> None:
+async def test_informer_relists_after_a_forbidden_watch(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10)).answer(a_list(a_pod("a", 11), version=12))
     server.watches.append(document(status(403, "Forbidden"), status=403))
 
@@ -287,7 +292,7 @@ async def test_a_forbidden_watch_lists_again_until_it_is_allowed(server: Scripte
         await follower.until_told("+a")
 
 
-async def test_a_line_that_is_no_json_is_healed_by_a_list(server: ScriptedServer, client: Client) -> None:
+async def test_informer_relists_after_a_watch_event_that_is_not_json(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(a_pod("a", 1), version=10))
     server.watch(b'{"type": garbage}\n', then="hang")
     server.answer(a_list(version=20))
@@ -296,7 +301,7 @@ async def test_a_line_that_is_no_json_is_healed_by_a_list(server: ScriptedServer
         await follower.until_told("+a", "-a")
 
 
-async def test_an_object_of_megabytes_is_an_object_like_any(server: ScriptedServer, client: Client) -> None:
+async def test_informer_reads_a_watch_event_of_two_megabytes(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10))
     server.watch(line("ADDED", a_pod("a", 11, "x" * 2_000_000)), line("ADDED", a_pod("b", 12)), then="hang")
 
@@ -308,7 +313,7 @@ async def test_an_object_of_megabytes_is_an_object_like_any(server: ScriptedServ
     assert len(found.value) == 2_000_000
 
 
-async def test_one_bad_object_is_left_out_and_the_stream_goes_on(
+async def test_informer_skips_an_undecodable_object_and_logs_it_once(
     server: ScriptedServer, client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     server.answer(a_list(a_pod("bad", 1, 666), a_pod("a", 2), version=10))
@@ -323,7 +328,9 @@ async def test_one_bad_object_is_left_out_and_the_stream_goes_on(
     ]
 
 
-async def test_what_came_beside_the_stream_is_not_decoded_again(server: ScriptedServer, client: Client) -> None:
+async def test_informer_does_not_decode_an_event_whose_version_is_already_cached(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(a_list(version=10))
     server.watch(line("MODIFIED", a_pod("a", 12, 666)), line("ADDED", a_pod("b", 13)), then="hang")
 
@@ -335,7 +342,7 @@ async def test_what_came_beside_the_stream_is_not_decoded_again(server: Scripted
     assert follower.store.resource_version == 13
 
 
-async def test_a_kind_that_is_not_served_is_said_until_it_is(server: ScriptedServer, client: Client) -> None:
+async def test_informer_reports_a_missing_crd_until_the_list_succeeds(server: ScriptedServer, client: Client) -> None:
     server.answer(status(404, "NotFound"), status=404)
     server.answer(status(500, "InternalError"), status=500)
     server.answer(a_list(version=10))
@@ -351,7 +358,9 @@ async def test_a_kind_that_is_not_served_is_said_until_it_is(server: ScriptedSer
     assert informer.obstacle is None
 
 
-async def test_a_known_object_that_turns_bad_stays_until_it_is_deleted(server: ScriptedServer, client: Client) -> None:
+async def test_informer_keeps_a_cached_object_that_becomes_undecodable_until_it_is_deleted(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(a_list(a_pod("a", 1), version=10))
     server.watch(line("MODIFIED", a_pod("a", 11, 666)), line("ERROR", status(410, "Expired")))
     server.answer(a_list(a_pod("a", 11, 666), version=20))
@@ -363,7 +372,9 @@ async def test_a_known_object_that_turns_bad_stays_until_it_is_deleted(server: S
     assert follower.informer.lists == 2
 
 
-async def test_watches_that_end_at_once_are_not_opened_in_a_hot_loop(server: ScriptedServer, client: Client) -> None:
+async def test_informer_counts_watches_that_close_immediately_as_errors_without_relisting(
+    server: ScriptedServer, client: Client
+) -> None:
     server.answer(a_list(version=10))
     for _ in range(3):
         server.watch()
@@ -377,7 +388,7 @@ async def test_watches_that_end_at_once_are_not_opened_in_a_hot_loop(server: Scr
 
 
 @pytest.mark.parametrize("lists_anew", [True, False])
-async def test_watches_that_end_after_a_line_are_not_opened_in_a_hot_loop(
+async def test_informer_backs_off_when_watches_close_after_a_single_event(
     server: ScriptedServer, client: Client, pauses: list[float], lists_anew: bool
 ) -> None:
     error = line("ERROR", status(410, "Expired")) if lists_anew else b""
@@ -396,7 +407,7 @@ async def test_watches_that_end_after_a_line_are_not_opened_in_a_hot_loop(
     assert follower.informer.lists == (7 if lists_anew else 1)
 
 
-async def test_watches_that_a_busy_server_ends_are_opened_again_without_growing_pauses(
+async def test_informer_does_not_back_off_when_watches_close_after_many_events(
     server: ScriptedServer, client: Client, pauses: list[float]
 ) -> None:
     server.answer(a_list(version=10))
@@ -413,7 +424,7 @@ async def test_watches_that_a_busy_server_ends_are_opened_again_without_growing_
     assert follower.informer.errors == 0
 
 
-async def test_a_watch_is_opened_again_before_a_busy_server_has_told_its_newest_version(
+async def test_informer_reopens_the_watch_without_waiting_for_a_slow_rollback_check(
     server: ScriptedServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sandberth.kube.informer._ROLLBACK_CHECK_SECONDS", 2 * DEADLINE_SECONDS)
@@ -433,7 +444,7 @@ async def test_a_watch_is_opened_again_before_a_busy_server_has_told_its_newest_
 
 
 @pytest.mark.parametrize("in_stream", [True, False])
-async def test_after_an_outage_an_answer_starts_the_pauses_anew(
+async def test_informer_resets_its_backoff_when_the_server_responds_after_an_outage(
     server: ScriptedServer, client: Client, pauses: list[float], in_stream: bool
 ) -> None:
     server.answer(a_list(version=10))
@@ -453,13 +464,16 @@ async def test_after_an_outage_an_answer_starts_the_pauses_anew(
 
 
 @pytest.mark.parametrize("how", ["a list", "a watch that broke", "a watch that is silent", "catching up"])
-async def test_a_server_that_went_back_in_time_ends_it(server: ScriptedServer, client: Client, how: str) -> None:
+async def test_informer_fails_when_the_resource_version_of_the_server_goes_backwards(
+    server: ScriptedServer, client: Client, how: str
+) -> None:
     server.answer(a_list(a_pod("a", 900), version=1000))
     if how == "a list":
         server.watches.append(document(status(403, "Forbidden"), status=403))
     elif how == "a watch that broke":
         server.watch(then="reset")
-    for _ in range(20):  # one is lost where a watch ends before it has come
+    # Spare responses are needed, because a request that is cancelled when its watch ends uses one up.
+    for _ in range(20):
         server.answer(a_list(a_pod("a", 400), version=500))
     idle_seconds = 0.2 if "silent" in how else DEADLINE_SECONDS
     informer = Informer(client, PATH, Store[Thing](), decode, idle_seconds=idle_seconds)
@@ -478,7 +492,7 @@ async def test_a_server_that_went_back_in_time_ends_it(server: ScriptedServer, c
     assert [thing.resource_version for thing in informer.store] == [900]
 
 
-async def test_a_list_that_was_asked_for_before_newer_events_is_no_step_back(
+async def test_informer_does_not_mistake_a_list_older_than_the_latest_event_for_a_rollback(
     server: ScriptedServer, client: Client
 ) -> None:
     page_is_read = asyncio.Event()
@@ -504,7 +518,7 @@ async def test_a_list_that_was_asked_for_before_newer_events_is_no_step_back(
     assert follower.told == ["+a"]
 
 
-async def test_activity_is_any_answer_even_an_error(server: ScriptedServer, client: Client) -> None:
+async def test_informer_counts_an_error_response_as_activity(server: ScriptedServer, client: Client) -> None:
     now = 100.0
     informer = Informer(client, PATH, Store[Thing](), decode, clock=lambda: now)
     server.answer(status(403, "Forbidden"), status=403)
@@ -520,7 +534,7 @@ async def test_activity_is_any_answer_even_an_error(server: ScriptedServer, clie
     assert (silent, answered) == (50.0, 0.0)
 
 
-async def test_a_watch_without_bookmarks_is_followed_by_a_list_as_a_sign_of_life(
+async def test_informer_relists_after_an_idle_watch_and_counts_the_list_as_activity(
     server: ScriptedServer, client: Client
 ) -> None:
     server.answer(a_list(version=10))
@@ -535,7 +549,7 @@ async def test_a_watch_without_bookmarks_is_followed_by_a_list_as_a_sign_of_life
         assert follower.informer.seconds_since_activity() < time.monotonic() - silent_at
 
 
-async def test_cancelling_leaves_no_task_behind(server: ScriptedServer, client: Client) -> None:
+async def test_cancelled_informer_leaves_no_task_running(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10))
     server.watch(a_bookmark(11), then="hang")
 
@@ -546,7 +560,7 @@ async def test_cancelling_leaves_no_task_behind(server: ScriptedServer, client: 
     await until(lambda: not {task for task in asyncio.all_tasks() - before if "informer" in repr(task)})
 
 
-async def test_catching_up_waits_for_the_changes_that_were_stored_before(
+async def test_informer_catch_up_does_not_relist_if_the_watch_is_up_to_date(
     server: ScriptedServer, client: Client
 ) -> None:
     server.answer(a_list(version=10)).watch(line("ADDED", a_pod("one", 20)), then="hang")
@@ -559,7 +573,7 @@ async def test_catching_up_waits_for_the_changes_that_were_stored_before(
         assert follower.informer.lists == 1
 
 
-async def test_catching_up_lists_where_the_stream_says_nothing(server: ScriptedServer, client: Client) -> None:
+async def test_informer_catch_up_relists_if_the_watch_stays_behind(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(a_pod("goes", 5), version=10))
     async with following(server, client) as follower:
         await follower.until_told("+goes")
@@ -571,7 +585,7 @@ async def test_catching_up_lists_where_the_stream_says_nothing(server: ScriptedS
         assert follower.store.resource_version == 30
 
 
-async def test_catching_up_fails_where_the_server_does_not_answer(server: ScriptedServer, client: Client) -> None:
+async def test_informer_catch_up_raises_if_the_server_is_unavailable(server: ScriptedServer, client: Client) -> None:
     server.answer(a_list(version=10))
     async with following(server, client) as follower:
         await follower.until_passed(10)

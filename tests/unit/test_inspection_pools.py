@@ -122,7 +122,7 @@ def test_dashboard_and_metrics_count_warm_pods_separately(cluster: Cluster) -> N
     assert 'sandberth_node_starting_sandboxes{node="node-a"} 0' in metrics
 
 
-def test_a_pod_that_was_claimed_after_the_last_report_counts_once(cluster: Cluster) -> None:
+def test_warm_pod_claimed_after_the_last_report_is_counted_once(cluster: Cluster) -> None:
     claimed = cluster.content[pod_path()][0]["metadata"]
     claimed["ownerReferences"][0] |= {"kind": "Sandbox", "name": "box", "uid": "box"}
     claimed["labels"][names.ATTEMPT_LABEL], claimed["annotations"][names.CLAIMED_ANNOTATION] = "box.1", claimed["uid"]
@@ -135,7 +135,7 @@ def test_a_pod_that_was_claimed_after_the_last_report_counts_once(cluster: Clust
     assert snapshot.state.ledger.account("uid-of-node-a").reconciled.cpu_millicores == 4000
 
 
-def test_a_refresh_drops_deleted_pools(cluster: Cluster) -> None:
+def test_snapshot_refresh_drops_deleted_pools(cluster: Cluster) -> None:
     snapshot = cluster.snapshot()
     cluster.content[pool_path()] = []
 
@@ -145,7 +145,7 @@ def test_a_refresh_drops_deleted_pools(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("user", RunAs)
-def test_what_if_uses_ready_pods_first_under_any_default_user(cluster: Cluster, user: RunAs) -> None:
+def test_what_if_uses_ready_warm_pods_first_for_any_default_run_as_user(cluster: Cluster, user: RunAs) -> None:
     cluster.content[pod_path()] = warm_pods(user)
 
     answer = json.loads(run("what-if -f - --count 9 -o json"))
@@ -154,7 +154,7 @@ def test_what_if_uses_ready_pods_first_under_any_default_user(cluster: Cluster, 
     assert answer["nodes"] == [{"name": "node-a", "now": 0, "more": 4}]
 
 
-def test_what_if_names_the_field_that_differs_and_counts_the_room_of_warm_pods(cluster: Cluster) -> None:
+def test_what_if_names_the_field_that_differs_from_the_pool_and_counts_preempted_warm_pods(cluster: Cluster) -> None:
     text = run("what-if -f - --count 2", OTHER)
 
     assert text.startswith("2 of 2 fit")
@@ -184,7 +184,7 @@ def test_explain_finds_the_operators_reason_for_a_cold_start(cluster: Cluster) -
 
 @pytest.mark.parametrize("pools", [[], 403, 404])
 @pytest.mark.parametrize("command", ["top", "explain box", "what-if -f -"])
-def test_without_pools_no_command_mentions_them(cluster: Cluster, command: str, pools: object) -> None:
+def test_commands_do_not_mention_pools_if_there_are_none(cluster: Cluster, command: str, pools: object) -> None:
     box = an_object("box", spec=SPEC, status={"nodeName": "node-a", "podName": "box"})
     cluster.content |= {pool_path(): pools, pod_path(): [], sandbox_path("team", "box"): box}
 
@@ -195,7 +195,7 @@ def test_without_pools_no_command_mentions_them(cluster: Cluster, command: str, 
     assert "pool" not in text
 
 
-def test_warm_pods_give_way_also_if_the_user_may_not_list_pools(cluster: Cluster) -> None:
+def test_what_if_counts_warm_pods_as_preemptible_even_if_listing_pools_is_forbidden(cluster: Cluster) -> None:
     cluster.content[pool_path()] = 403
 
     answer = json.loads(run("what-if -f - -o json"))

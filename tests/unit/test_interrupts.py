@@ -1,4 +1,4 @@
-"""What ends a command that started something, and what nothing may end."""
+"""Tests that a signal makes a command clean up, and that signals cannot interrupt the cleanup."""
 
 import os
 import signal
@@ -24,7 +24,7 @@ except KeyboardInterrupt:
 """
 
 
-def test_a_command_whose_terminal_is_closed_stops_what_it_started(tmp_path: Path) -> None:
+def test_command_runs_its_cleanup_when_its_terminal_is_closed(tmp_path: Path) -> None:
     ours, terminal = os.openpty()
     argv = [sys.executable, "-c", COMMAND, str(tmp_path / "note")]
     with subprocess.Popen(argv, stdin=terminal, stdout=terminal, stderr=terminal, cwd=ROOT) as process:
@@ -37,13 +37,13 @@ def test_a_command_whose_terminal_is_closed_stops_what_it_started(tmp_path: Path
     assert (tmp_path / "note").exists()
 
 
-def test_nothing_cuts_in_half_what_is_being_stopped() -> None:
+def test_signals_do_not_interrupt_a_protected_cleanup_block() -> None:
     with undisturbed():
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.raise_signal(number)
 
 
-def test_what_is_stopped_from_another_thread_is_stopped_too() -> None:
+def test_protected_cleanup_block_also_works_outside_the_main_thread() -> None:
     stopped = []
 
     def stop() -> None:

@@ -1,4 +1,4 @@
-"""What `make kind` applies, as far as it can be told without a cluster."""
+"""Tests the manifests that `make kind` applies, as far as that is possible without a cluster."""
 
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ def documents(path: str) -> list[dict[str, Any]]:
     return [document for document in yaml.safe_load_all((ROOT / path).read_text()) if document]
 
 
-def test_the_overlay_is_the_base_with_an_image_that_is_never_pulled() -> None:
+def test_kind_overlay_extends_the_base_and_never_pulls_the_image() -> None:
     (overlay,) = documents("manifests/overlays/kind/kustomization.yaml")
     first = overlay["patches"][0]
 
@@ -27,13 +27,13 @@ def test_the_overlay_is_the_base_with_an_image_that_is_never_pulled() -> None:
     ]
 
 
-def test_the_base_asks_for_the_image_that_is_built_and_loaded() -> None:
+def test_base_kustomization_uses_the_image_tag_that_the_build_produces() -> None:
     (base,) = documents("manifests/base/kustomization.yaml")
 
     assert [f"{image['name']}:{image['newTag']}" for image in base["images"]] == [DEFAULT_TAG]
 
 
-def test_the_samples_are_sandboxes_of_the_image_that_is_on_every_node() -> None:
+def test_kind_samples_are_sandboxes_that_use_the_locally_built_image() -> None:
     samples = documents("manifests/examples/kind/samples.yaml")
 
     assert len({Sandbox.from_object(sample).name for sample in samples}) == 6

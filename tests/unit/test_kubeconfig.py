@@ -1,4 +1,4 @@
-"""Where the API server is: from files, from the environment, from inside a pod, and clear words where it fails."""
+"""Tests loading cluster access from kubeconfig files, the environment and a Pod's service account."""
 
 import asyncio
 import base64
@@ -58,7 +58,7 @@ def encoded(file: Path) -> str:
     return base64.b64encode(file.read_bytes()).decode()
 
 
-def test_the_current_context_is_used(tmp_path: Path) -> None:
+def test_kubeconfig_uses_the_current_context_by_default(tmp_path: Path) -> None:
     access = from_kubeconfig(a_kubeconfig(tmp_path, user={"token": "secret"}))
 
     assert (access.server, access.namespace) == ("https://127.0.0.1:8001", "team")
@@ -66,18 +66,18 @@ def test_the_current_context_is_used(tmp_path: Path) -> None:
     assert access.tls.verify_mode == ssl.CERT_REQUIRED
 
 
-def test_a_context_can_be_named(tmp_path: Path) -> None:
+def test_context_argument_overrides_the_current_context(tmp_path: Path) -> None:
     with pytest.raises(KubeconfigError, match="no cluster 'none'"):
         from_kubeconfig(a_kubeconfig(tmp_path), context="other")
 
 
-def test_a_token_does_not_show_where_the_access_is_printed(tmp_path: Path) -> None:
+def test_repr_of_cluster_access_hides_the_token(tmp_path: Path) -> None:
     access = from_kubeconfig(a_kubeconfig(tmp_path, user={"token": "hunter2"}))
 
     assert "hunter2" not in repr(access)
 
 
-def test_a_token_file_lies_beside_the_kubeconfig(tmp_path: Path) -> None:
+def test_relative_token_file_is_resolved_against_the_kubeconfig_folder(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("secret\n")
 
     access = from_kubeconfig(a_kubeconfig(tmp_path, user={"tokenFile": "token"}))
@@ -104,13 +104,13 @@ def test_a_token_file_is_read_again_after_ten_seconds(tmp_path: Path) -> None:
     assert seen == ["first", "first", "second", "second"]
 
 
-def test_a_token_file_that_was_never_there_is_named(tmp_path: Path) -> None:
+def test_missing_token_file_error_names_the_path(tmp_path: Path) -> None:
     with pytest.raises(KubeconfigError, match="nowhere"):
         TokenFile(tmp_path / "nowhere").token()
 
 
 @pytest.mark.parametrize(("field", "value"), [("auth-provider", {"name": "gcp"}), ("username", "admin")])
-def test_other_ways_to_log_in_are_refused_with_the_fix(tmp_path: Path, field: str, value: Any) -> None:
+def test_unsupported_login_methods_are_rejected_with_a_suggested_fix(tmp_path: Path, field: str, value: Any) -> None:
     file = a_kubeconfig(tmp_path, user={field: value})
 
     with pytest.raises(KubeconfigError, match=rf"user 'u' logs in with '{field}'.*kubectl create token"):
@@ -127,13 +127,15 @@ def test_other_ways_to_log_in_are_refused_with_the_fix(tmp_path: Path, field: st
         ({"clusters": [{"name": "c", "cluster": {"server": "https://me:secret@api"}}]}, "holds a login"),
     ],
 )
-def test_what_is_missing_is_named(tmp_path: Path, changes: dict[str, Any], message: str) -> None:
+def test_incomplete_kubeconfig_is_rejected_with_the_cause(
+    tmp_path: Path, changes: dict[str, Any], message: str
+) -> None:
     with pytest.raises(KubeconfigError, match=message):
         from_kubeconfig(a_kubeconfig(tmp_path, **changes))
 
 
 @pytest.mark.parametrize(("content", "message"), [("a: [", "not YAML"), ("- a", "not a kubeconfig")])
-def test_a_file_of_another_kind_is_named(tmp_path: Path, content: str, message: str) -> None:
+def test_file_that_is_not_a_kubeconfig_is_rejected(tmp_path: Path, content: str, message: str) -> None:
     file = tmp_path / "config"
     file.write_text(content)
 
@@ -142,20 +144,24 @@ def test_a_file_of_another_kind_is_named(tmp_path: Path, content: str, message: 
 
 
 @pytest.mark.parametrize("data", ["certificate-authority-data", "certificate-authority"])
-def test_a_certificate_that_cannot_be_used_is_named(tmp_path: Path, data: str) -> None:
+def test_unusable_certificate_authority_is_rejected(tmp_path: Path, data: str) -> None:
     file = a_kubeconfig(tmp_path, cluster={"server": "https://127.0.0.1:1", data: "bm9uZQ=="})
 
     with pytest.raises(KubeconfigError, match="certificate"):
         from_kubeconfig(file)
 
 
-def test_the_explicit_path_goes_before_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explicit_kubeconfig_path_overrides_the_environment_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("KUBECONFIG", "/nowhere")
 
     assert cluster_access(a_kubeconfig(tmp_path)).namespace == "team"
 
 
-def test_several_files_of_the_environment_are_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_in_the_kubeconfig_variable_are_merged_and_the_first_entry_wins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     first, second, empty = tmp_path / "first", tmp_path / "second", tmp_path / "empty"
     for folder in (first, second):
         folder.mkdir()
@@ -178,9 +184,7 @@ def test_several_files_of_the_environment_are_one(tmp_path: Path, monkeypatch: p
         cluster_access(context="nowhere")
 
 
-def test_files_of_the_environment_that_are_not_there_are_passed_over(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_files_in_the_kubeconfig_variable_are_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = a_kubeconfig(tmp_path)
     monkeypatch.setenv("KUBECONFIG", f"/nowhere:{file}:/elsewhere")
 
@@ -199,7 +203,7 @@ def test_files_of_the_environment_that_are_not_there_are_passed_over(
         ("api.corp", None),
     ],
 )
-def test_the_environments_proxy_is_used_as_by_kubectl(
+def test_https_proxy_variable_applies_except_to_loopback_and_no_proxy_hosts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, proxy: str | None
 ) -> None:
     monkeypatch.setenv("HTTPS_PROXY", "proxy:3128")
@@ -208,7 +212,9 @@ def test_the_environments_proxy_is_used_as_by_kubectl(
     assert from_kubeconfig(a_kubeconfig(tmp_path, cluster={"server": f"https://{host}:6443"})).proxy == proxy
 
 
-def test_the_home_folder_comes_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubeconfig_in_the_home_folder_is_used_if_the_variable_is_unset(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = tmp_path / ".kube"
     folder.mkdir()
     a_kubeconfig(folder)
@@ -218,7 +224,9 @@ def test_the_home_folder_comes_next(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert cluster_access().namespace == "team"
 
 
-def test_without_any_of_them_the_places_tried_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_kubeconfig_error_names_the_default_path_and_the_option(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delenv("KUBECONFIG", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(kubeconfig, "SERVICE_ACCOUNT", tmp_path / "none")
@@ -227,7 +235,7 @@ def test_without_any_of_them_the_places_tried_are_named(tmp_path: Path, monkeypa
         cluster_access()
 
 
-def test_inside_a_pod_the_service_account_is_used(tmp_path: Path, pair: tuple[Path, Path]) -> None:
+def test_in_cluster_access_uses_the_service_account(tmp_path: Path, pair: tuple[Path, Path]) -> None:
     (tmp_path / "token").write_text("secret")
     (tmp_path / "namespace").write_text("sandberth-system")
     (tmp_path / "ca.crt").write_bytes(pair[0].read_bytes())
@@ -239,19 +247,19 @@ def test_inside_a_pod_the_service_account_is_used(tmp_path: Path, pair: tuple[Pa
     assert access.tls is not None
 
 
-def test_outside_a_pod_that_is_said(tmp_path: Path) -> None:
+def test_in_cluster_access_outside_a_pod_names_the_missing_variable(tmp_path: Path) -> None:
     with pytest.raises(KubeconfigError, match="KUBERNETES_SERVICE_HOST"):
         in_cluster(tmp_path, {})
 
 
-def test_no_user_means_no_token(tmp_path: Path) -> None:
+def test_context_without_a_user_has_no_token(tmp_path: Path) -> None:
     contexts = [{"name": "here", "context": {"cluster": "c"}}]
 
     assert from_kubeconfig(a_kubeconfig(tmp_path, contexts=contexts)).tokens == StaticToken(None)
 
 
 @pytest.mark.parametrize(("inline", "name"), [(True, "api.test"), (False, "api.test"), (False, "api.test.")])
-async def test_a_server_and_a_user_prove_who_they_are(
+async def test_mutual_tls_works_with_inline_and_file_certificates(
     tmp_path: Path, pair: tuple[Path, Path], inline: bool, name: str
 ) -> None:
     certificate, key = pair
@@ -273,7 +281,7 @@ async def test_a_server_and_a_user_prove_who_they_are(
     assert found == {"kind": "Pod"}
 
 
-async def test_a_certificate_for_another_host_is_refused_unless_that_is_switched_off(
+async def test_certificate_for_another_host_is_rejected_unless_verification_is_disabled(
     tmp_path: Path, pair: tuple[Path, Path]
 ) -> None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -292,7 +300,7 @@ async def test_a_certificate_for_another_host_is_refused_unless_that_is_switched
     assert found == {"kind": "Pod"}
 
 
-def test_no_key_is_left_in_a_file_also_after_loads_in_many_threads(tmp_path, pair, monkeypatch):
+def test_concurrent_kubeconfig_loads_leave_no_temporary_key_files(tmp_path, pair, monkeypatch):
     (tmp_path / "memory").mkdir()
     monkeypatch.setattr(kubeconfig, "_IN_MEMORY", str(tmp_path / "memory"))
     user = {"client-certificate-data": encoded(pair[0]), "client-key-data": encoded(pair[1]), "token": None}
@@ -314,7 +322,7 @@ def test_a_socks_proxy_is_rejected_by_name_without_its_password(tmp_path):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_saved_on_windows_are_read(tmp_path, encoding):
+def test_kubeconfig_and_token_file_with_windows_encodings_are_read(tmp_path, encoding):
     file = a_kubeconfig(tmp_path, user={"tokenFile": "token"})
     file.write_text(file.read_text(), encoding, newline="\r\n")
     (tmp_path / "token").write_text("secret\r\n", encoding)
@@ -322,7 +330,7 @@ def test_files_saved_on_windows_are_read(tmp_path, encoding):
     assert from_kubeconfig(file).tokens.token() == "secret"
 
 
-def test_a_token_that_the_official_client_loses_is_an_error(tmp_path, monkeypatch):
+def test_kubeconfig_load_fails_if_the_kubernetes_package_drops_the_token(tmp_path, monkeypatch):
     monkeypatch.setattr("kubernetes.config.load_kube_config_from_dict", lambda *_, **__: None)
 
     with pytest.raises(KubeconfigError, match=r"the package kubernetes \S+ returned no token"):
@@ -345,7 +353,7 @@ def test_a_token_that_the_official_client_loses_is_an_error(tmp_path, monkeypatc
         ("fd00::/8", "[fd00::1]", True),
     ],
 )
-def test_no_proxy_follows_the_rules_of_go(tmp_path, monkeypatch, no_proxy, host, is_direct):
+def test_no_proxy_variable_is_matched_like_in_go_clients(tmp_path, monkeypatch, no_proxy, host, is_direct):
     for name, value in {"HTTPS_PROXY": "upper", "https_proxy": "lower", "NO_PROXY": no_proxy, "no_proxy": "*"}.items():
         monkeypatch.setenv(name, value)
 
@@ -376,7 +384,7 @@ def test_an_empty_kubeconfig_falls_back_to_the_service_account(inside_a_pod, tmp
     assert cluster_access().tokens.token() == "secret"
 
 
-def test_a_context_without_a_namespace_takes_that_of_the_pod(inside_a_pod, tmp_path, monkeypatch):
+def test_context_without_a_namespace_uses_the_namespace_of_the_pod(inside_a_pod, tmp_path, monkeypatch):
     a_kubeconfig(tmp_path, contexts=[{"name": "here", "context": {"cluster": "c"}}])
     assert cluster_access().namespace == "of-the-pod"
 
@@ -384,7 +392,7 @@ def test_a_context_without_a_namespace_takes_that_of_the_pod(inside_a_pod, tmp_p
     assert cluster_access().namespace == "chosen"
 
 
-def test_a_folder_in_the_environment_is_an_error(tmp_path, monkeypatch):
+def test_folder_in_the_kubeconfig_variable_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}:{a_kubeconfig(tmp_path)}")
 
     with pytest.raises(KubeconfigError, match="cannot be read: Is a directory"):

@@ -34,7 +34,7 @@ V1 = "client.authentication.k8s.io/v1"
 TRUSTED = "server: $https, certificate-authority: ca.crt"
 CERTIFICATE = "client-certificate: alice.crt, client-key: alice.key"
 PLUGIN = f"command: ./test-login, apiVersion: {V1}, interactiveMode: Never"
-# The token is a checksum of all that the plugin is told. kubectl writes an absent `config` as null.
+# The token is a checksum of all input of the plugin. kubectl writes an absent `config` as null.
 LOGIN = f"""#!{sys.executable} -IS
 import json, os, sys, zlib
 told = json.loads(os.environ["KUBERNETES_EXEC_INFO"])
@@ -187,7 +187,10 @@ UNSUPPORTED = {
 
 
 class Recorder(BaseHTTPRequestHandler):
-    """Records who asks for ConfigMaps. As a proxy it records the login, and connects only to its own set of servers."""
+    """Records the credentials of ConfigMap requests.
+
+    As a proxy it records the proxy login, and connects only to the servers of this test.
+    """
 
     def do_GET(self):
         is_tls = isinstance(self.connection, ssl.SSLSocket)
@@ -257,7 +260,7 @@ class Comparison:
         return set(self._seen)
 
     async def sent_by_sandberth(self):
-        """Return what each way to the API server sends."""
+        """Return what Sandberth sends with a request, a stream, a websocket and kopf's session."""
         access = kubeconfig.cluster_access()
         path = f"/api/v1/namespaces/{access.namespace}/configmaps"
 
@@ -320,7 +323,7 @@ def comparison(tmp_path_factory):
 
 
 @pytest.mark.parametrize("case", ACCEPTED)
-async def test_sandberth_sends_what_kubectl_sends(comparison, monkeypatch, case):
+async def test_sandberth_sends_the_same_credentials_as_kubectl_for_the_same_kubeconfig(comparison, monkeypatch, case):
     comparison.use(ACCEPTED[case], monkeypatch)
     expected = comparison.sent_by_kubectl()
 

@@ -20,7 +20,7 @@ from sandberth.kube import launcher
 from sandberth.kube.launcher import ProgramError, encode_program
 
 FOLDER = Path(launcher.__file__).parents[1] / "launcher"
-BINARY = FOLDER / ("arm64" if platform.machine() == "aarch64" else "amd64")  # `make venv` keeps it current
+BINARY = FOLDER / ("arm64" if platform.machine() == "aarch64" else "amd64")  # `make venv` rebuilds this binary.
 PATH = {"PATH": "/usr/bin:/bin"}
 SECRET = {"secretKeyRef": {"name": "s", "key": "k"}}
 OPTIONAL = {"secretKeyRef": {"name": "s", "key": "k", "optional": True}}
@@ -88,7 +88,7 @@ def cold_start(container, secrets, services):
 
 
 @linux
-def test_variables_and_arguments_equal_those_of_a_cold_start(tmp_path):
+def test_launcher_passes_the_same_variables_and_arguments_as_a_cold_start(tmp_path):
     rng, compared = Random(1), 0
     names = ["A", "AB", "b.c", "DB_PORT", "KUBERNETES_PORT"]
     pieces = ["$", "$$", "$(", "(", ")", "A", " é\n", "=", ".", "A1:", *(f"$({name})" for name in names)]
@@ -122,7 +122,7 @@ def test_variables_and_arguments_equal_those_of_a_cold_start(tmp_path):
 
 
 @linux
-def test_a_damaged_file_is_rejected_or_awaited_and_never_crashes_it(tmp_path):
+def test_launcher_does_not_crash_on_a_corrupt_program_file(tmp_path):
     rng, outcomes = Random(1), set()
     for _ in range(500):
         content = list("E11:A=$(PATH)$$A4:trueA0:A4:$(B).")
@@ -136,13 +136,14 @@ def test_a_damaged_file_is_rejected_or_awaited_and_never_crashes_it(tmp_path):
 
 
 @linux
-def test_it_waits_at_every_incomplete_file_and_ends_on_sigterm(tmp_path):
+def test_launcher_waits_while_the_program_file_is_incomplete_and_exits_on_sigterm(tmp_path):
     program = encode_program({"command": ["echo", "a.", "é."], "env": plain(A=".")})
     for content in (None, *(program[:end] for end in range(len(program)))):
         with started(tmp_path, content) as process:
             assert waits(process), content
             process.terminate()
-            assert process.wait(30) == 128 + signal.SIGTERM  # its own exit: PID 1 has no default action
+            # The launcher must exit by itself, because SIGTERM has no default action for PID 1.
+            assert process.wait(30) == 128 + signal.SIGTERM
 
 
 def seconds_until_output(folder, changed):
@@ -156,12 +157,12 @@ def seconds_until_output(folder, changed):
 
 
 @pytest.mark.skipif(not Path("/proc/sys/fs/dir-notify-enable").exists(), reason="the kernel has no dnotify")
-def test_it_sees_a_change_before_the_next_poll(tmp_path):
+def test_launcher_notices_a_new_program_file_before_its_next_poll(tmp_path):
     assert any(seconds_until_output(tmp_path, tmp_path / "program") < 0.05 for _ in range(20))
 
 
 @linux
-def test_it_sees_a_change_that_the_kernel_does_not_report(tmp_path):
+def test_launcher_polls_for_a_program_file_change_that_the_kernel_does_not_report(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "program").symlink_to("data/program")
 
@@ -170,12 +171,12 @@ def test_it_sees_a_change_that_the_kernel_does_not_report(tmp_path):
 
 @linux
 @pytest.mark.parametrize("command", [["grep", "-E", "Sig(Blk|Ign)|Pnd", "/proc/self/status"], ["ls", "/proc/self/fd"]])
-def test_the_program_inherits_no_signal_state_and_no_open_file(tmp_path, command):
+def test_launched_program_inherits_no_signal_state_and_no_open_files(tmp_path, command):
     assert run(tmp_path, {"command": command}) == (0, subprocess.check_output(command, text=True), "")
 
 
 @linux
-def test_the_command_is_the_first_executable_file_in_the_new_path(tmp_path):
+def test_launcher_runs_the_first_executable_match_in_the_path_of_the_program(tmp_path):
     for folder in ("a/job", "b", "c"):
         (tmp_path / folder).mkdir(parents=True)
     (tmp_path / "b/job").touch()
@@ -196,7 +197,7 @@ def test_the_command_is_the_first_executable_file_in_the_new_path(tmp_path):
         ("here", 126, "cannot run executable found relative to current directory"),
     ],
 )
-def test_a_command_that_cannot_start_is_reported_like_by_runc(tmp_path, name, code, reason):
+def test_launcher_reports_a_command_that_cannot_start_with_the_same_message_as_runc(tmp_path, name, code, reason):
     (tmp_path / "here").touch(0o755)
     container, message = {"command": [name], "env": plain(PATH="/bin:")}, f'exec: "{name}": {reason}'
 
@@ -206,14 +207,14 @@ def test_a_command_that_cannot_start_is_reported_like_by_runc(tmp_path, name, co
 
 
 @linux
-def test_a_script_without_an_interpreter_is_not_given_to_a_shell(tmp_path):
+def test_launcher_does_not_pass_a_script_without_a_shebang_to_a_shell(tmp_path):
     (tmp_path / "script").touch(0o755)
 
     assert run(tmp_path, {"command": ["./script"]}) == (255, "", "exec ./script: exec format error\n")
 
 
 @linux
-def test_a_secret_that_expands_beyond_any_limit_is_an_error(tmp_path):
+def test_launcher_fails_if_an_expanded_secret_makes_the_arguments_too_long(tmp_path):
     container = {"command": ["true", "$(S)" * 1000], "env": [{"name": "S", "valueFrom": SECRET}]}
 
     assert run(tmp_path, container, env={"S": "x" * 100_000}) == (128, "", "")
@@ -221,14 +222,14 @@ def test_a_secret_that_expands_beyond_any_limit_is_an_error(tmp_path):
 
 
 @linux
-def test_exec_sets_the_variables_and_does_not_expand_its_command(tmp_path):
+def test_launcher_exec_sets_the_variables_and_does_not_expand_its_command(tmp_path):
     container = {"command": ["false"], "env": plain(A="1")}
 
     assert run(tmp_path, container, "sh", "-c", 'echo $A "$0"', "$(PATH) $$") == (0, "1 $(PATH) $$\n", "")
 
 
 @linux
-def test_the_client_can_kill_a_command_that_still_waits_for_its_variables(tmp_path, monkeypatch):
+def test_client_can_kill_an_exec_while_the_launcher_waits_for_its_program_file(tmp_path, monkeypatch):
     monkeypatch.setattr(marking, "EXECUTABLE", str(BINARY))
     mark = os.urandom(16).hex()
     with started(tmp_path, "", *marking.marked(["true"], mark, {})) as process:
@@ -267,13 +268,13 @@ def test_the_client_can_kill_a_command_that_still_waits_for_its_variables(tmp_pa
         ({"env": plain(A="$(A)$(A)") * 100}, "command, args and env have more"),
     ],
 )
-def test_what_could_differ_from_a_cold_start_is_rejected_by_field(fields, message):
+def test_encode_program_rejects_fields_that_could_behave_differently_from_a_cold_start(fields, message):
     with pytest.raises(ProgramError, match=f"^{re.escape(message)}"):
         encode_program({"command": ["true"], **fields})
 
 
 @pytest.mark.parametrize("word", ["$(" * 60_000, f"$(A{'_PORT' * 38_000}!)"], ids=["unclosed", "service"])
-def test_encoding_takes_linear_time(word):
+def test_encode_program_is_fast_on_very_long_malformed_variable_references(word):
     began = time.thread_time()
 
     encode_program({"command": [word]})
@@ -281,7 +282,7 @@ def test_encoding_takes_linear_time(word):
     assert time.thread_time() - began < 1
 
 
-def test_the_configmap_has_an_executable_for_each_architecture():
+def test_launcher_configmap_has_an_executable_for_each_architecture():
     files = {name: base64.b64decode(data) for name, data in launcher.configmap("default")["binaryData"].items()}
 
     assert {name: (data[1:4], data[18]) for name, data in files.items()} == {

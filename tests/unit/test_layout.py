@@ -1,4 +1,4 @@
-"""What the folder `operator/` must not do to Python, and what the cheap commands must not load."""
+"""Tests that `operator/` does not shadow the standard library, and that light commands avoid heavy imports."""
 
 import subprocess
 import sys
@@ -18,26 +18,26 @@ def run_python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-def test_operator_is_the_standard_librarys_also_in_the_root_of_the_repository() -> None:
+def test_import_operator_finds_the_standard_library_from_the_repository_root() -> None:
     done = run_python("import operator; print(operator.__file__)")
 
     assert Path(done.stdout.strip()).parent == Path(sysconfig.get_path("stdlib"))
 
 
-def test_the_folder_operator_is_no_package() -> None:
+def test_operator_folder_is_not_a_python_package() -> None:
     assert (ROOT / "operator").is_dir()
     assert not (ROOT / "operator" / "__init__.py").exists()
 
 
 @pytest.mark.parametrize("module", ["sandberth", "sandberth.core", "sandberth.core.placement", "sandberth.flags"])
-def test_the_core_loads_nothing_heavy(module: str) -> None:
+def test_core_modules_do_not_import_kopf_kubernetes_or_aiohttp(module: str) -> None:
     done = run_python(f"import {module}; {LIST_HEAVY}")
 
     assert done.returncode == 0, done.stderr
     assert done.stderr.strip() == "[]"
 
 
-def test_the_process_on_every_node_loads_no_http_library_and_no_models() -> None:
+def test_node_reporter_does_not_import_heavy_libraries() -> None:
     heavy = (*HEAVY, "pydantic", "orjson", "uvloop", "typer", "rich", "prometheus_client")
 
     done = run_python(f"import sandberth.reporter.kubelet_process, sys; print(set({heavy}) & sys.modules.keys())")
@@ -54,7 +54,7 @@ def test_the_process_on_every_node_loads_no_http_library_and_no_models() -> None
         *([name, "--help"] for name in ("list", "wait", "doctor")),
     ],
 )
-def test_help_loads_nothing_heavy(arguments: list[str]) -> None:
+def test_help_commands_do_not_import_kopf_kubernetes_or_aiohttp(arguments: list[str]) -> None:
     code = f"""
 import atexit, sys
 from sandberth.cli import main
@@ -70,21 +70,21 @@ main()
     assert done.stderr.strip() == "[]"
 
 
-def test_the_python_client_is_there_without_what_the_operator_needs() -> None:
+def test_python_client_does_not_import_kopf_or_kubernetes() -> None:
     done = run_python(f"from sandberth import AsyncClient, Client, SandboxNotPlaced; {LIST_HEAVY}")
 
     assert done.returncode == 0, done.stderr
     assert done.stderr.strip() == "['aiohttp']"
 
 
-def test_the_python_client_logs_only_where_logging_was_set_up() -> None:
+def test_python_client_logs_only_if_logging_is_configured() -> None:
     warn = "import logging, sandberth.client; logging.getLogger('sandberth.kube.informer').warning('a break')"
 
     assert run_python(warn).stderr == ""
     assert "a break" in run_python(f"import logging; logging.basicConfig(); {warn}").stderr
 
 
-def test_every_public_name_of_the_client_is_one_of_the_package_and_no_other() -> None:
+def test_package_exports_every_public_client_name_and_rejects_unknown_names() -> None:
     for name in sandberth.client.__all__:
         assert getattr(sandberth, name) is getattr(sandberth.client, name)
     with pytest.raises(AttributeError, match="has no attribute 'Klient'"):

@@ -1,4 +1,4 @@
-"""The permission to write, and what a connection does without it."""
+"""Tests that only the leader may write, and that the client blocks writes without leadership."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ time.sleep(1.5 if sys.argv[1] == "ends" else 100)
 """
 
 
-def test_without_an_election_it_always_holds() -> None:
+def test_leadership_always_holds_if_leader_election_is_disabled() -> None:
     leadership = Leadership(elected=False, now_s=lambda: 1e12)
 
     leadership.check()
@@ -35,7 +35,7 @@ def test_without_an_election_it_always_holds() -> None:
     assert leadership.holds
 
 
-def test_with_one_it_holds_until_the_moment_that_was_given_and_not_longer() -> None:
+def test_leadership_holds_only_until_its_deadline() -> None:
     now_s = 10.0
     leadership = Leadership(elected=True, now_s=lambda: now_s)
     with pytest.raises(NotLeading):
@@ -50,7 +50,7 @@ def test_with_one_it_holds_until_the_moment_that_was_given_and_not_longer() -> N
         leadership.check()
 
 
-def test_once_ended_nothing_brings_it_back() -> None:
+def test_ended_leadership_cannot_be_extended() -> None:
     leadership = Leadership(elected=True, now_s=lambda: 0.0)
     leadership.extend(20.0)
 
@@ -60,7 +60,7 @@ def test_once_ended_nothing_brings_it_back() -> None:
     assert not leadership.holds
 
 
-async def test_a_write_without_permission_is_never_sent_and_reads_go_on() -> None:
+async def test_client_without_leadership_blocks_writes_and_allows_reads() -> None:
     leadership = Leadership(elected=True)
     async with scripted_server() as server, Client(server.access, before_write=leadership.check) as client:
         for method in ("POST", "PUT", "PATCH", "DELETE"):
@@ -70,12 +70,12 @@ async def test_a_write_without_permission_is_never_sent_and_reads_go_on() -> Non
 
         assert await client.get("/api/v1/pods") == {"kind": "PodList"}
         with pytest.raises(NotLeading):
-            await client.post("/api/v1/pods", {})  # now over a connection that was kept
+            await client.post("/api/v1/pods", {})  # This write would reuse the open connection.
 
         assert [request.method for request in server.seen] == ["GET"]
 
 
-async def test_a_write_that_waited_for_its_connection_is_judged_when_it_would_go_out() -> None:
+async def test_write_is_blocked_if_leadership_expires_while_it_waits_for_a_connection() -> None:
     now_s = 0.0
     leadership = Leadership(elected=True, now_s=lambda: now_s)
     leadership.extend(10.0)
@@ -99,9 +99,7 @@ async def test_a_write_that_waited_for_its_connection_is_judged_when_it_would_go
 
 
 @pytest.mark.parametrize(("how", "code"), [("expires", 1), ("ends", 0)])
-def test_a_process_that_hangs_is_ended_when_its_leadership_runs_out_but_not_when_it_was_given_up(
-    how: str, code: int
-) -> None:
+def test_watchdog_kills_a_hung_process_if_leadership_expires_but_not_if_it_was_released(how: str, code: int) -> None:
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2] / "operator")}
 
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""The decisions about a Lease: who may take it when, by one's own clock alone, and when a holder must be gone."""
+"""Tests when a candidate may acquire the Lease and when a leader must exit. Each uses only its own clock."""
 
 import pytest
 
@@ -23,26 +23,26 @@ def a_leader(at_s: float = 100.0) -> Candidate:
 
 
 def step_after_look(candidate: Candidate, record: Record | None, now_s: float) -> Step:
-    """Return what a candidate does that has just seen this."""
+    """Let the candidate read `record`, and return its next step."""
     step = candidate.next(now_s)
     assert step == Read(), step
     candidate.seen(record, now_s)
     return candidate.next(now_s)
 
 
-# --- a candidate ---
+# --- Candidates ---
 
 
-def test_the_first_thing_is_a_look() -> None:
+def test_lease_candidate_starts_by_reading_the_lease() -> None:
     assert a_candidate().next(0.0) == Read()
 
 
 @pytest.mark.parametrize("record", [None, a_record(holder="")])
-def test_a_lease_that_is_absent_or_given_up_is_taken_at_once(record: Record | None) -> None:
+def test_candidate_acquires_a_missing_or_released_lease_immediately(record: Record | None) -> None:
     assert step_after_look(a_candidate(), record, 50.0) == Write(record)
 
 
-def test_a_lease_that_somebody_holds_is_looked_at_every_second() -> None:
+def test_candidate_reads_a_held_lease_every_second() -> None:
     candidate = a_candidate()
 
     assert step_after_look(candidate, a_record(), 50.0) == Wait(1.0)
@@ -50,7 +50,7 @@ def test_a_lease_that_somebody_holds_is_looked_at_every_second() -> None:
     assert candidate.next(51.0) == Read()
 
 
-def test_a_lease_expires_when_it_was_seen_unchanged_for_its_duration_and_not_a_moment_earlier() -> None:
+def test_lease_expires_only_after_it_was_seen_unchanged_for_its_full_duration() -> None:
     candidate = a_candidate()
     step_after_look(candidate, a_record(), 50.0)
 
@@ -60,7 +60,7 @@ def test_a_lease_expires_when_it_was_seen_unchanged_for_its_duration_and_not_a_m
     assert step_after_look(candidate, a_record(), 65.0) == Write(a_record())
 
 
-def test_every_change_starts_the_time_anew_whatever_the_lease_says_about_time() -> None:
+def test_any_lease_update_restarts_the_expiry_timer_of_a_candidate() -> None:
     candidate = a_candidate()
     step_after_look(candidate, a_record(1), 50.0)
     step_after_look(candidate, a_record(2), 64.0)
@@ -69,7 +69,7 @@ def test_every_change_starts_the_time_anew_whatever_the_lease_says_about_time() 
     assert step_after_look(candidate, a_record(2), 79.0) == Write(a_record(2))
 
 
-def test_the_duration_that_counts_is_the_holders() -> None:
+def test_candidate_uses_the_lease_duration_that_the_holder_wrote() -> None:
     candidate = a_candidate()
     step_after_look(candidate, a_record(duration=60.0), 50.0)
 
@@ -77,7 +77,7 @@ def test_the_duration_that_counts_is_the_holders() -> None:
     assert isinstance(step_after_look(candidate, a_record(duration=60.0), 110.0), Write)
 
 
-def test_a_lease_deleted_under_its_holder_is_given_as_long_as_one_that_fell_silent() -> None:
+def test_candidate_waits_a_full_duration_after_a_held_lease_is_deleted() -> None:
     candidate = a_candidate()
     step_after_look(candidate, a_record(), 50.0)
 
@@ -86,7 +86,7 @@ def test_a_lease_deleted_under_its_holder_is_given_as_long_as_one_that_fell_sile
     assert step_after_look(candidate, None, 70.0) == Write(None)
 
 
-def test_a_candidate_whose_clock_jumped_looks_before_it_takes_anything() -> None:
+def test_candidate_rereads_the_lease_after_a_clock_jump() -> None:
     candidate = a_candidate()
     step_after_look(candidate, a_record(1), 50.0)
 
@@ -95,7 +95,7 @@ def test_a_candidate_whose_clock_jumped_looks_before_it_takes_anything() -> None
     assert candidate.next(5000.0) == Wait(1.0)
 
 
-def test_one_that_was_faster_is_waited_for() -> None:
+def test_candidate_that_loses_the_race_for_the_lease_waits() -> None:
     candidate = a_candidate()
     assert isinstance(step_after_look(candidate, a_record(1, ""), 50.0), Write)
 
@@ -106,7 +106,7 @@ def test_one_that_was_faster_is_waited_for() -> None:
     assert not candidate.leads
 
 
-def test_a_take_without_an_answer_that_was_carried_out_is_done_again_before_it_counts() -> None:
+def test_candidate_rewrites_the_lease_before_leading_if_its_first_response_was_lost() -> None:
     candidate = a_candidate()
     step_after_look(candidate, a_record(1, ""), 50.0)
     candidate.failed(53.0)
@@ -117,24 +117,24 @@ def test_a_take_without_an_answer_that_was_carried_out_is_done_again_before_it_c
     assert not candidate.leads
 
 
-# --- a leader ---
+# --- Leaders ---
 
 
-def test_a_leader_may_write_for_less_than_the_duration_counted_from_before_it_sent() -> None:
+def test_leader_deadline_is_shorter_than_the_lease_duration() -> None:
     leader = a_leader(at_s=100.0)
 
     assert leader.valid_until_s == 100.0 + TIMING.deadline_seconds
     assert TIMING.deadline_seconds < TIMING.duration_seconds
 
 
-def test_a_leader_renews_over_the_version_that_it_wrote() -> None:
+def test_leader_renews_the_lease_version_that_it_last_wrote() -> None:
     leader = a_leader(at_s=100.0)
 
     assert leader.next(100.0) == Wait(2.5)
     assert leader.next(102.5) == Write(a_record(1, "me"))
 
 
-def test_a_renewal_extends_from_its_own_start() -> None:
+def test_lease_renewal_extends_the_deadline_from_when_it_was_sent() -> None:
     leader = a_leader(at_s=100.0)
 
     leader.written(a_record(2, "me"), 103.0)
@@ -142,7 +142,7 @@ def test_a_renewal_extends_from_its_own_start() -> None:
     assert leader.valid_until_s == pytest.approx(115.0)
 
 
-def test_a_leader_tries_again_until_its_deadline_and_then_leaves() -> None:
+def test_leader_retries_renewal_until_its_deadline_and_then_exits() -> None:
     leader = a_leader(at_s=100.0)
     tries = 0
 
@@ -152,7 +152,7 @@ def test_a_leader_tries_again_until_its_deadline_and_then_leaves() -> None:
             now_s += step.seconds
         else:
             tries += 1
-            now_s += TIMING.call_seconds  # no answer
+            now_s += TIMING.call_seconds  # The request times out.
             leader.failed(now_s)
 
     assert tries >= 2
@@ -167,21 +167,21 @@ def test_a_leader_never_waits_past_its_deadline() -> None:
     assert isinstance(leader.next(112.0), Leave)
 
 
-def test_a_leader_that_wakes_after_its_deadline_leaves_before_anything_else() -> None:
+def test_leader_that_wakes_after_its_deadline_exits_immediately() -> None:
     leader = a_leader(at_s=100.0)
 
     assert isinstance(leader.next(3600.0), Leave)
 
 
 @pytest.mark.parametrize("holder", ["other", ""])
-def test_a_leader_that_finds_the_lease_with_another_leaves(holder: str) -> None:
+def test_leader_exits_if_it_is_no_longer_the_lease_holder(holder: str) -> None:
     leader = a_leader(at_s=100.0)
     leader.failed(103.0)
 
     assert isinstance(step_after_look(leader, a_record(9, holder), 103.6), Leave)
 
 
-def test_a_leader_makes_a_deleted_lease_again() -> None:
+def test_leader_recreates_a_deleted_lease() -> None:
     leader = a_leader(at_s=100.0)
     leader.failed(103.0)
 
@@ -189,7 +189,7 @@ def test_a_leader_makes_a_deleted_lease_again() -> None:
 
 
 @pytest.mark.parametrize("duration", [3.0, 5.0, 15.0, 60.0])
-def test_a_hung_request_leaves_time_for_another_before_the_deadline(duration: float) -> None:
+def test_hung_lease_renewal_leaves_time_for_a_retry_before_the_deadline(duration: float) -> None:
     timing = Timing(duration)
 
     second = timing.renew_seconds + timing.call_seconds + timing.retry_seconds
@@ -198,10 +198,10 @@ def test_a_hung_request_leaves_time_for_another_before_the_deadline(duration: fl
     assert timing.deadline_seconds < duration
 
 
-def test_two_candidates_never_write_at_the_same_time_whatever_is_lost() -> None:
-    """Leader and standby share one clock here only so that the test can compare; neither is told the other's."""
+def test_standby_acquires_the_lease_only_after_the_deadline_of_the_leader() -> None:
+    """Leader and standby share a clock only so that the test can compare times. Neither reads the other's time."""
     leader, standby = a_leader(at_s=100.0), a_candidate("other")
-    standby.seen(a_record(1, "me"), 100.2)  # the renewal was stored after it was sent, and seen after that
+    standby.seen(a_record(1, "me"), 100.2)  # The standby sees the renewal a little after the leader sent it.
 
     now_s = 100.2
     while not isinstance(standby.next(now_s), Write):

@@ -1,4 +1,4 @@
-"""How many requests may be under way: fewer when the server is busy, one more a round when it answers well."""
+"""Tests the limit on concurrent requests, which falls when the server is busy and rises when it is fast."""
 
 import asyncio
 from contextlib import suppress
@@ -26,7 +26,7 @@ async def inside(limiter: Limiter, entered: list[int], number: int, leave: async
         await leave.wait()
 
 
-async def test_no_more_than_the_limit_are_inside_and_they_enter_in_their_order() -> None:
+async def test_limiter_admits_requests_in_order_up_to_its_limit() -> None:
     limiter, entered, leave = Limiter(2), list[int](), asyncio.Event()
     tasks = [asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(5)]
     await asyncio.sleep(0.1)
@@ -40,12 +40,12 @@ async def test_no_more_than_the_limit_are_inside_and_they_enter_in_their_order()
     assert limiter.in_flight == 0
 
 
-async def test_one_that_gives_up_waiting_leaves_its_turn_to_the_next() -> None:
+async def test_limiter_passes_the_slot_of_a_cancelled_waiter_to_the_next() -> None:
     limiter, entered, leave = Limiter(1), list[int](), asyncio.Event()
     first, second, third = (asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(3))
     await asyncio.sleep(0)
     leave.set()
-    await first  # its end has given the second its turn
+    await first  # The first task has now passed its slot to the second.
     second.cancel()
     with suppress(asyncio.CancelledError):
         await second
@@ -56,7 +56,7 @@ async def test_one_that_gives_up_waiting_leaves_its_turn_to_the_next() -> None:
     assert limiter.in_flight == 0
 
 
-def test_a_busy_server_gets_half_as_many_once_for_all_that_were_sent_together(clock: Clock) -> None:
+def test_limiter_halves_its_limit_once_for_a_batch_of_busy_responses(clock: Clock) -> None:
     limiter = Limiter(64, clock=clock)
 
     for _ in range(64):
@@ -68,7 +68,7 @@ def test_a_busy_server_gets_half_as_many_once_for_all_that_were_sent_together(cl
     assert limiter.limit == 16
 
 
-def test_slow_answers_lower_the_limit_gently_and_never_below_the_least(clock: Clock) -> None:
+def test_limiter_lowers_its_limit_on_slow_responses_down_to_the_minimum(clock: Clock) -> None:
     limiter = Limiter(64, least=2, clock=clock)
 
     limiter.answered(1.5)
@@ -80,7 +80,7 @@ def test_slow_answers_lower_the_limit_gently_and_never_below_the_least(clock: Cl
     assert limiter.limit == 2
 
 
-async def test_quick_answers_raise_it_again_by_one_a_round_up_to_the_most(clock: Clock) -> None:
+async def test_limiter_raises_its_limit_on_fast_responses_up_to_the_maximum(clock: Clock) -> None:
     limiter = Limiter(8, clock=clock)
     limiter.answered(0.1, busy=True)
     assert limiter.limit == 4
@@ -94,7 +94,7 @@ async def test_quick_answers_raise_it_again_by_one_a_round_up_to_the_most(clock:
     assert limiter.limit == 8
 
 
-async def test_a_raised_limit_lets_those_who_wait_in(clock: Clock) -> None:
+async def test_limiter_admits_waiting_requests_when_its_limit_rises(clock: Clock) -> None:
     limiter, entered, leave = Limiter(2, least=1, clock=clock), list[int](), asyncio.Event()
     limiter.answered(0.1, busy=True)
     tasks = [asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(2)]

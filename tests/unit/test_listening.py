@@ -1,4 +1,4 @@
-"""Probes and scrapes reach a program by whatever address its Pod has."""
+"""Tests that probes and scrapes can connect over both IPv4 and IPv6."""
 
 import socket
 from typing import Any
@@ -17,7 +17,7 @@ def has_ipv6() -> bool:
 
 
 def reached_at(listening: socket.socket) -> list[str]:
-    """Return the loopback addresses at which somebody answers."""
+    """Return the loopback addresses on which the socket accepts connections."""
     found = []
     for host in ("127.0.0.1", "::1"):
         try:
@@ -29,12 +29,12 @@ def reached_at(listening: socket.socket) -> list[str]:
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
-def test_all_addresses_are_those_of_both_families() -> None:
+def test_wildcard_listener_accepts_ipv4_and_ipv6_connections() -> None:
     with listening_socket("::", 0) as listening:
         assert reached_at(listening) == ["127.0.0.1", "::1"]
 
 
-def test_without_ipv6_they_are_those_of_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wildcard_listener_falls_back_to_ipv4_without_ipv6(monkeypatch: pytest.MonkeyPatch) -> None:
     create = socket.create_server
 
     def create_without_ipv6(address: Any, *, family: socket.AddressFamily, **options: Any) -> socket.socket:
@@ -48,6 +48,6 @@ def test_without_ipv6_they_are_those_of_ipv4(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize("host", ["::", "127.0.0.1", "localhost"])
-def test_a_port_that_is_taken_is_an_error(host: str) -> None:
+def test_listening_on_a_port_in_use_raises_an_error(host: str) -> None:
     with listening_socket("127.0.0.1", 0) as first, pytest.raises(OSError, match="in use"):
         listening_socket(host, first.getsockname()[1])

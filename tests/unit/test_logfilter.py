@@ -1,4 +1,4 @@
-"""The log in trouble: few lines of a kind, a count of the others, and every decision."""
+"""Tests that repeated log messages are suppressed and counted, while placement decisions are always logged."""
 
 import logging
 
@@ -27,7 +27,7 @@ def log(clock: Clock, caplog: pytest.LogCaptureFixture) -> logging.Logger:
     return logger
 
 
-def test_of_many_lines_of_a_kind_the_first_are_written_and_the_others_counted(
+def test_log_filter_suppresses_repeats_after_twenty_and_reports_their_count(
     log: logging.Logger, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     for number in range(120):
@@ -40,7 +40,9 @@ def test_of_many_lines_of_a_kind_the_first_are_written_and_the_others_counted(
     assert caplog.messages[-1] == "Sandbox 120: no answer. (100 more like this were left out before)"
 
 
-def test_other_kinds_and_decisions_are_not_affected(log: logging.Logger, caplog: pytest.LogCaptureFixture) -> None:
+def test_log_filter_does_not_suppress_other_messages_or_placement_decisions(
+    log: logging.Logger, caplog: pytest.LogCaptureFixture
+) -> None:
     for number in range(50):
         log.info("Sandbox %d: no answer.", number)
         log.info("Sandbox %d goes to a node.", number, extra=EVERY_ONE)

@@ -1,4 +1,4 @@
-"""Programs that a kubeconfig names to log in: what they are told, and what becomes of what they print."""
+"""Tests the exec login plugins of a kubeconfig: the input that they get, and how their output is used."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ CLUSTER = {"server": "https://127.0.0.1:8001", "proxy-url": "http://p"}
 
 
 def a_program(folder: Path, *lines: str) -> str:
-    """Write a program beside the kubeconfig; return how that would name it."""
+    """Write a login plugin next to the kubeconfig, and return its relative path."""
     file = folder / "login"
     file.write_text("\n".join(["#!/bin/sh", *lines]))
     file.chmod(0o755)
@@ -42,7 +42,7 @@ def a_command(folder: Path, *lines: str, **spec: Any) -> LoginCommand:
     return LoginCommand.from_kubeconfig(user, NamedEntry(folder / "config", "cluster", "c", CLUSTER))
 
 
-def test_a_kubeconfig_may_name_a_program_beside_it(tmp_path: Path) -> None:
+def test_kubeconfig_runs_a_relative_login_plugin_and_rejects_v1alpha1(tmp_path: Path) -> None:
     login = {
         "apiVersion": V1,
         "interactiveMode": "Never",
@@ -64,7 +64,7 @@ def test_a_kubeconfig_may_name_a_program_beside_it(tmp_path: Path) -> None:
         from_kubeconfig(tmp_path / "config")
 
 
-def test_the_program_is_told_what_client_go_tells(tmp_path: Path) -> None:
+def test_login_plugin_receives_its_arguments_environment_and_exec_info(tmp_path: Path) -> None:
     script = (
         'test "$1 $WHO" = "get me" || exit 9',
         'echo "$KUBERNETES_EXEC_INFO" > told',
@@ -83,7 +83,7 @@ def test_the_program_is_told_what_client_go_tells(tmp_path: Path) -> None:
     }
 
 
-def test_a_token_is_asked_for_again_a_minute_before_it_expires(tmp_path: Path) -> None:
+def test_login_plugin_runs_again_a_minute_before_its_token_expires(tmp_path: Path) -> None:
     expiring = credential(token="$n", expirationTimestamp="1970-01-01T00:10:00Z").replace('"', '\\"')
     now = 0.0
     command = a_command(tmp_path, f"cd {tmp_path}", *COUNTING, f'echo "{expiring}"')
@@ -98,7 +98,7 @@ def test_a_token_is_asked_for_again_a_minute_before_it_expires(tmp_path: Path) -
     assert seen == ["1", "1", "2"]
 
 
-async def test_a_token_that_is_refused_is_asked_for_anew(tmp_path: Path) -> None:
+async def test_login_plugin_runs_again_after_a_401_response(tmp_path: Path) -> None:
     lines = (
         f"cd {tmp_path}",
         "echo x >> calls",
@@ -115,7 +115,7 @@ async def test_a_token_that_is_refused_is_asked_for_anew(tmp_path: Path) -> None
     assert [request.headers["Authorization"] for request in server.seen] == ["Bearer 1", "Bearer 2"]
 
 
-async def test_the_event_loop_goes_on_while_the_program_runs_once_for_all(tmp_path: Path) -> None:
+async def test_login_plugin_runs_once_for_concurrent_requests_without_blocking_the_event_loop(tmp_path: Path) -> None:
     lines = (
         f"cd {tmp_path}",
         "echo x >> calls",
@@ -127,7 +127,7 @@ async def test_the_event_loop_goes_on_while_the_program_runs_once_for_all(tmp_pa
         for _ in range(5):
             server.answer({"kind": "Pod"})
         requests = [asyncio.create_task(client.get("/api/v1/pods/one")) for _ in range(5)]
-        while not (tmp_path / "calls").exists():  # noqa: ASYNC110 - it is another process that makes it
+        while not (tmp_path / "calls").exists():  # noqa: ASYNC110 - Another process creates the file.
             await asyncio.sleep(0.01)
         (tmp_path / "go").touch()
         await asyncio.gather(*requests)
@@ -146,19 +146,19 @@ async def test_the_event_loop_goes_on_while_the_program_runs_once_for_all(tmp_pa
         ((f"echo '{credential(clientCertificateData='x')}'",), "certificates of plugins are not supported"),
     ],
 )
-def test_what_goes_wrong_is_told_with_the_programs_words(tmp_path: Path, lines: tuple[str, ...], message: str) -> None:
+def test_login_plugin_failure_is_reported_with_its_cause(tmp_path: Path, lines: tuple[str, ...], message: str) -> None:
     with pytest.raises(LoginError, match=message):
         LoginToken(a_command(tmp_path, *lines)).token()
 
 
-def test_a_missing_program_is_told_with_how_to_get_it(tmp_path: Path) -> None:
+def test_missing_login_plugin_error_includes_the_install_hint(tmp_path: Path) -> None:
     command = a_command(tmp_path, command="no-such-login", installHint="Install it.")
 
     with pytest.raises(LoginError, match=r"no-such-login cannot be run: it was not found.*\. Install it\."):
         command.run()
 
 
-async def test_error_output_is_shown_while_the_program_still_runs(tmp_path, capsys):
+async def test_login_plugin_stderr_is_shown_while_the_plugin_still_runs(tmp_path, capsys):
     lines = ("printf 'Enter the code ABCD' >&2", f"until test -e {tmp_path}/go; do sleep 0.05; done")
     command = a_command(tmp_path, *lines, f"echo '{credential(token='t')}'")
     running, shown = asyncio.create_task(asyncio.to_thread(command.run)), ""
@@ -187,7 +187,7 @@ async def test_the_first_login_does_not_count_towards_the_request_timeout(tmp_pa
     ("mode", "token", "is_interactive"),
     [("Always", "typed", True), ("IfAvailable", "typed", True), ("Never", "x", False)],
 )
-def test_a_program_reads_the_terminal_if_its_mode_allows_it(tmp_path, mode, token, is_interactive):
+def test_login_plugin_reads_the_terminal_only_if_its_interactive_mode_allows_it(tmp_path, mode, token, is_interactive):
     lines = ('echo "$KUBERNETES_EXEC_INFO" >&2', "read word || word=x", f"printf '{credential(token='%s')}' $word")
     command = a_command(tmp_path, *lines)
     code = (

@@ -1,4 +1,4 @@
-"""A look at a cluster without one: what is taken in, and what `top` makes of it."""
+"""Tests `ClusterSnapshot` without a cluster, and what `top` and `what-if` show of it."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -74,10 +74,10 @@ def lines(look: ClusterSnapshot, *, sort: Sorting = Sorting.NAME, labels: dict[s
     return View(SANDBOX, labels or {}, sort, Bars.SANDBOXES, Output.TABLE).lines(look)
 
 
-def test_a_report_is_as_old_as_it_says(look: ClusterSnapshot) -> None:
+def test_top_computes_report_age_and_freshness_from_the_report_timestamp(look: ClusterSnapshot) -> None:
     for name, seconds in (("new", 5.0), ("old", 100.0), ("ancient", 1000.0), ("ahead", -50.0)):
         report(look, name, "1", seconds_ago=seconds)
-        node(look, name)  # whichever of the two comes first
+        node(look, name)  # The report may arrive before its Node.
     node(look, "silent")
 
     found = {name: (row.report_age_seconds, row.freshness) for name, row in rows(look).items()}
@@ -91,7 +91,7 @@ def test_a_report_is_as_old_as_it_says(look: ClusterSnapshot) -> None:
     }
 
 
-def test_a_row_tells_reported_unconfirmed_and_in_progress_apart(look: ClusterSnapshot) -> None:
+def test_top_row_separates_reported_unconfirmed_and_in_progress_load(look: ClusterSnapshot) -> None:
     node(look, "a")
     report(look, "a", "2", sandboxes=("known.1 1000 1024",))
     look.state.ledger.pod_observed(a_pod("known.1", node_name="a", pod_uid="1"))
@@ -106,7 +106,7 @@ def test_a_row_tells_reported_unconfirmed_and_in_progress_apart(look: ClusterSna
     assert row.score == (100 * (1000 + 2000) + 50 * 400) / (400 * 4000), "the metrics mode"
 
 
-def test_a_node_that_takes_nothing_has_a_reason_instead_of_a_score(look: ClusterSnapshot) -> None:
+def test_top_shows_a_rejection_reason_instead_of_a_score_for_an_ineligible_node(look: ClusterSnapshot) -> None:
     node(look, "off", unschedulable=True)
     node(look, "tiny", cpu="100m")
 
@@ -115,7 +115,7 @@ def test_a_node_that_takes_nothing_has_a_reason_instead_of_a_score(look: Cluster
     assert found == {"off": (None, Rejection.CORDONED), "tiny": (None, Rejection.OVERCOMMIT)}
 
 
-def test_what_takes_nothing_and_has_nothing_does_not_make_a_fleet_uneven(look: ClusterSnapshot) -> None:
+def test_top_leaves_empty_cordoned_nodes_out_of_the_imbalance(look: ClusterSnapshot) -> None:
     for name in ("a", "b"):
         node(look, name)
         look.state.ledger.pod_observed(a_pod(f"{name}.1", node_name=name, pod_uid=name))
@@ -126,7 +126,7 @@ def test_what_takes_nothing_and_has_nothing_does_not_make_a_fleet_uneven(look: C
     assert (even.cv_count, even.max_over_mean) == (0.0, 1.0)
 
 
-def test_the_table_is_sorted_and_ends_in_a_summary(look: ClusterSnapshot) -> None:
+def test_top_table_is_sorted_and_ends_with_a_summary(look: ClusterSnapshot) -> None:
     for number, sandboxes in ((2, 1), (10, 3), (1, 0)):
         node(look, f"n{number}", labels={"zone": "a"})
         for index in range(sandboxes):
@@ -143,7 +143,7 @@ def test_the_table_is_sorted_and_ends_in_a_summary(look: ClusterSnapshot) -> Non
     assert by_sandboxes[-1] == "metrics mode, K=3 (uniform), R=400%, alpha=50%"
 
 
-def test_a_flag_that_is_wrong_is_told_and_the_others_count(look: ClusterSnapshot) -> None:
+def test_snapshot_reports_an_invalid_flag_and_applies_the_valid_ones(look: ClusterSnapshot) -> None:
     look.reading = read({"best-of-k-sample-size": "0", "best-of-k-max-overcommit": "200"}, Flags())
 
     (problem,) = look.flag_problems
@@ -154,7 +154,7 @@ def test_a_flag_that_is_wrong_is_told_and_the_others_count(look: ClusterSnapshot
 
 @pytest.fixture
 def nothing(look: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever is asked for is not there."""
+    """Make every API read of the snapshot find nothing."""
 
     async def no_objects(_: str) -> list[Any]:
         return []
@@ -169,7 +169,9 @@ def nothing(look: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("nothing")
-async def test_flags_that_are_not_there_are_told_with_where_to_look(look: ClusterSnapshot) -> None:
+async def test_snapshot_reports_a_missing_flags_configmap_and_suggests_the_namespace_option(
+    look: ClusterSnapshot,
+) -> None:
     await look.refresh()
 
     (problem,) = look.flag_problems
@@ -178,7 +180,7 @@ async def test_flags_that_are_not_there_are_told_with_where_to_look(look: Cluste
 
 
 @pytest.mark.usefixtures("nothing")
-async def test_a_namespace_that_is_not_there_is_told(look: ClusterSnapshot) -> None:
+async def test_what_if_notes_that_the_namespace_does_not_exist(look: ClusterSnapshot) -> None:
     node(look, "n1")
 
     answer = await estimate(look, SANDBOX, 2)
@@ -188,7 +190,7 @@ async def test_a_namespace_that_is_not_there_is_told(look: ClusterSnapshot) -> N
 
 
 @pytest.mark.usefixtures("nothing")
-async def test_nothing_in_a_manifest_writes_to_the_terminal(
+async def test_what_if_escapes_terminal_control_characters_from_a_manifest(
     look: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     node(look, "n1", labels={"a": "\x1b]0;title\x07"})
@@ -205,7 +207,7 @@ async def test_nothing_in_a_manifest_writes_to_the_terminal(
     assert ", a=\\x1b]0;title\\x07;" in capsys.readouterr().out
 
 
-def test_sandboxes_without_a_pod_are_counted_unless_they_have_ended_or_go(look: ClusterSnapshot) -> None:
+def test_count_of_sandboxes_without_a_pod_excludes_finished_and_deleted_ones(look: ClusterSnapshot) -> None:
     for number, (phase, gone) in enumerate([("", False), ("Pending", False), ("Failed", False), ("Pending", True)]):
         metadata = {"name": f"b{number}", "uid": f"u{number}", "namespace": "team", "resourceVersion": "1"}
         metadata |= {"deletionTimestamp": "2026-01-01T00:00:00Z"} if gone else {}

@@ -1,4 +1,4 @@
-"""The manifests: least privilege, defaults equal to the code's, examples that the models accept."""
+"""Tests that the manifests grant least privilege, agree with the code, and contain valid examples."""
 
 import inspect
 import re
@@ -26,7 +26,7 @@ EXAMPLES = sorted(ROOT.glob("manifests/examples/*.yaml"))
 READ = ["get", "list", "watch"]
 Rule = tuple[str, str, tuple[str, ...], tuple[str, ...]]
 
-# (role, resource of a group) -> (resource names, verbs): everything that the programs may do.
+# These are all permissions of the operator and the reporters, as (role, resource.group, resource names, verbs).
 PROGRAMS: set[Rule] = {
     ("ClusterRole/sandberth-operator", "sandboxes.sandberth.dev", (), (*READ, "delete")),
     ("ClusterRole/sandberth-operator", "sandboxes/status.sandberth.dev", (), ("update",)),
@@ -81,7 +81,7 @@ def base_objects(kind: str) -> dict[str, dict[str, Any]]:
 
 
 def all_objects(kind: str) -> dict[str, dict[str, Any]]:
-    """Return the objects of a kind in the base and in what may be added to it, by name."""
+    """Return the objects of a kind in the base and in the api-reporter component, by name."""
     return objects(kind, BASE, API_REPORTER)
 
 
@@ -103,7 +103,7 @@ def granted(role: dict[str, Any]) -> Iterator[Rule]:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_every_file_parses_and_every_object_has_a_kind(path: Path) -> None:
+def test_every_manifest_parses_and_has_a_kind_and_api_version(path: Path) -> None:
     found = documents(path)
 
     assert found
@@ -111,7 +111,7 @@ def test_every_file_parses_and_every_object_has_a_kind(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", KUSTOMIZATIONS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_kustomization_names_files_that_exist_and_forgets_none(path: Path) -> None:
+def test_kustomization_lists_all_files_of_its_folder_and_no_missing_ones(path: Path) -> None:
     kustomization = documents(path)[0]
     named = [*kustomization.get("resources", ()), *kustomization.get("components", ())]
     resources = [(path.parent / name).resolve() for name in named]
@@ -122,13 +122,13 @@ def test_kustomization_names_files_that_exist_and_forgets_none(path: Path) -> No
     assert siblings - set(resources) == set()
 
 
-def test_programs_may_do_exactly_what_the_table_says() -> None:
+def test_operator_and_reporter_roles_grant_exactly_the_expected_permissions() -> None:
     found = {rule for role in roles() if "labels" not in role["metadata"] for rule in granted(role)}
 
     assert found == PROGRAMS
 
 
-def test_the_table_of_rights_in_the_docs_is_what_the_roles_grant() -> None:
+def test_security_docs_list_exactly_the_permissions_that_the_roles_grant() -> None:
     rows = re.findall(r"^\| `(sandberth-[a-z-]+)` \| `([^`]+)`([^|]*)\| ([^|]+) \|", SECURITY.read_text(), re.MULTILINE)
 
     told = {
@@ -150,7 +150,7 @@ def test_no_role_holds_a_wildcard() -> None:
     assert [value for value in found if "*" in value] == []
 
 
-def test_users_get_sandboxes_through_the_roles_of_the_cluster() -> None:
+def test_user_roles_grant_write_access_only_to_the_expected_resources() -> None:
     found = {rule for role in roles() if "labels" in role["metadata"] for rule in granted(role)}
 
     writable = {(role, resource) for role, resource, _, verbs in found if set(verbs) - set(READ)}
@@ -159,11 +159,12 @@ def test_users_get_sandboxes_through_the_roles_of_the_cluster() -> None:
         ("ClusterRole/sandberth-edit", "sandboxpools.sandberth.dev"),
         ("ClusterRole/sandberth-edit", "sandboxpools/scale.sandberth.dev"),
         ("ClusterRole/sandberth-flags-editor", "configmaps."),
-        ("ClusterRole/sandberth-inspector", "subjectaccessreviews.authorization.k8s.io"),  # a question, nothing stored
+        # Creating a SubjectAccessReview stores nothing.
+        ("ClusterRole/sandberth-inspector", "subjectaccessreviews.authorization.k8s.io"),
     }
 
 
-def test_nobody_is_an_inspector_unless_an_administrator_says_so() -> None:
+def test_inspector_role_is_not_aggregated_into_the_default_roles() -> None:
     labels = base_objects("ClusterRole")["sandberth-inspector"]["metadata"]["labels"]
 
     assert not [label for label in labels if label.startswith("rbac.authorization.k8s.io/aggregate-to-")]
@@ -185,14 +186,14 @@ def test_bindings_name_roles_and_accounts_that_exist() -> None:
         assert binding["roleRef"]["name"] in all_objects(binding["roleRef"]["kind"])
 
 
-def test_the_manifests_set_no_setting_so_that_an_upgrade_takes_none_back() -> None:
+def test_manifests_contain_no_user_settings_that_an_upgrade_could_overwrite() -> None:
     with_data = [name for name, config in base_objects("ConfigMap").items() if "data" in config]
 
     assert with_data == [names.INSTALLED_FLAGS_CONFIGMAP]
     assert "annotations" not in base_objects("Namespace")[names.NAMESPACE]["metadata"]
 
 
-def test_the_help_text_of_the_flags_names_every_key_and_no_value() -> None:
+def test_flags_configmap_help_annotation_lists_every_key_without_a_value() -> None:
     text = base_objects("ConfigMap")[names.FLAGS_CONFIGMAP]["metadata"]["annotations"]["sandberth.dev/keys"]
 
     assert [line.partition("  # ")[0] for line in text.splitlines()[1:]] == list(Flags().by_key())
@@ -205,7 +206,7 @@ def test_the_annotation_and_the_configmap_of_installed_flags_have_the_same_value
     assert dict(line.split("=") for line in lines.splitlines()) == configmaps[names.INSTALLED_FLAGS_CONFIGMAP]["data"]
 
 
-def test_no_policy_depends_on_a_parameter_that_the_api_server_forgets() -> None:
+def test_admission_policies_use_only_namespaces_as_parameters() -> None:
     policies = base_objects("ValidatingAdmissionPolicy").values()
 
     kinds = {policy["spec"]["paramKind"]["kind"] for policy in policies if "paramKind" in policy["spec"]}
@@ -213,7 +214,7 @@ def test_no_policy_depends_on_a_parameter_that_the_api_server_forgets() -> None:
     assert kinds == {"Namespace"}
 
 
-def test_every_host_feature_has_a_rule_that_reads_the_setting() -> None:
+def test_admission_policy_has_a_rule_for_every_host_feature() -> None:
     policy = base_objects("ValidatingAdmissionPolicy")["hostfeatures.sandberth.dev"]["spec"]
 
     guarded = {rule["expression"].split("'")[1] for rule in policy["validations"]}
@@ -230,7 +231,7 @@ def test_the_policy_on_sandboxes_is_not_evaluated_at_status_writes() -> None:
     ]
 
 
-def test_every_policy_is_bound_and_denies() -> None:
+def test_every_admission_policy_has_a_deny_binding_and_fails_closed() -> None:
     bindings = base_objects("ValidatingAdmissionPolicyBinding").values()
 
     assert {binding["spec"]["policyName"] for binding in bindings} == set(base_objects("ValidatingAdmissionPolicy"))
@@ -251,13 +252,13 @@ DEPLOYED = pytest.mark.parametrize(
 
 
 @DEPLOYED
-def test_no_service_of_an_unlucky_name_sets_an_option(kind: str, name: str) -> None:
-    """Kubernetes would give Pods beside a Service `sandberth-metrics` a SANDBERTH_METRICS_PORT, which is no port."""
+def test_workloads_disable_service_links(kind: str, name: str) -> None:
+    """With service links, a Service `sandberth-metrics` would set SANDBERTH_METRICS_PORT to a URL instead of a port."""
     assert all_objects(kind)[name]["spec"]["template"]["spec"]["enableServiceLinks"] is False
 
 
 @DEPLOYED
-def test_program_fits_the_restricted_pod_security_level(kind: str, name: str) -> None:
+def test_workloads_meet_the_restricted_pod_security_level(kind: str, name: str) -> None:
     pod = all_objects(kind)[name]["spec"]["template"]["spec"]
     container = pod["containers"][0]
 
@@ -278,7 +279,7 @@ def test_program_fits_the_restricted_pod_security_level(kind: str, name: str) ->
 
 
 @DEPLOYED
-def test_program_runs_as_whichever_user_the_cluster_gives(kind: str, name: str) -> None:
+def test_workloads_do_not_set_a_fixed_user_or_group(kind: str, name: str) -> None:
     """OpenShift has a range of users for each namespace, and refuses a Pod that names another."""
     pod = all_objects(kind)[name]["spec"]["template"]["spec"]
 
@@ -286,7 +287,7 @@ def test_program_runs_as_whichever_user_the_cluster_gives(kind: str, name: str) 
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & context.keys()
 
 
-def test_two_operators_run_on_different_nodes_and_an_update_or_a_drain_leaves_one() -> None:
+def test_operator_has_two_spread_replicas_and_keeps_one_during_an_update_or_drain() -> None:
     spec = base_objects("Deployment")["sandberth-operator"]["spec"]
     budget = base_objects("PodDisruptionBudget")["sandberth-operator"]["spec"]
     pod = spec["template"]["spec"]
@@ -301,21 +302,21 @@ def test_two_operators_run_on_different_nodes_and_an_update_or_a_drain_leaves_on
     assert pod["priorityClassName"] == "system-cluster-critical"
 
 
-def test_the_api_reporter_runs_once() -> None:
+def test_api_reporter_has_one_replica_and_the_recreate_strategy() -> None:
     spec = all_objects("Deployment")["sandberth-reporter-api"]["spec"]
 
     assert spec["replicas"] == 1
     assert spec["strategy"] == {"type": "Recreate"}
 
 
-def test_the_daemonset_is_on_every_node_and_stays_there() -> None:
+def test_reporter_daemonset_tolerates_all_taints_and_is_node_critical() -> None:
     pod = base_objects("DaemonSet")["sandberth-reporter"]["spec"]["template"]["spec"]
 
     assert pod["tolerations"] == [{"operator": "Exists"}]
     assert pod["priorityClassName"] == "system-node-critical"
 
 
-def test_the_daemonset_says_the_nodes_size_and_has_no_limits_that_would_stand_for_it() -> None:
+def test_reporter_daemonset_sets_no_limits_so_the_downward_api_gives_node_allocatable() -> None:
     container = base_objects("DaemonSet")["sandberth-reporter"]["spec"]["template"]["spec"]["containers"][0]
     fields = {item["name"]: item["valueFrom"].get("resourceFieldRef") for item in container["env"]}
 
@@ -325,7 +326,7 @@ def test_the_daemonset_says_the_nodes_size_and_has_no_limits_that_would_stand_fo
 
 
 @pytest.mark.parametrize("program", [reporter, operator], ids=["reporter", "operator"])
-def test_every_variable_of_the_manifests_is_an_option_of_its_program(program: Any) -> None:
+def test_every_environment_variable_in_the_manifests_is_a_known_option(program: Any) -> None:
     paths = [*BASE.glob("*.yaml"), *BASE.parent.glob("components/*/*.yaml")]
     text = "".join(path.read_text() for path in paths if (path.parent.name == "scheduler") == (program is operator))
     variables = set(re.findall(r"SANDBERTH_[A-Z_]+", text))
@@ -336,7 +337,7 @@ def test_every_variable_of_the_manifests_is_an_option_of_its_program(program: An
     assert variables <= known
 
 
-def test_local_overlay_is_the_base_without_programs_and_their_budgets() -> None:
+def test_local_overlay_removes_all_workloads_and_disruption_budgets_from_the_base() -> None:
     overlay = documents(ROOT / "manifests/overlays/local/kustomization.yaml")[0]
     component = documents(API_REPORTER / "kustomization.yaml")[0]
     patches = [yaml.safe_load(patch["patch"]) for patch in (*overlay["patches"], *component["patches"])]
@@ -352,7 +353,7 @@ def test_local_overlay_is_the_base_without_programs_and_their_budgets() -> None:
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
-def test_example_is_valid_and_named_like_its_file(path: Path) -> None:
+def test_example_sandbox_is_valid_and_named_like_its_file(path: Path) -> None:
     document = documents(path)[0]
 
     sandbox = Sandbox.from_object(document)

@@ -1,4 +1,4 @@
-"""What the operator tells Prometheus: documented whole, of few series, and read off a state that moves on."""
+"""Tests that the operator's metrics are documented, have few label values, and follow the current state."""
 
 import re
 from collections.abc import AsyncIterator
@@ -47,7 +47,7 @@ def documented() -> dict[str, set[str]]:
     return {name: set(labels.split(",")) - {""} for name, labels in found}
 
 
-async def test_the_page_tells_of_every_metric_with_its_labels_and_of_no_other(operator: Operator) -> None:
+async def test_metrics_docs_list_exactly_the_exported_metrics_and_labels(operator: Operator) -> None:
     state, metrics = operator.state, operator.state.metrics
     state.fleet.observe_node(a_node())
     state.fleet.accept_report(a_report(used=a_size()), state.now_s())
@@ -62,7 +62,7 @@ async def test_the_page_tells_of_every_metric_with_its_labels_and_of_no_other(op
     assert told == documented()
 
 
-async def test_a_node_that_is_gone_has_no_series_more(operator: Operator) -> None:
+async def test_metrics_of_a_deleted_node_are_removed(operator: Operator) -> None:
     operator.state.fleet.observe_node(a_node("node-a"))
     operator.state.fleet.observe_node(a_node("node-b"))
     before = scrape(operator)
@@ -74,7 +74,7 @@ async def test_a_node_that_is_gone_has_no_series_more(operator: Operator) -> Non
     assert 'node="node-b"' in scrape(operator)
 
 
-async def test_a_node_tells_what_is_known_of_it_in_cores_and_bytes(operator: Operator) -> None:
+async def test_node_metrics_report_each_cpu_figure_in_cores(operator: Operator) -> None:
     state = operator.state
     state.fleet.observe_node(a_node())
     listed = {"a.1": a_size(1500)}
@@ -104,7 +104,7 @@ async def test_a_node_tells_what_is_known_of_it_in_cores_and_bytes(operator: Ope
     assert value_of(text, "sandberth_node_reports", freshness="Fresh") == 1
 
 
-async def test_a_node_without_a_report_has_neither_an_age_nor_usage(operator: Operator) -> None:
+async def test_node_without_a_report_has_no_age_or_usage_metric(operator: Operator) -> None:
     operator.state.fleet.observe_node(a_node())
 
     text = scrape(operator)
@@ -114,7 +114,7 @@ async def test_a_node_without_a_report_has_neither_an_age_nor_usage(operator: Op
     assert value_of(text, "sandberth_node_accounted_cpu_cores", node="node-a") == 0
 
 
-async def test_a_node_whose_reports_stopped_is_second_choice_before_any_placement_finds_out(operator: Operator) -> None:
+async def test_node_state_metric_counts_stale_nodes_as_second_choice_without_a_placement(operator: Operator) -> None:
     state = operator.state
     ages = {"fresh": 0, "stopped": 10_000, "cordoned": 10_000}
     for name, age in ages.items():
@@ -131,7 +131,7 @@ async def test_a_node_whose_reports_stopped_is_second_choice_before_any_placemen
 @pytest.mark.parametrize(
     ("held", "cv", "max_over_mean"), [((1000, 1000), 0.0, 1.0), ((2000, 0), 1.0, 2.0), ((0, 0), 0.0, 1.0)]
 )
-async def test_imbalance_is_that_of_the_share_of_cpu(
+async def test_imbalance_metrics_are_computed_from_the_cpu_share_of_each_node(
     operator: Operator, held: tuple[int, int], cv: float, max_over_mean: float
 ) -> None:
     for number, millicores in enumerate(held):
@@ -146,7 +146,7 @@ async def test_imbalance_is_that_of_the_share_of_cpu(
     assert value_of(text, "sandberth_imbalance_max_over_mean") == max_over_mean
 
 
-async def test_a_node_that_is_barred_is_no_part_of_the_balance(operator: Operator) -> None:
+async def test_imbalance_metric_excludes_cordoned_nodes(operator: Operator) -> None:
     operator.state.fleet.observe_node(a_node("node-a"))
     operator.state.fleet.observe_node(a_node("node-b", cordoned=True))
     operator.state.ledger.pod_observed(a_pod(node_name="node-a"))
@@ -154,7 +154,7 @@ async def test_a_node_that_is_barred_is_no_part_of_the_balance(operator: Operato
     assert value_of(scrape(operator), "sandberth_imbalance_cv") == 0
 
 
-async def test_decisions_are_counted_by_view_and_outcome_with_what_they_looked_at(operator: Operator) -> None:
+async def test_placement_metrics_count_outcomes_and_rejected_nodes(operator: Operator) -> None:
     operator.state.metrics.decided(View.METRICS, Decision(None, rejected={Rejection.CPU: 3}))
 
     text = scrape(operator)
@@ -183,7 +183,7 @@ def seen(uid: str = "1", version: int = 1, *, phase: Any = None, reason: Any = N
         ({"phase": ["x"]}, NEW, ""),
     ],
 )
-def test_phase_and_reason_are_of_few_values_whatever_is_stored(
+def test_unexpected_phases_and_reasons_map_to_a_fixed_set_of_metric_labels(
     stored: dict[str, Any], phase: str, waits_for: str
 ) -> None:
     sandbox = seen(**stored)
@@ -192,11 +192,11 @@ def test_phase_and_reason_are_of_few_values_whatever_is_stored(
 
 
 @pytest.mark.parametrize("conditions", [None, "x", [None], [{"type": "Placed"}], {"type": "Placed"}])
-def test_conditions_that_are_none_leave_a_sandbox_readable(conditions: Any) -> None:
+def test_sandbox_with_malformed_conditions_is_still_readable(conditions: Any) -> None:
     assert seen(phase="Pending", conditions=conditions).phase == "Pending"
 
 
-def test_phases_add_up_to_the_sandboxes_that_are_there() -> None:
+def test_phase_counts_follow_sandbox_creation_update_and_deletion() -> None:
     phase_counts = PhaseCounts(lambda: 0.0)
     new, running, other = seen(), seen(version=2, phase="Running"), seen("2", phase="Running")
 
@@ -208,7 +208,7 @@ def test_phases_add_up_to_the_sandboxes_that_are_there() -> None:
     assert +phase_counts.phases == {"Running": 1}
 
 
-def test_the_longest_wait_is_the_oldest_that_still_waits_for_that_reason() -> None:
+def test_longest_wait_metric_follows_the_oldest_sandbox_that_still_waits() -> None:
     now_s = 0.0
     phase_counts = PhaseCounts(lambda: now_s)
     first, second = (seen(uid, phase="Pending", reason="NoEligibleNode") for uid in ("1", "2"))
@@ -227,7 +227,7 @@ def test_the_longest_wait_is_the_oldest_that_still_waits_for_that_reason() -> No
     assert list(phase_counts.waiting()) == [("NoEligibleNode", 0, 0.0)]
 
 
-def test_another_reason_is_another_wait_and_the_same_one_goes_on() -> None:
+def test_wait_time_restarts_only_when_the_pending_reason_changes() -> None:
     now_s = 0.0
     phase_counts = PhaseCounts(lambda: now_s)
     before = seen(phase="Pending", reason="NoEligibleNode")
@@ -245,7 +245,7 @@ def test_another_reason_is_another_wait_and_the_same_one_goes_on() -> None:
     assert list(phase_counts.waiting()) == [("NoEligibleNode", 0, 0.0), ("QuotaExceeded", 1, 20.0)]
 
 
-def test_a_sandbox_has_lived_since_the_start_in_its_status() -> None:
+def test_sandbox_lifetime_is_measured_from_started_at_in_its_status() -> None:
     sandbox = seen(phase="Running", startedAt="1970-01-01T00:01:40Z")
 
     assert lived_seconds(sandbox, 160.0) == 60.0
@@ -269,11 +269,11 @@ def test_a_sandbox_has_lived_since_the_start_in_its_status() -> None:
         ("/version", "other", False),
     ],
 )
-def test_a_path_says_what_it_is_about(path: str, resource: str, is_named: bool) -> None:
+def test_resource_of_extracts_the_resource_from_an_api_path(path: str, resource: str, is_named: bool) -> None:
     assert resource_of(path) == (resource, is_named)
 
 
-async def test_answers_are_told_by_verb_path_and_code(server: ScriptedServer) -> None:
+async def test_client_reports_verb_path_and_status_code_of_each_response(server: ScriptedServer) -> None:
     told: list[tuple[str, str, int]] = []
     pod = {"metadata": {"name": "box", "resourceVersion": "7"}}
     async with Client(server.access, answered=lambda verb, path, code, _: told.append((verb, path, code))) as client:

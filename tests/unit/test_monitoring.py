@@ -1,4 +1,4 @@
-"""Dashboard, alert rules and ServiceMonitor: they ask for what is there, and lead to a page that helps."""
+"""Tests that the dashboard, alerts and ServiceMonitor refer to metrics, ports and runbook entries that exist."""
 
 import json
 import re
@@ -33,14 +33,14 @@ def expressions() -> list[str]:
     return [rule["expr"] for rule in ALERTS] + [target["expr"] for panel in PANELS for target in panel["targets"]]
 
 
-def test_every_metric_that_rules_and_dashboard_ask_for_exists() -> None:
+def test_alerts_and_dashboard_query_only_documented_metrics() -> None:
     asked = {name for expression in expressions() for name in metrics_in(expression)}
 
     assert len(asked) > 40
     assert asked - DOCUMENTED == set(), "test_metrics holds the page and the program together"
 
 
-def test_what_the_operator_counts_is_on_the_dashboard_or_in_a_rule() -> None:
+def test_operator_metrics_appear_in_the_dashboard_or_an_alert_except_for_a_known_list() -> None:
     asked = {name for expression in expressions() for name in metrics_in(expression)}
 
     counted = {family.name for family in Metrics().registry.collect() if family.name.startswith("sandberth_")}
@@ -53,7 +53,7 @@ def test_what_the_operator_counts_is_on_the_dashboard_or_in_a_rule() -> None:
 
 
 @pytest.mark.parametrize("rule", ALERTS, ids=lambda rule: rule["alert"])
-def test_an_alert_says_what_is_wrong_how_grave_it_is_and_where_help_stands(rule: dict[str, Any]) -> None:
+def test_alert_has_a_severity_a_description_and_a_runbook_link(rule: dict[str, Any]) -> None:
     page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
     headings = {
         line.removeprefix("## ").lower() for line in (ROOT / page).read_text().splitlines() if line.startswith("## ")
@@ -76,7 +76,7 @@ def test_the_runbook_has_an_entry_for_each_alert_in_four_parts() -> None:
         assert parts == ["Meaning", "Impact", "Diagnosis", "Fix"], entry.splitlines()[0]
 
 
-def test_the_dashboard_has_rows_and_panels_that_explain_themselves_and_do_not_overlap() -> None:
+def test_grafana_panels_have_descriptions_and_do_not_overlap() -> None:
     ids = [panel["id"] for panel in DASHBOARD["panels"]]
     cells: set[tuple[int, int]] = set()
 
@@ -100,7 +100,7 @@ def test_the_dashboard_has_rows_and_panels_that_explain_themselves_and_do_not_ov
         cells |= taken
 
 
-def test_the_dashboard_asks_the_data_source_that_its_user_chooses() -> None:
+def test_grafana_panels_use_the_datasource_variable() -> None:
     variables = {variable["name"]: variable for variable in DASHBOARD["templating"]["list"]}
     sources = {json.dumps(source) for source in re.findall(r'"uid": "([^"]+)"', json.dumps(PANELS))}
 
@@ -108,7 +108,7 @@ def test_the_dashboard_asks_the_data_source_that_its_user_chooses() -> None:
     assert sources == {'"${datasource}"'}
 
 
-def test_the_service_and_its_monitor_find_the_operators_port() -> None:
+def test_service_and_service_monitor_select_the_operator_metrics_port() -> None:
     service, monitor = document("service.yaml"), document("servicemonitor.yaml")
     deployment = yaml.safe_load((ROOT / "manifests/base/operator.yaml").read_text().split("\n---\n")[0])
     template = deployment["spec"]["template"]
@@ -119,7 +119,7 @@ def test_the_service_and_its_monitor_find_the_operators_port() -> None:
     assert monitor["spec"]["endpoints"][0]["port"] == service["spec"]["ports"][0]["name"]
 
 
-def test_the_dashboard_comes_as_a_configmap_that_grafana_finds() -> None:
+def test_grafana_dashboard_configmap_has_the_discovery_label() -> None:
     generated = document("kustomization.yaml")["configMapGenerator"][0]
 
     assert generated["files"] == ["sandberth.json=dashboard.json"]

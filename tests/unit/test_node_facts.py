@@ -1,4 +1,4 @@
-"""What a placement needs of a Node."""
+"""Tests how a Node is reduced to the facts that placement needs."""
 
 import json
 from typing import Any
@@ -32,7 +32,7 @@ def a_node(*, spec: dict[str, Any] | None = None, status: dict[str, Any] | None 
     }
 
 
-def test_a_node_is_reduced_to_what_decides_a_placement() -> None:
+def test_node_facts_keep_the_fields_that_placement_needs() -> None:
     taint = {"key": "dedicated", "value": "x", "effect": "NoSchedule", "timeAdded": "2026-11-30T08:00:00Z"}
     document = a_node(spec={"taints": [taint, {"key": "k", "effect": "NoExecute"}]})
 
@@ -55,23 +55,23 @@ def test_a_node_is_reduced_to_what_decides_a_placement() -> None:
     )
 
 
-def test_bytes_dictionaries_and_decoded_nodes_give_the_same_facts() -> None:
+def test_node_facts_are_the_same_from_bytes_a_dictionary_or_a_decoded_node() -> None:
     content = json.dumps(a_node()).encode()
 
     assert node_facts(content) == node_facts(a_node()) == node_facts(decode_node(content))
 
 
 @pytest.mark.parametrize("status", ["False", "Unknown"])
-def test_only_a_true_ready_condition_is_ready(status: str) -> None:
+def test_node_is_not_ready_unless_its_ready_condition_is_true(status: str) -> None:
     assert not node_facts(a_node(status={"conditions": [{"type": "Ready", "status": status}]})).ready
     assert not node_facts(a_node(status={"conditions": None})).ready
 
 
-def test_a_cordoned_node_says_so() -> None:
+def test_unschedulable_node_is_marked_as_cordoned() -> None:
     assert node_facts(a_node(spec={"unschedulable": True})).cordoned
 
 
-def test_a_node_that_says_nothing_has_room_for_nothing() -> None:
+def test_node_without_a_status_has_no_allocatable_resources_and_is_not_ready() -> None:
     found = node_facts({"metadata": {"name": "n", "uid": "u"}})
 
     assert found.allocatable == Allocatable()
@@ -79,16 +79,16 @@ def test_a_node_that_says_nothing_has_room_for_nothing() -> None:
     assert not found.ready
 
 
-def test_an_amount_that_makes_no_sense_is_no_room() -> None:
+def test_invalid_allocatable_quantity_counts_as_zero() -> None:
     found = node_facts(a_node(status={"allocatable": {"cpu": "many", "memory": "-1Gi", "pods": "10"}}))
 
     assert found.allocatable == Allocatable(pods=10)
 
 
-def test_the_key_of_a_node_has_no_namespace() -> None:
+def test_cache_key_of_a_node_has_no_namespace() -> None:
     assert node_key(convert_node(a_node())) == Key("node-uid", "", "node-1", 9)
 
 
-def test_what_is_no_node_is_an_error_of_the_decoder() -> None:
+def test_malformed_node_raises_a_decoding_error() -> None:
     with pytest.raises(msgspec.MsgspecError):
         node_facts({"metadata": {}})

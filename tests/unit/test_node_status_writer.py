@@ -1,4 +1,4 @@
-"""When the status of a NodeCapacity is written."""
+"""Tests when the status of a NodeCapacity is written."""
 
 from collections import Counter
 
@@ -40,7 +40,7 @@ class Cluster:
             await self.writer.tick()
 
 
-async def test_each_single_sandbox_is_written_at_the_next_tick():
+async def test_node_status_is_written_at_the_next_tick_after_a_single_pod_change():
     cluster = Cluster()
 
     await cluster.run(2 * TICK_SECONDS, pods_on=cluster.uids[:1])
@@ -48,7 +48,7 @@ async def test_each_single_sandbox_is_written_at_the_next_tick():
     assert cluster.writes == {cluster.uids[0]: 2}
 
 
-async def test_a_burst_costs_one_write_for_each_node_in_ten_seconds_and_its_end_is_written():
+async def test_node_status_is_written_every_ten_seconds_during_a_burst_and_again_after_it():
     cluster = Cluster()
 
     await cluster.run(25, pods_on=cluster.uids * 3)
@@ -58,7 +58,7 @@ async def test_a_burst_costs_one_write_for_each_node_in_ten_seconds_and_its_end_
     assert cluster.outdated == set()
 
 
-async def test_a_backlog_pauses_the_round_for_thirty_seconds_at_most():
+async def test_backlog_delays_node_status_writes_by_at_most_thirty_seconds():
     cluster = Cluster()
     cluster.backlog = 100
 
@@ -69,7 +69,7 @@ async def test_a_backlog_pauses_the_round_for_thirty_seconds_at_most():
     assert len(cluster.writes) == 10
 
 
-async def test_a_changed_node_is_written_during_a_burst_and_again_after_a_conflict():
+async def test_status_of_a_changed_node_is_written_during_a_burst_and_retried_after_a_conflict():
     cluster = Cluster()
     cluster.backlog, cluster.errors = 100, [ApiError(409, "Conflict", "modified")]
 

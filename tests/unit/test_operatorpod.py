@@ -1,4 +1,4 @@
-"""Which Pod leads, and where its page is: by the Lease, and by what the container is started with."""
+"""Tests finding the leading operator Pod from the Lease, and its dashboard port from the container spec."""
 
 from typing import Any
 
@@ -24,19 +24,19 @@ def a_lease(holder: str) -> dict[str, Any]:
     return {"spec": {"holderIdentity": holder}}
 
 
-def test_the_pod_that_holds_the_lease_leads() -> None:
+def test_leading_pod_is_the_holder_of_the_lease() -> None:
     pods = [an_operator_pod("sandberth-operator-a"), an_operator_pod("sandberth-operator-b")]
 
     assert leading_pod(pods, a_lease("sandberth-operator-b_4ff4c0de")) is pods[1]
 
 
-def test_a_name_that_is_longer_than_a_host_name_is_found() -> None:
+def test_leading_pod_is_found_if_its_name_is_truncated_in_the_lease() -> None:
     pod = an_operator_pod("o" * 70)
 
     assert leading_pod([pod], a_lease("o" * 63 + "_4ff4c0de")) is pod
 
 
-def test_without_a_lease_any_ready_pod_is_asked() -> None:
+def test_leading_pod_falls_back_to_a_ready_pod_without_a_lease_holder() -> None:
     pods = [an_operator_pod("a", ready=False), an_operator_pod("b")]
 
     assert leading_pod(pods, None) is leading_pod(pods, a_lease("")) is pods[1]
@@ -51,7 +51,7 @@ def test_without_a_lease_any_ready_pod_is_asked() -> None:
         ([an_operator_pod("a", ready=False)], None, "none of the operator's Pods is ready"),
     ],
 )
-def test_where_no_pod_can_be_asked_it_says_why(pods: list[Any], lease: Any, message: str) -> None:
+def test_leading_pod_error_explains_why_no_operator_pod_is_usable(pods: list[Any], lease: Any, message: str) -> None:
     with pytest.raises(NoOperatorPod, match=message):
         leading_pod(pods, lease)
 
@@ -76,11 +76,13 @@ def test_where_no_pod_can_be_asked_it_says_why(pods: list[Any], lease: Any, mess
         ({"args": ["reporter", "--dashboard-port=8090"]}, 0),
     ],
 )
-def test_the_port_is_the_option_or_the_variable_and_0_is_off(container: dict[str, Any], port: int) -> None:
+def test_dashboard_port_comes_from_the_option_or_the_variable_and_defaults_to_zero(
+    container: dict[str, Any], port: int
+) -> None:
     assert page_port(an_operator_pod(**container)) == port
 
 
-def test_a_container_beside_the_operator_does_not_count() -> None:
+def test_dashboard_port_ignores_the_arguments_of_a_sidecar() -> None:
     pod = an_operator_pod(args=["operator", "--dashboard-port=8090"])
     pod["spec"]["containers"].insert(0, {"name": "proxy", "args": ["--dashboard-port=1"]})
 

@@ -19,7 +19,7 @@ from sandberth.client import FileError, archives, filepaths
 from tests.released.outputs import a_kubeconfig
 from tests.scripted_server import scripted_server, status
 
-# What macOS lacks, Windows lacks too. The standard library is imported first, because it is still that of Linux.
+# This removes what macOS or Windows lacks. The standard library is imported first, because it is the Linux build.
 WITHOUT_LINUX = """
 import asyncio, multiprocessing.pool, multiprocessing.popen_spawn_posix, os, select, shutil, signal, socket, sys, time
 
@@ -64,7 +64,7 @@ archives.unpack(io.BytesIO(b"".join(archives.pack(pathlib.Path("source"), ".")))
 
 @pytest.fixture
 def options(tmp_path):
-    """Return the options of a process without Linux. Its own child processes, as of `simulate`, lack the same."""
+    """Return subprocess options that hide Linux-only features from Python and from its child processes."""
     (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
     changes = {"PYTHONPATH": tmp_path, "KUBECONFIG": tmp_path / "config", "XDG_CACHE_HOME": tmp_path, "PATH": tmp_path}
     return {"cwd": tmp_path, "env": os.environ | {name: str(value) for name, value in changes.items()}}
@@ -79,11 +79,11 @@ def python(options, *arguments, stdin=subprocess.DEVNULL):
     return done
 
 
-def test_the_client_and_the_commands_can_be_imported(options):
+def test_client_and_commands_import_without_linux_modules(options):
     python(options, "-c", IMPORT_ALL + "import sys; assert sys.modules['termios'] is None")
 
 
-def test_help_and_simulate_work(options):
+def test_help_and_simulate_run_without_linux_modules(options):
     commands = ["--help", "version --client", "simulate --duration 1 --nodes 2"]
 
     done = python(options, "-c", RUN_COMMANDS, json.dumps(commands))
@@ -91,7 +91,7 @@ def test_help_and_simulate_work(options):
     assert [command for command in commands if f"{command}: exit code 0" not in done.stdout] == []
 
 
-async def test_commands_reach_the_api_server_and_show_its_answer(options, tmp_path):
+async def test_commands_reach_the_api_server_without_linux_modules(options, tmp_path):
     commands = [
         "list",
         "top",
@@ -115,7 +115,7 @@ async def test_commands_reach_the_api_server_and_show_its_answer(options, tmp_pa
     assert "doctor: exit code" in done.stdout
 
 
-def test_commands_that_need_linux_name_the_cause(options):
+def test_linux_only_commands_explain_why_they_fail_on_other_platforms(options):
     done = python(options, "-c", RUN_COMMANDS, json.dumps(["dashboard", "cluster up", "bench", "demo"]))
 
     assert "kubectl is not on PATH" in done.stderr
@@ -134,7 +134,7 @@ async def test_ctrl_c_ends_a_client_command_with_exit_code_130(options, tmp_path
         assert await process.wait() == 130
 
 
-def test_tty_is_ignored_with_a_note_if_the_input_cannot_be_raw(options):
+def test_tty_option_is_ignored_with_a_note_if_raw_terminal_mode_is_unavailable(options):
     code = "from sandberth.cli.program import usable_tty; print(usable_tty(stdin=True, tty=True))"
     keyboard, terminal = pty.openpty()
 

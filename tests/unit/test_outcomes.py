@@ -1,4 +1,4 @@
-"""What the answer to a create means."""
+"""Tests how the errors of a Pod create are classified."""
 
 import pytest
 
@@ -17,7 +17,7 @@ from sandberth.kube.retries import Outcome, outcome_of
         (400, "BadRequest", Outcome.REFUSED),
         (404, "NotFound", Outcome.REFUSED),
         (413, "RequestEntityTooLarge", Outcome.REFUSED),
-        (418, "", Outcome.REFUSED),  # a webhook may deny with any code
+        (418, "", Outcome.REFUSED),  # A webhook may deny a request with any code.
         (409, "Conflict", Outcome.UNKNOWN),
         (429, "TooManyRequests", Outcome.UNKNOWN),
         (401, "Unauthorized", Outcome.UNKNOWN),
@@ -26,11 +26,13 @@ from sandberth.kube.retries import Outcome, outcome_of
         (504, "Timeout", Outcome.UNKNOWN),
     ],
 )
-def test_the_reason_decides_whether_a_pod_may_have_been_made(status: int, reason: str, outcome: Outcome) -> None:
+def test_pod_create_error_is_classified_as_exists_refused_or_unknown(
+    status: int, reason: str, outcome: Outcome
+) -> None:
     assert outcome_of(ApiError(status, reason, "text")) is outcome
 
 
-def test_no_answer_at_all_leaves_the_outcome_unknown() -> None:
+def test_pod_create_without_a_response_has_an_unknown_outcome() -> None:
     assert outcome_of(Unreachable("POST", "/api/v1/pods", TimeoutError())) is Outcome.UNKNOWN
 
 
@@ -52,5 +54,7 @@ def test_no_answer_at_all_leaves_the_outcome_unknown() -> None:
         (400, "BadRequest", 'admission webhook "w" denied the request: no', PlacedReason.REFUSED_BY_POLICY),
     ],
 )
-def test_a_refusal_is_called_what_it_is(status: int, reason: str, message: str, placed: PlacedReason) -> None:
+def test_rejected_pod_create_maps_to_the_matching_placed_condition_reason(
+    status: int, reason: str, message: str, placed: PlacedReason
+) -> None:
     assert rejection_reason(ApiError(status, reason, message)) is placed

@@ -1,4 +1,4 @@
-"""Printed answers: whole keys, no colour into a pipe, nothing that a cluster says can act on a terminal."""
+"""Tests command output: names are never cut, pipes get no colour, and control characters are escaped."""
 
 import json
 import re
@@ -25,7 +25,7 @@ class Terminal:
         monkeypatch.setenv("TERM", "xterm-256color")
 
 
-def test_a_pipe_gets_one_line_a_row_without_colour_or_trailing_spaces(capsys: pytest.CaptureFixture[str]) -> None:
+def test_piped_table_has_one_line_per_row_without_colour_or_trailing_spaces(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(COLUMNS, ROWS)
 
     header, first, second = capsys.readouterr().out.splitlines()
@@ -34,13 +34,13 @@ def test_a_pipe_gets_one_line_a_row_without_colour_or_trailing_spaces(capsys: py
     assert second == "b                                     16  -"
 
 
-def test_wide_shows_the_columns_that_are_wide(capsys: pytest.CaptureFixture[str]) -> None:
+def test_wide_output_shows_the_extra_columns(capsys: pytest.CaptureFixture[str]) -> None:
     print_answer(Output.WIDE, COLUMNS, ROWS, {}, ())
 
     assert [line.split()[-1] for line in capsys.readouterr().out.splitlines()] == ["IP", "10.0.0.1", "-"]
 
 
-def test_a_terminal_gets_colour(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_table_is_coloured_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     Terminal(monkeypatch, 120)
 
     print_table(COLUMNS, ROWS)
@@ -48,7 +48,9 @@ def test_a_terminal_gets_colour(monkeypatch: pytest.MonkeyPatch, capsys: pytest.
     assert "\x1b[31m" in capsys.readouterr().out
 
 
-def test_no_color_is_heeded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_color_variable_disables_table_colours(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     Terminal(monkeypatch, 120)
     monkeypatch.setenv("NO_COLOR", "1")
 
@@ -57,13 +59,15 @@ def test_no_color_is_heeded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     assert "\x1b[3" not in capsys.readouterr().out
 
 
-def test_wide_letters_take_two_places(capsys: pytest.CaptureFixture[str]) -> None:
+def test_table_aligns_double_width_characters(capsys: pytest.CaptureFixture[str]) -> None:
     print_table((Column("A"), Column("B")), [("箱", "1"), ("abc", "2")])
 
     assert capsys.readouterr().out.splitlines() == ["A    B", "箱   1", "abc  2"]
 
 
-def test_colours_do_not_move_the_columns(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_colours_do_not_change_table_alignment(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     rows: list[tuple[Cell, ...]] = [(Styled("a", "red"), Styled("1", "bold green")), ("abc", "22")]
     columns = (Column("A"), Column("B", is_number=True))
     print_table(columns, rows)
@@ -77,7 +81,7 @@ def test_colours_do_not_move_the_columns(monkeypatch: pytest.MonkeyPatch, capsys
 
 
 @pytest.mark.parametrize("width", [20, 60, 80])
-def test_keys_stay_whole_on_a_narrow_terminal_and_texts_lose_nothing(
+def test_narrow_terminal_wraps_long_text_and_keeps_names_whole(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], width: int
 ) -> None:
     Terminal(monkeypatch, width)
@@ -90,7 +94,7 @@ def test_keys_stay_whole_on_a_narrow_terminal_and_texts_lose_nothing(
     assert "".join(line[35:] for line in lines).replace(" ", "") == LONG.replace(" ", "")
 
 
-def test_what_a_cluster_says_is_neither_markup_nor_a_command_to_the_terminal(
+def test_output_escapes_control_characters_and_does_not_interpret_markup(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     print_answer(Output.TABLE, (Column("NAME"),), [("[red]x[/red]\x1b[2J\n:smile:",)], {}, ())
@@ -101,7 +105,7 @@ def test_what_a_cluster_says_is_neither_markup_nor_a_command_to_the_terminal(
     assert name == "a\\x1b]0;title\\x07"
 
 
-def test_json_and_yaml_say_the_document(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_and_yaml_output_round_trip_without_raw_escape_characters(capsys: pytest.CaptureFixture[str]) -> None:
     document = {"b": [1, None, "no", "é\x1b[2J"], "a": {}}
 
     print_document(document, Output.JSON)

@@ -1,4 +1,4 @@
-"""What the page says of nodes and decisions: plain data, the ledger's own sums, and nothing that a program is given."""
+"""Tests the node rows and placement decisions that the dashboard shows."""
 
 import json
 from datetime import UTC, datetime
@@ -52,7 +52,7 @@ def a_snapshot(fleet: Fleet, decisions: DecisionLog | None = None) -> dict[str, 
     )
 
 
-def test_confirmed_unconfirmed_and_in_progress_are_told_apart_and_add_up_to_the_reconciled_sum() -> None:
+def test_dashboard_row_splits_reconciled_cpu_into_confirmed_unconfirmed_and_in_progress() -> None:
     fleet = a_fleet()
     hold(fleet, "node-a", pod_uid="foreign", nominal=a_size(500))
     fleet.ledger.pod_observed(a_pod("old.1", pod_uid="p1", nominal=a_size(1_000)))
@@ -73,7 +73,7 @@ def test_confirmed_unconfirmed_and_in_progress_are_told_apart_and_add_up_to_the_
     assert (row.reported, row.used, row.sandboxes) == (1_500, 300, 3)
 
 
-def test_a_node_without_a_report_says_so_instead_of_zero() -> None:
+def test_dashboard_row_of_a_node_without_a_report_has_no_values_instead_of_zeros() -> None:
     row = rows_of(a_fleet(reported=False))["node-a"]
 
     assert (row.reported, row.used, row.report_age_seconds, row.fresh, row.schedulable) == (
@@ -85,7 +85,7 @@ def test_a_node_without_a_report_says_so_instead_of_zero() -> None:
     )
 
 
-def test_a_node_that_claims_more_than_json_can_say_blanks_no_page() -> None:
+def test_dashboard_clamps_node_quantities_that_exceed_64_bits() -> None:
     fleet = a_fleet(a_node("honest"), a_node("liar", allocatable=an_allocatable(10**30, 10**30)))
     most = Resources(2**63 - 1, 2**63 - 1)
     claims = a_report("uid-of-liar", 2, allocated=most, used=most, sandboxes={f"{each}.1": most for each in "abc"})
@@ -98,7 +98,7 @@ def test_a_node_that_claims_more_than_json_can_say_blanks_no_page() -> None:
     assert liar.cpu == liar.memory == liar.confirmed == 2**63 - 1
 
 
-def test_a_report_grows_old_by_the_clock_alone() -> None:
+def test_dashboard_row_becomes_stale_as_its_report_ages() -> None:
     fleet, rows = a_fleet(), Rows()
 
     fresh, late, stale = (rows.of(fleet, overcommit_percent=400, now_s=NOW_S + age)[0] for age in (10, 61, 201))
@@ -111,7 +111,7 @@ def test_a_report_grows_old_by_the_clock_alone() -> None:
     assert [row.schedulable for row in (fresh, late, stale)] == ["Schedulable", "Schedulable", "Stale"]
 
 
-def test_the_sums_of_a_node_are_made_anew_when_it_changes_and_only_then(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dashboard_recomputes_node_totals_only_when_the_node_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet, rows = a_fleet(a_node("a"), a_node("b")), Rows()
     summed: list[str] = []
     real = module._sums
@@ -132,7 +132,7 @@ def test_the_sums_of_a_node_are_made_anew_when_it_changes_and_only_then(monkeypa
     assert (second[1].unconfirmed, third[1].unconfirmed) == (1_000, 0)
 
 
-def test_a_node_that_has_gone_is_in_no_row_and_not_remembered() -> None:
+def test_dashboard_drops_a_deleted_node_from_its_rows_and_its_cache() -> None:
     fleet, rows = a_fleet(a_node("a"), a_node("b")), Rows()
     rows.of(fleet, overcommit_percent=400, now_s=NOW_S)
 
@@ -142,7 +142,7 @@ def test_a_node_that_has_gone_is_in_no_row_and_not_remembered() -> None:
     assert set(rows._known) == {"uid-of-b"}
 
 
-def test_a_nodes_own_overcommitment_is_the_one_that_its_bar_ends_at() -> None:
+def test_dashboard_row_uses_the_overcommit_setting_of_its_node() -> None:
     fleet = a_fleet(a_node("a"), a_node("b"))
     fleet.set_settings("uid-of-b", settings_of(overcommit_percent=150))
 
@@ -151,13 +151,13 @@ def test_a_nodes_own_overcommitment_is_the_one_that_its_bar_ends_at() -> None:
     assert (rows["a"].overcommit_percent, rows["b"].overcommit_percent) == (400, 150)
 
 
-def test_the_spread_is_the_population_deviation_over_the_mean() -> None:
+def test_load_spread_is_the_population_standard_deviation_over_the_mean() -> None:
     assert spread_of([1.0, 1.0, 1.0]) == Spread(0.0, 1.0)
     assert spread_of([0.0, 2.0]) == Spread(1.0, 2.0)
     assert spread_of([]) == spread_of([0.0, 0.0]) == Spread(None, None)
 
 
-def test_the_spread_leaves_out_nodes_that_may_take_nothing() -> None:
+def test_load_spread_excludes_cordoned_nodes() -> None:
     fleet = a_fleet(a_node("a"), a_node("b"), a_node("shut", cordoned=True))
     for name in ("a", "b"):
         fleet.ledger.pod_observed(a_pod(f"{name}.1", pod_uid=name, node_name=name))
@@ -165,7 +165,7 @@ def test_the_spread_leaves_out_nodes_that_may_take_nothing() -> None:
     assert spread_of(shares_of(fleet)).cv == 0.0
 
 
-def test_the_history_is_bounded_and_keeps_the_newest() -> None:
+def test_dashboard_history_keeps_only_the_newest_values() -> None:
     history = History(length=3)
 
     for cv in (0.1, None, 0.30001, 0.4):
@@ -174,7 +174,7 @@ def test_the_history_is_bounded_and_keeps_the_newest() -> None:
     assert list(history.values()) == [None, 0.3, 0.4]
 
 
-def test_the_journal_is_bounded_and_gives_the_newest_first() -> None:
+def test_decision_log_is_bounded_and_returns_the_newest_first() -> None:
     decisions = DecisionLog(length=2)
 
     for name in ("one", "two", "three"):
@@ -183,7 +183,7 @@ def test_the_journal_is_bounded_and_gives_the_newest_first() -> None:
     assert [(entry.number, entry.name) for entry in decisions.newest_first()] == [(3, "three"), (2, "two")]
 
 
-def test_a_decision_comes_with_its_candidates_and_what_was_passed_over() -> None:
+def test_dashboard_decision_includes_candidates_and_rejection_counts() -> None:
     decisions = DecisionLog()
     decision = Decision(
         attempt=1,
@@ -205,7 +205,7 @@ def test_a_decision_comes_with_its_candidates_and_what_was_passed_over() -> None
     assert placement["decidedAt"] == "2026-11-30T12:00:00+00:00"
 
 
-def test_a_snapshot_counts_what_is_closed_and_names_what_is_stale() -> None:
+def test_dashboard_snapshot_counts_unschedulable_nodes_and_names_stale_ones() -> None:
     fleet = a_fleet(a_node("a"), a_node("b", cordoned=True))
     fleet.observe_node(a_node("c"))
 

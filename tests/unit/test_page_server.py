@@ -1,4 +1,4 @@
-"""The page's server: who may ask, what its answers allow a browser, how many may look, and what a slow one costs."""
+"""Tests the dashboard server: access checks, security headers, the limit on viewers, and slow viewers."""
 
 import asyncio
 import base64
@@ -19,7 +19,7 @@ Url = Callable[[str], str]
 
 
 class Composer:
-    """Counts the snapshots; each is its number, or that and a long tail."""
+    """Counts the snapshots that it makes. Each snapshot is its number followed by `tail`."""
 
     def __init__(self) -> None:
         self.made = 0
@@ -65,11 +65,13 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 
 async def becomes(claim: Callable[[], bool]) -> None:
     async with asyncio.timeout(60):
-        while not claim():  # noqa: ASYNC110 - nothing announces it
+        while not claim():  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(0.01)
 
 
-async def test_the_page_allows_its_own_script_and_style_and_nothing_else(http: aiohttp.ClientSession, url: Url) -> None:
+async def test_dashboard_content_security_policy_allows_only_its_own_script_and_style(
+    http: aiohttp.ClientSession, url: Url
+) -> None:
     async with http.get(url("/")) as answer:
         page, headers = await answer.text(), answer.headers
 
@@ -86,7 +88,7 @@ async def test_the_page_allows_its_own_script_and_style_and_nothing_else(http: a
     assert "aiohttp" not in headers["Server"]
 
 
-def test_the_page_names_no_other_place_and_makes_no_markup_of_text() -> None:
+def test_dashboard_page_has_no_external_urls_or_unsafe_dom_calls() -> None:
     page = page_text()
 
     addresses = set(re.findall(r"(?:https?:)?//[a-z][\w.-]+", page)) - {"http://www.w3.org"}
@@ -105,13 +107,15 @@ def test_the_page_names_no_other_place_and_makes_no_markup_of_text() -> None:
     assert not re.search(r"""\sstyle=["']""", page), "nor inline styles"
 
 
-def test_a_changed_page_has_another_policy() -> None:
+def test_content_security_policy_changes_with_the_page_script() -> None:
     assert policy_of("<script>a</script><style>b</style>") != policy_of("<script>c</script><style>b</style>")
 
 
 @pytest.mark.parametrize("method", ["HEAD", "POST", "PUT", "DELETE", "OPTIONS"])
 @pytest.mark.parametrize("path", ["/", "/events"])
-async def test_whatever_is_no_get_is_refused(http: aiohttp.ClientSession, url: Url, method: str, path: str) -> None:
+async def test_dashboard_rejects_methods_other_than_get(
+    http: aiohttp.ClientSession, url: Url, method: str, path: str
+) -> None:
     async with http.request(method, url(path)) as answer:
         assert answer.status == 405
 
@@ -128,18 +132,20 @@ async def test_whatever_is_no_get_is_refused(http: aiohttp.ClientSession, url: U
         ("evil.example", "127.0.0.1", False),
         ("localhost.evil.example", "127.0.0.1", False),
         ("127.0.0.1.evil.example", "127.0.0.1", False),
-        ("evil.example:80@127.0.0.1", "127.0.0.1", True),  # what stands before @ is no host
+        ("evil.example:80@127.0.0.1", "127.0.0.1", True),  # The part before @ is not the host.
         ("127.0.0.1@evil.example", "127.0.0.1", False),
         ("[::1", "::1", False),
         ("", "127.0.0.1", False),
     ],
 )
-def test_a_request_must_name_this_host(host: str, configured: str, *, is_own: bool) -> None:
+def test_dashboard_accepts_only_localhost_an_ip_address_or_its_configured_host(
+    host: str, configured: str, *, is_own: bool
+) -> None:
     assert is_own_host(host, configured) is is_own
 
 
 @pytest.mark.parametrize("path", ["/", "/events"])
-async def test_a_site_that_rebinds_its_name_gets_nothing(
+async def test_dashboard_rejects_a_request_with_a_foreign_host_header(
     http: aiohttp.ClientSession, url: Url, composer: Composer, path: str
 ) -> None:
     async with http.get(url(path), headers={"Host": "evil.example"}) as answer:
@@ -150,7 +156,9 @@ async def test_a_site_that_rebinds_its_name_gets_nothing(
     assert composer.made == 0
 
 
-async def test_another_sites_page_cannot_take_up_the_events(http: aiohttp.ClientSession, url: Url) -> None:
+async def test_dashboard_rejects_cross_site_requests_for_its_event_stream(
+    http: aiohttp.ClientSession, url: Url
+) -> None:
     for site in ("cross-site", "same-site"):
         async with http.get(url("/events"), headers={"Sec-Fetch-Site": site}) as answer:
             assert answer.status == 403
@@ -158,7 +166,7 @@ async def test_another_sites_page_cannot_take_up_the_events(http: aiohttp.Client
         assert answer.status == 200, "a link may lead here"
 
 
-async def test_nothing_is_computed_while_nobody_looks_and_all_who_look_get_the_same(
+async def test_dashboard_computes_snapshots_only_for_connected_viewers_and_shares_them(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer, composer: Composer
 ) -> None:
     clock = Clock()
@@ -173,7 +181,7 @@ async def test_nothing_is_computed_while_nobody_looks_and_all_who_look_get_the_s
         made_within_a_second = composer.made
         clock.now_s += 0.2
         while (line := await one.content.readline()) in {b"\n", b"data: 1\n"}:
-            pass  # the first once more, where a second went by before the clock was set
+            pass  # The first snapshot is sent again if a real second passed before the fake clock advanced.
         lines.append(line)
     await becomes(lambda: server.watchers == 0)
     made = composer.made
@@ -185,7 +193,7 @@ async def test_nothing_is_computed_while_nobody_looks_and_all_who_look_get_the_s
     assert composer.made == made
 
 
-async def test_one_more_than_the_most_is_turned_away_until_another_leaves(
+async def test_dashboard_rejects_viewers_over_the_limit_until_others_disconnect(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer
 ) -> None:
     async with contextlib.AsyncExitStack() as stack:
@@ -199,7 +207,7 @@ async def test_one_more_than_the_most_is_turned_away_until_another_leaves(
         assert answer.status == 200
 
 
-async def test_a_browser_that_goes_gives_its_place_up_before_the_next_snapshot(
+async def test_dashboard_frees_the_slot_of_a_disconnected_viewer_before_the_next_snapshot(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer, composer: Composer
 ) -> None:
     server._newest = Newest(composer, Clock(), interval_seconds=3_600)
@@ -210,15 +218,16 @@ async def test_a_browser_that_goes_gives_its_place_up_before_the_next_snapshot(
     await becomes(lambda: server.watchers == 0)
 
 
-async def test_a_browser_that_reads_nothing_is_dropped_and_holds_up_nobody(
+async def test_dashboard_drops_a_viewer_that_stops_reading_without_blocking_others(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer, composer: Composer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "_SLOW_SECONDS", 2.0)
-    composer.tail = b"x" * 16_000_000  # more than the kernel takes from us for one that does not read
+    # This exceeds the socket buffers, so the write blocks if the viewer does not read.
+    composer.tail = b"x" * 16_000_000
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
     await becomes(lambda: composer.made > 0)
-    monkeypatch.setattr(module, "_SLOW_SECONDS", 10.0)  # for the other, however slow the machine
+    monkeypatch.setattr(module, "_SLOW_SECONDS", 10.0)  # The second viewer must not time out on a slow machine.
 
     async with http.get(url("/events")) as other:
         together = server.watchers
@@ -230,9 +239,7 @@ async def test_a_browser_that_reads_nothing_is_dropped_and_holds_up_nobody(
     writer.transport.abort()
 
 
-async def test_a_port_that_is_taken_is_one_line_that_names_the_option(
-    server: DashboardServer, composer: Composer
-) -> None:
+async def test_dashboard_port_in_use_error_names_the_option(server: DashboardServer, composer: Composer) -> None:
     second = DashboardServer(composer, now_s=asyncio.get_running_loop().time)
 
     with pytest.raises(SandberthError, match="choose another --dashboard-port"):
@@ -240,7 +247,7 @@ async def test_a_port_that_is_taken_is_one_line_that_names_the_option(
     await second.stop()
 
 
-async def test_the_server_stops_at_once_although_somebody_looks(
+async def test_dashboard_server_stops_while_a_viewer_is_connected(
     http: aiohttp.ClientSession, url: Url, composer: Composer
 ) -> None:
     server = DashboardServer(composer, now_s=asyncio.get_running_loop().time)

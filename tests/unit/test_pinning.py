@@ -1,4 +1,4 @@
-"""The pin of a Pod that kube-scheduler binds: to its node, with what the template asks for still true."""
+"""Tests pinning a Pod to its chosen node by affinity, so that kube-scheduler still checks its other constraints."""
 
 from typing import Any
 
@@ -36,11 +36,11 @@ def demands(pod_spec: dict[str, Any]) -> Constraints:
 
 
 @pytest.mark.parametrize("affinity", [None, {}, {"nodeAffinity": None}, {"nodeAffinity": {REQUIRED: None}}])
-def test_a_pod_without_required_affinity_is_pinned_by_the_name_of_its_node(affinity: Any) -> None:
+def test_pinning_adds_a_node_name_term_to_a_pod_without_required_affinity(affinity: Any) -> None:
     assert required_terms(pinned(affinity=affinity)) == [{"matchFields": [NAMED]}]
 
 
-def test_each_of_several_terms_is_pinned_and_keeps_its_own_demands() -> None:
+def test_pinning_adds_the_node_name_to_every_affinity_term_and_keeps_the_rest() -> None:
     other = {"key": "metadata.name", "operator": "NotIn", "values": ["node-b"]}
     own = [{"matchExpressions": [SSD]}, {"matchExpressions": [EAST], "matchFields": [other]}]
     preferred = [{"weight": 1, "preference": {"matchExpressions": [SSD]}}]
@@ -59,7 +59,7 @@ def test_each_of_several_terms_is_pinned_and_keeps_its_own_demands() -> None:
     assert own[0] == {"matchExpressions": [SSD]}, "the Sandbox's own template is left as it is"
 
 
-def test_a_term_that_says_nothing_matches_no_node_and_does_not_begin_to() -> None:
+def test_pinning_drops_an_empty_affinity_term() -> None:
     spec = pinned(affinity={"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{}, {"matchExpressions": [SSD]}]}}})
 
     assert required_terms(spec) == [{"matchExpressions": [SSD], "matchFields": [NAMED]}]
@@ -67,7 +67,7 @@ def test_a_term_that_says_nothing_matches_no_node_and_does_not_begin_to() -> Non
 
 @pytest.mark.parametrize("labels", [{}, {"disk": "ssd"}, {"zone": "east"}, {"disk": "ssd", "zone": "east"}])
 @pytest.mark.parametrize("name", ["node-a", "node-b"])
-def test_the_pinned_affinity_admits_the_chosen_node_exactly_where_the_templates_own_does(
+def test_pinned_affinity_matches_only_the_chosen_node_and_only_if_the_original_did(
     name: str, labels: dict[str, str]
 ) -> None:
     affinity = {
@@ -81,7 +81,7 @@ def test_the_pinned_affinity_admits_the_chosen_node_exactly_where_the_templates_
     assert (now is None) == (own is None and name == "node-a")
 
 
-def test_a_topology_spread_goes_on_counting_all_nodes() -> None:
+def test_pinning_makes_required_topology_spread_ignore_node_affinity() -> None:
     ignoring = {**SPREAD, "nodeAffinityPolicy": "Ignore"}
     loose = {**SPREAD, "whenUnsatisfiable": "ScheduleAnyway"}
 
@@ -91,7 +91,7 @@ def test_a_topology_spread_goes_on_counting_all_nodes() -> None:
     assert required_terms(spec) == [{"matchFields": [NAMED]}]
 
 
-def test_a_topology_spread_over_selected_nodes_is_not_undone_by_a_pin_and_its_node_is_preferred() -> None:
+def test_pinning_only_prefers_the_node_if_topology_spread_depends_on_a_node_selector() -> None:
     spec = pinned(topologySpreadConstraints=[SPREAD], nodeSelector={"disk": "ssd"}, selects_nodes=True)
 
     assert spec["topologySpreadConstraints"] == [SPREAD]
@@ -99,7 +99,7 @@ def test_a_topology_spread_over_selected_nodes_is_not_undone_by_a_pin_and_its_no
     assert spec["affinity"] == {"nodeAffinity": {PREFERRED: [wish]}}
 
 
-def test_a_topology_spread_that_counts_all_nodes_anyway_allows_a_pin_beside_a_selector() -> None:
+def test_pinning_requires_the_node_if_topology_spread_already_ignores_node_affinity() -> None:
     ignoring = {**SPREAD, "nodeAffinityPolicy": "Ignore"}
 
     spec = pinned(topologySpreadConstraints=[ignoring], nodeSelector={"disk": "ssd"}, selects_nodes=True)
@@ -115,13 +115,13 @@ def test_a_topology_spread_that_counts_all_nodes_anyway_allows_a_pin_beside_a_se
         {"topologySpreadConstraints": [SPREAD], "affinity": {"nodeAffinity": {PREFERRED: 5}}, "selects_nodes": True},
     ],
 )
-def test_what_is_malformed_is_left_for_the_server_to_refuse(fields: dict[str, Any]) -> None:
+def test_pinning_leaves_malformed_topology_spread_constraints_unchanged(fields: dict[str, Any]) -> None:
     spec = pinned(**fields)
 
     assert spec["topologySpreadConstraints"] == fields["topologySpreadConstraints"]
 
 
-# --- the Pod ---
+# --- Building the Pod ---
 
 
 def built(**pod_fields: Any) -> dict[str, Any]:
@@ -131,7 +131,7 @@ def built(**pod_fields: Any) -> dict[str, Any]:
     )
 
 
-def test_a_pod_with_a_claim_is_pinned_and_not_bound_and_records_its_node() -> None:
+def test_pod_with_a_volume_claim_is_pinned_by_affinity_instead_of_node_name() -> None:
     pod = built(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}])
 
     assert "nodeName" not in pod["spec"]
@@ -141,7 +141,7 @@ def test_a_pod_with_a_claim_is_pinned_and_not_bound_and_records_its_node() -> No
     assert (annotations[names.NODE_NAME_ANNOTATION], annotations[names.NODE_UID_ANNOTATION]) == ("node-a", "n-1")
 
 
-def test_a_selector_of_the_sandbox_counts_as_one_of_the_pods() -> None:
+def test_pinning_treats_the_sandbox_node_selector_like_a_pod_node_selector() -> None:
     sandbox = a_sandbox(a_template(topologySpreadConstraints=[SPREAD]) | {"placement": {"nodeSelector": {"a": "b"}}})
 
     pod = build_pod(
@@ -152,7 +152,7 @@ def test_a_selector_of_the_sandbox_counts_as_one_of_the_pods() -> None:
     assert pod["metadata"]["annotations"][names.NODE_NAME_ANNOTATION] == "node-a"
 
 
-def test_a_pod_that_needs_no_scheduler_records_no_name() -> None:
+def test_directly_bound_pod_has_no_node_name_annotation() -> None:
     pod = built(volumes=[{"name": "data", "emptyDir": {}}])
 
     assert pod["spec"]["nodeName"] == "node-a"

@@ -1,4 +1,4 @@
-"""What a pod spec demands of a node, read from JSON."""
+"""Tests reading node constraints from a Pod spec."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ def _required(*terms: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def test_a_spec_that_demands_nothing_has_no_constraints() -> None:
+def test_pod_spec_without_scheduling_fields_has_no_constraints() -> None:
     constraints = constraints_of({"containers": []})
 
     assert constraints.node_selector == ()
@@ -44,11 +44,11 @@ def test_a_spec_that_demands_nothing_has_no_constraints() -> None:
         {"affinity": {"podAffinity": {"anything": 1}}},
     ],
 )
-def test_what_is_empty_or_only_a_wish_demands_nothing(spec: dict[str, Any]) -> None:
+def test_empty_or_preferred_scheduling_fields_add_no_constraints(spec: dict[str, Any]) -> None:
     assert constraints_of(spec) == constraints_of({})
 
 
-def test_selector_tolerations_and_architecture_are_read() -> None:
+def test_constraints_include_node_selector_tolerations_and_architecture() -> None:
     constraints = constraints_of(
         {
             "nodeSelector": {"zone": "b", "disk": "ssd"},
@@ -84,7 +84,7 @@ def test_required_affinity_is_read_term_by_term() -> None:
     )
 
 
-def test_affinity_without_terms_matches_no_node_but_is_a_demand() -> None:
+def test_required_affinity_without_terms_is_kept_as_an_empty_constraint() -> None:
     assert constraints_of(_required()).affinity == ()
 
 
@@ -98,7 +98,7 @@ def test_affinity_without_terms_matches_no_node_but_is_a_demand() -> None:
         (_required({"matchExpressions": [{"key": "a", "operator": "In", "values": "b"}]}), "values"),
     ],
 )
-def test_what_is_malformed_is_named(spec: dict[str, Any], named: str) -> None:
+def test_malformed_scheduling_field_is_named_in_the_error(spec: dict[str, Any], named: str) -> None:
     with pytest.raises(PodSpecError) as caught:
         constraints_of(spec)
 
@@ -125,14 +125,14 @@ def test_a_runtime_class_without_scheduling_or_overhead_adds_nothing() -> None:
     assert RuntimeClass().pod_overhead == {}
 
 
-def test_a_selector_that_contradicts_the_runtime_class_names_both_places() -> None:
+def test_node_selector_that_conflicts_with_the_runtime_class_is_rejected_naming_both() -> None:
     runtime_class = RuntimeClass(_Scheduling({"zone": "b"}))
 
     with pytest.raises(PodSpecError, match=r"podTemplate\.spec asks for zone=a, its RuntimeClass for zone=b"):
         constraints_of({"nodeSelector": {"zone": "a"}}, runtime_class=runtime_class)
 
 
-def test_selectors_that_agree_are_merged() -> None:
+def test_compatible_node_selectors_are_merged() -> None:
     assert merged_selector({"a": "1", "b": "2"}, {"b": "2", "c": "3"}, "here", "there") == {
         "a": "1",
         "b": "2",
@@ -147,7 +147,7 @@ def a_volume(affinity: Any) -> dict[str, Any]:
     return {"spec": {"nodeAffinity": affinity}}
 
 
-def test_a_volume_says_where_it_can_be_mounted() -> None:
+def test_volume_node_affinity_rejects_other_nodes() -> None:
     here = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["node-1"]}
 
     terms = volume_terms(a_volume({"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}}))
@@ -170,5 +170,5 @@ def test_a_volume_says_where_it_can_be_mounted() -> None:
         a_volume({"required": 5}),
     ],
 )
-def test_a_volume_that_does_not_say_where_can_be_anywhere(volume: dict[str, Any]) -> None:
+def test_volume_without_usable_node_affinity_adds_no_constraint(volume: dict[str, Any]) -> None:
     assert volume_terms(volume) is None

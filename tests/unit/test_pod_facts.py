@@ -1,4 +1,4 @@
-"""What the cache keeps of a Pod, from what the API server sends."""
+"""Tests how a Pod from the API server is reduced to the facts that the cache keeps."""
 
 import json
 from typing import Any
@@ -25,7 +25,7 @@ def a_pod(
     spec: dict[str, Any] | None = None,
     status: dict[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """Return the pod of a Sandbox with the fields that matter, and some that don't."""
+    """Return the Pod of a Sandbox. It also has some fields that the decoder must ignore."""
     container = {"name": "main", "image": "image", "resources": {"requests": {"cpu": "500m", "memory": "1Gi"}}}
     return {
         "apiVersion": "v1",
@@ -60,7 +60,7 @@ def container(state: dict[str, Any], *, restarts: int = 0, name: str = "main") -
     return {"name": name, "restartCount": restarts, "ready": False, "state": state}
 
 
-def test_a_sandbox_pod_tells_where_it_is_and_what_it_belongs_to() -> None:
+def test_pod_facts_include_the_node_owner_and_size_of_a_sandbox_pod() -> None:
     found = facts()
 
     assert (found.uid, found.namespace, found.name, found.resource_version) == ("pod-uid", "team", "one", 41)
@@ -74,7 +74,7 @@ def test_a_sandbox_pod_tells_where_it_is_and_what_it_belongs_to() -> None:
     assert not found.ran
 
 
-def test_facts_from_a_dictionary_are_the_same() -> None:
+def test_pod_facts_are_the_same_from_a_dictionary_and_from_json() -> None:
     assert convert_pod(a_pod()) == facts()
 
 
@@ -87,7 +87,7 @@ def test_facts_from_a_dictionary_are_the_same() -> None:
         SANDBOX | {"kind": "ReplicaSet"},
     ],
 )
-def test_an_attempt_label_counts_only_below_a_controlling_sandbox(owner: dict[str, Any]) -> None:
+def test_attempt_label_is_ignored_unless_a_sandbox_controls_the_pod(owner: dict[str, Any]) -> None:
     found = facts(metadata={"ownerReferences": [owner]})
 
     assert found.owner_uid is None
@@ -95,23 +95,23 @@ def test_an_attempt_label_counts_only_below_a_controlling_sandbox(owner: dict[st
 
 
 @pytest.mark.parametrize("label", ["", "3", "other-uid.3", "owner-uid", "owner-uidx.3", "owner.3"])
-def test_the_attempt_of_another_sandbox_is_not_this_pods(label: str) -> None:
+def test_attempt_label_that_does_not_match_the_owner_is_ignored(label: str) -> None:
     found = facts(metadata={"labels": {"sandberth.dev/attempt": label}})
 
     assert (found.owner_uid, found.attempt_id) == ("owner-uid", None)
 
 
-def test_a_disowned_pod_is_a_foreign_one() -> None:
+def test_disowned_pod_equals_a_pod_without_owner_references() -> None:
     assert facts().disowned() == replace(facts(metadata={"ownerReferences": []}), generation=7)
 
 
-def test_the_controller_is_found_among_other_owners() -> None:
+def test_controlling_sandbox_is_found_among_several_owner_references() -> None:
     other = {"apiVersion": "v1", "kind": "ConfigMap", "name": "x", "uid": "x"}
 
     assert facts(metadata={"ownerReferences": [other, SANDBOX]}).owner_uid == "owner-uid"
 
 
-def test_a_foreign_pod_has_requests_and_nothing_of_ours() -> None:
+def test_pod_without_a_sandbox_owner_has_requests_but_no_sandbox_fields() -> None:
     found = facts(metadata={"labels": None, "annotations": None, "ownerReferences": None})
 
     assert (found.owner_uid, found.attempt_id, found.generation) == (None, None, None)
@@ -133,7 +133,7 @@ def test_a_foreign_pod_has_requests_and_nothing_of_ours() -> None:
         ("generation", "9" * 5000),
     ],
 )
-def test_annotations_that_make_no_sense_are_as_if_absent(key: str, value: str) -> None:
+def test_invalid_pod_annotations_are_treated_as_absent(key: str, value: str) -> None:
     annotations = a_pod()["metadata"]["annotations"]
     without = {name: text for name, text in annotations.items() if name != f"sandberth.dev/{key}"}
 
@@ -142,19 +142,19 @@ def test_annotations_that_make_no_sense_are_as_if_absent(key: str, value: str) -
     assert found == facts(metadata={"annotations": without})
 
 
-def test_a_size_that_was_not_given_is_the_requests_own() -> None:
+def test_missing_nominal_size_annotation_falls_back_to_the_pod_request() -> None:
     found = facts(metadata={"annotations": {"sandberth.dev/nominal-cpu": "7"}})
 
     assert found.nominal == Resources(7000, found.requests.memory_bytes)
 
 
-def test_a_pod_that_is_not_ours_cannot_claim_a_nominal_size() -> None:
+def test_nominal_size_annotations_are_ignored_on_a_pod_without_a_sandbox_owner() -> None:
     found = facts(metadata={"ownerReferences": None})
 
     assert found.nominal == found.requests.size
 
 
-def test_a_running_pod_tells_since_when() -> None:
+def test_pod_start_time_is_the_earliest_container_start() -> None:
     found = facts(
         status={
             "phase": "Running",
@@ -174,12 +174,12 @@ def test_a_running_pod_tells_since_when() -> None:
     assert found.ran
 
 
-def test_a_running_pod_without_container_times_started_when_the_kubelet_took_it() -> None:
+def test_running_pod_without_container_times_uses_the_pod_start_time() -> None:
     assert facts(status={"phase": "Running", "startTime": "T1"}).started_at == "T1"
     assert facts(status={"phase": "Pending", "startTime": "T1"}).started_at is None
 
 
-def test_a_failed_pod_tells_its_first_bad_exit_and_its_last_end() -> None:
+def test_failed_pod_reports_its_first_nonzero_exit_code_and_latest_finish_time() -> None:
     found = facts(
         status={
             "phase": "Failed",
@@ -205,13 +205,13 @@ def test_a_failed_pod_tells_its_first_bad_exit_and_its_last_end() -> None:
     assert found.disruption == "TerminationByKubelet"
 
 
-def test_a_disruption_that_is_no_longer_true_is_none() -> None:
+def test_false_disruption_target_condition_is_ignored() -> None:
     condition = {"type": "DisruptionTarget", "status": "False", "reason": "PreemptionByScheduler"}
 
     assert facts(status={"conditions": [condition]}).disruption is None
 
 
-def test_a_pod_refused_by_its_node_never_ran() -> None:
+def test_pod_rejected_by_the_kubelet_counts_as_never_run() -> None:
     found = facts(status={"phase": "Failed", "reason": "OutOfcpu"})
 
     assert found.terminal
@@ -219,7 +219,7 @@ def test_a_pod_refused_by_its_node_never_ran() -> None:
     assert found.exit_code is None
 
 
-def test_a_wait_worth_telling_goes_before_the_usual_ones() -> None:
+def test_pod_waiting_reason_prefers_an_error_over_routine_startup_reasons() -> None:
     found = facts(
         status={
             "initContainerStatuses": [container({"waiting": {"reason": "PodInitializing"}}, name="init")],
@@ -234,24 +234,24 @@ def test_a_wait_worth_telling_goes_before_the_usual_ones() -> None:
     assert not found.ran
 
 
-def test_an_init_container_that_ran_is_a_run_too() -> None:
+def test_pod_counts_as_run_if_an_init_container_ran() -> None:
     status = {"initContainerStatuses": [container({"terminated": {"exitCode": 0}}, name="init")]}
 
     assert facts(status=status).ran
 
 
-def test_a_container_that_waits_for_its_restart_has_run() -> None:
+def test_pod_in_crash_loop_backoff_counts_as_run() -> None:
     found = facts(status={"containerStatuses": [container({"waiting": {"reason": "CrashLoopBackOff"}}, restarts=4)]})
 
     assert found.ran
     assert found.restarts == 4
 
 
-def test_a_pod_that_is_being_deleted_says_so() -> None:
+def test_pod_with_a_deletion_timestamp_is_marked_as_deleting() -> None:
     assert facts(metadata={"deletionTimestamp": "2026-11-30T08:01:00Z"}).deleting
 
 
-def test_requests_follow_a_resize_that_is_under_way() -> None:
+def test_pod_requests_include_allocated_resources_during_a_resize() -> None:
     status = {
         "containerStatuses": [
             container({})
@@ -265,7 +265,7 @@ def test_requests_follow_a_resize_that_is_under_way() -> None:
     assert facts(spec=huge, status=status | infeasible).requests.size == Resources(2000, 3 * 2**30)
 
 
-def test_requests_of_a_whole_spec_are_computed_before_the_server_sees_it() -> None:
+def test_pod_spec_requests_include_init_containers_sidecars_overhead_and_host_ports() -> None:
     spec = {
         "hostNetwork": True,
         "overhead": {"cpu": "100m"},
@@ -299,18 +299,18 @@ def test_requests_of_a_whole_spec_are_computed_before_the_server_sees_it() -> No
         ({"containers": [{"ports": [{"containerPort": "http"}]}]}, "containerPort"),
     ],
 )
-def test_a_spec_that_makes_no_sense_is_named(spec: dict[str, Any], named: str) -> None:
+def test_malformed_pod_spec_error_names_the_field_or_value(spec: dict[str, Any], named: str) -> None:
     with pytest.raises(PodSpecError, match=named):
         spec_requests(spec)
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b'{"metadata": {}, "spec": {"containers": 1}}'])
-def test_what_is_no_pod_is_an_error_of_the_decoder(content: bytes) -> None:
+def test_malformed_pod_raises_a_decoding_error(content: bytes) -> None:
     with pytest.raises(msgspec.MsgspecError):
         decode_pod(content)
 
 
-def test_a_copy_of_a_sandboxs_pod_under_another_name_is_nobodys_attempt() -> None:
+def test_copy_of_a_sandbox_pod_under_another_name_has_no_owner_or_attempt() -> None:
     found = facts(metadata={"name": "copy"})
 
     assert (found.owner_uid, found.attempt_id) == (None, None)
@@ -327,14 +327,14 @@ def for_scheduler(*, bound_to: str | None = None, **changes: Any) -> PodFacts:
     return facts(**fields | changes)
 
 
-def test_a_sandboxs_pod_that_is_not_bound_is_on_the_node_that_was_chosen_for_it() -> None:
+def test_unbound_sandbox_pod_counts_on_the_node_chosen_for_it() -> None:
     found = for_scheduler()
 
     assert (found.bound, found.node_name, found.node_uid) == (False, "node-1", "node-uid")
     assert found.unschedulable is None
 
 
-def test_what_the_scheduler_says_of_a_pod_that_it_cannot_bind_is_kept_until_it_is_bound() -> None:
+def test_unschedulable_message_is_kept_only_until_the_pod_is_bound() -> None:
     assert for_scheduler(status={"conditions": [NOT_SCHEDULED]}).unschedulable == "0/3 nodes"
     wordless = {"type": "PodScheduled", "status": "False", "reason": "SchedulerError"}
     assert for_scheduler(status={"conditions": [wordless]}).unschedulable == "SchedulerError"
@@ -342,19 +342,19 @@ def test_what_the_scheduler_says_of_a_pod_that_it_cannot_bind_is_kept_until_it_i
     assert for_scheduler(status={"conditions": [NOT_SCHEDULED | {"status": "True"}]}).unschedulable is None
 
 
-def test_a_pod_that_was_bound_elsewhere_is_there_and_was_made_for_no_node_of_that_uid() -> None:
+def test_pod_bound_to_another_node_counts_there_and_drops_the_chosen_node_uid() -> None:
     found = for_scheduler(bound_to="node-2")
 
     assert (found.bound, found.node_name, found.node_uid) == (True, "node-2", "")
 
 
-def test_a_foreign_pod_holds_the_room_that_kube_scheduler_preempted_for_it() -> None:
+def test_unbound_pod_without_a_sandbox_owner_counts_on_its_nominated_node() -> None:
     found = facts(metadata={"ownerReferences": None}, spec={"nodeName": None}, status={"nominatedNodeName": "node-3"})
 
     assert (found.bound, found.node_name) == (False, "node-3")
 
 
-def test_a_foreign_pod_holds_no_room_before_it_is_bound_whatever_it_says() -> None:
+def test_node_name_annotation_is_ignored_on_a_pod_without_a_sandbox_owner() -> None:
     annotations = {"sandberth.dev/node-name": "node-1"}
 
     found = for_scheduler(metadata={"annotations": annotations, "ownerReferences": None})

@@ -45,22 +45,22 @@ def differences(pool, spec, **metadata):
         ({"placement": {"nodeSelector": {"a.b/c": "d"}}}, ["spec.placement.nodeSelector[a.b/c]"]),
     ],
 )
-def test_fields_next_to_image(change, fields):
+def test_pool_matching_lists_the_fields_of_an_image_sandbox_that_differ_from_the_template(change, fields):
     assert differences(a_pool(IMAGE), IMAGE | change) == fields
 
 
-def test_a_running_program_must_be_the_same():
+def test_pool_that_starts_at_once_requires_the_same_command_args_and_env():
     assert differences(a_pool(IMAGE, "AtOnce"), IMAGE | PROGRAM) == ["spec.command", "spec.args", "spec.env"]
 
 
-def test_only_free_keys_and_those_of_tools_may_differ():
+def test_pool_matching_ignores_only_free_keys_and_deployment_tool_metadata():
     free = {"job": "7", "app.kubernetes.io/managed-by": "Helm", "argocd.argoproj.io/tracking-id": "a"}
 
     assert differences(a_pool(IMAGE), IMAGE, labels=free, annotations=free) == []
     assert differences(a_pool(IMAGE), IMAGE, labels={"net": ""}) == ["metadata.labels[net]"]
 
 
-def test_templates_are_compared_by_the_pod_that_they_give():
+def test_pool_matching_compares_pod_templates_after_normalising_them():
     pool = a_pool(templated(resources={"limits": {"cpu": 0.5}}))
     same = templated({"restartPolicy": "Never", "volumes": None}, resources={"limits": {"cpu": "500m"}}, **PROGRAM)
 
@@ -81,25 +81,25 @@ def test_templates_are_compared_by_the_pod_that_they_give():
         ),
     ],
 )
-def test_fields_that_would_act_differently_are_named(spec, field, at_once):
+def test_pool_template_fields_that_warm_pods_cannot_support_are_named(spec, field, at_once):
     waiting, running = a_pool(spec), a_pool(spec, "AtOnce")
 
     assert field in unsupported_field(waiting.sandbox, waiting.spec)
     assert (unsupported_field(running.sandbox, running.spec) is None) == at_once
 
 
-def test_a_selector_needs_all_of_its_parts():
+def test_label_selector_requires_both_match_labels_and_match_expressions():
     selector = Selector(match_labels={"a": "1"}, match_expressions=[{"key": "b", "operator": "DoesNotExist"}])
 
     assert [selector.selects(labels) for labels in ({"a": "1"}, {"a": "1", "b": ""}, {})] == [True, False, False]
 
 
-def test_a_pool_of_another_schema_names_its_field():
+def test_pool_with_an_invalid_field_is_unreadable_and_names_the_field():
     pool = a_pool(IMAGE, "Later")
 
     assert isinstance(pool, UnreadablePool)
     assert pool.problem.startswith("spec.start")
 
 
-def test_the_crd_has_the_current_schema_of_a_sandbox():
+def test_pool_crd_contains_the_current_sandbox_schema():
     assert POOL_CRD.read_text() == pool_crd(), "run make reference"

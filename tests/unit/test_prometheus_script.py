@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 SCRIPT = Path(__file__).parents[2] / ".ci/prometheus"
-# A package is a file that lists its programs. Only private lists of packages can be updated, as without root.
+# A fake package is a file that lists its programs. As for a user without root, `update` needs its own lists folder.
 APT_GET = """
 while [ "$1" = -o ]; do case $2 in Dir::State::Lists=*) lists=${2#*=} ;; esac; shift 2; done
 case $1 in
@@ -43,14 +43,14 @@ def run_script(home, packages, installed=()):
         ({}, ["prometheus", "promtool"], set()),
     ],
 )
-def test_missing_programs_are_unpacked_into_the_cache(tmp_path, packages, installed, unpacked):
+def test_prometheus_script_unpacks_missing_programs_into_the_cache(tmp_path, packages, installed, unpacked):
     done = run_script(tmp_path, packages, installed)
 
     assert done.returncode == 0, done.stderr
     assert {path.name for path in tmp_path.glob(".cache/sandberth/prometheus/usr/bin/*")} == unpacked
 
 
-def test_a_program_that_no_package_has_is_named(tmp_path):
+def test_prometheus_script_fails_and_names_a_program_that_no_package_provides(tmp_path):
     done = run_script(tmp_path, {"prometheus": "prometheus"})
 
     assert (done.returncode, "missing: promtool (" in done.stderr) == (1, True)

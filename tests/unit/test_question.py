@@ -1,4 +1,4 @@
-"""A cluster that is away, says no, or has no Sandberth: one line that says what to do."""
+"""Tests that API errors become one-line messages that tell the user what to do."""
 
 import pytest
 
@@ -55,32 +55,32 @@ def forbidden(user: str, verb: str, resource: str, group: str, where: str) -> Ap
         ),
     ],
 )
-def test_a_missing_right_is_named_with_the_command_that_grants_it(error: ApiError, text: str) -> None:
+def test_rbac_error_includes_the_command_that_grants_the_permission(error: ApiError, text: str) -> None:
     assert refused(error) == text
 
 
-def test_a_refusal_that_is_not_rbac_keeps_the_servers_words() -> None:
+def test_forbidden_error_not_caused_by_rbac_keeps_the_server_message() -> None:
     assert refused(ApiError(403, "Forbidden", "quota")) == "403 Forbidden: quota"
 
 
-def test_a_kind_that_is_not_served_means_that_sandberth_is_not_installed() -> None:
+def test_404_for_the_api_group_says_that_sandberth_is_not_installed() -> None:
     text = refused(ApiError.from_response(404, b"404 page not found\n"))
 
     assert "does not serve sandberth.dev/v1alpha1" in text
     assert "docs/install.md" in text
 
 
-def test_an_object_that_is_not_there_is_only_that() -> None:
+def test_404_for_an_object_keeps_the_server_message() -> None:
     error = ApiError(404, "NotFound", 'sandboxes.sandberth.dev "box" not found', details={"name": "box"})
 
     assert refused(error) == 'sandboxes.sandberth.dev "box" not found'
 
 
-def test_credentials_that_are_not_accepted_are_named() -> None:
+def test_401_error_mentions_the_credentials() -> None:
     assert "credentials (401)" in refused(ApiError(401, "Unauthorized", "Unauthorized"))
 
 
-def test_nobody_is_told_to_log_in_and_is_granted_nothing() -> None:
+def test_forbidden_error_for_an_anonymous_user_suggests_login_instead_of_a_role_binding() -> None:
     error = forbidden("system:anonymous", "list", "nodes", "", "at the cluster scope")
 
     said = refused(error)

@@ -20,12 +20,12 @@ DIGEST = f"sha256:{'0' * 64}"
         (f"r.example/b:1.0@{DIGEST}", Image("r.example/b", "1.0", DIGEST), f"r.example/b@{DIGEST}"),
     ],
 )
-def test_an_image_is_split_into_the_values_of_the_chart(reference, image, rendered):
+def test_image_reference_is_split_into_repository_tag_and_digest(reference, image, rendered):
     assert parse_image(reference) == image
     assert str(image) == rendered
 
 
 @pytest.mark.parametrize("reference", ["", "r.example/Upper", "a b", "a:", "a@sha256:00", "https://r.example/a"])
-def test_a_malformed_image_is_rejected_with_the_expected_form(reference):
+def test_malformed_image_reference_error_shows_the_expected_form(reference):
     with pytest.raises(argparse.ArgumentTypeError, match="write REGISTRY/name"):
         parse_image(reference)

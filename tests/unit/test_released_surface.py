@@ -1,4 +1,4 @@
-"""What a release offers stays: every line of its surface is still there, and takes at least what it took."""
+"""Tests that every released interface still exists and accepts at least the input that it accepted before."""
 
 import pytest
 
@@ -6,7 +6,8 @@ from tests.released.comparison import breaks
 from tests.released.surface import metric_lines, recorded, surface
 from tests.unit.test_metrics import documented
 
-# What was changed on purpose, as the first test words it -> why. Only defaults, and what no program can compare.
+# This maps each intended change, as the first test prints it, to its reason.
+# Only changed defaults, and changes that cannot be compared automatically, may be listed.
 CORRECTIONS = {
     'chart.image.tag: default was "dev", is ""': "A chart must install the image of its own version.",
 }
@@ -17,15 +18,15 @@ def found():
     return breaks(recorded(), surface())
 
 
-def test_nothing_of_the_release_is_gone_or_narrower(found):
+def test_released_interface_is_not_removed_or_narrowed(found):
     assert [each.text for each in found if not (each.may_be_corrected and each.text in CORRECTIONS)] == []
 
 
-def test_the_surface_has_every_documented_metric():
+def test_interface_snapshot_includes_every_documented_metric():
     assert documented().keys() <= {line.split()[1] for line, _ in metric_lines()}
 
 
-def test_every_correction_is_of_something_that_did_change(found):
+def test_every_listed_interface_correction_matches_a_real_change(found):
     assert CORRECTIONS.keys() <= {each.text for each in found if each.may_be_corrected}
 
 
@@ -54,7 +55,7 @@ def test_every_correction_is_of_something_that_did_change(found):
         ({"path": ".a"}, {"path": ".b"}),
     ],
 )
-def test_less_than_before_is_a_break(before, after):
+def test_narrowing_an_interface_counts_as_a_breaking_change(before, after):
     assert len(breaks({"line": before}, {"line": after})) == 1
 
 
@@ -75,9 +76,9 @@ def test_less_than_before_is_a_break(before, after):
         ({"gives": ["null", "string"]}, {"gives": ["string"]}),
     ],
 )
-def test_more_than_before_is_no_break(before, after):
+def test_widening_an_interface_is_not_a_breaking_change(before, after):
     assert breaks({"line": before}, {"line": after, "new line": {"required": ["all"]}}) == []
 
 
-def test_a_line_that_is_gone_cannot_be_corrected():
+def test_removed_interface_entry_cannot_be_allowed_as_a_correction():
     assert [(each.text, each.may_be_corrected) for each in breaks({"line": {}}, {})] == [("line is gone", False)]

@@ -1,4 +1,4 @@
-"""`sandberth reporter` as a command: its options, its refusals, and what `--help` costs."""
+"""Tests the options, usage errors and imports of `sandberth reporter`."""
 
 import subprocess
 import sys
@@ -36,17 +36,17 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
         ("1m0.5s", 60.5),
     ],
 )
-def test_durations(text: str, seconds: float) -> None:
+def test_reporter_parses_durations_into_seconds(text: str, seconds: float) -> None:
     assert duration_seconds(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "s", "-1s", "1 s", "20x", "nan", "99ms", "0", "25h", "1h30", "23h61m", "٣s"])
-def test_what_is_no_interval_is_refused(text: str) -> None:
+def test_reporter_rejects_malformed_or_out_of_range_durations(text: str) -> None:
     with pytest.raises(typer.BadParameter):
         duration_seconds(text)
 
 
-def test_help_shows_the_options_and_imports_no_client() -> None:
+def test_reporter_help_lists_the_options_and_imports_no_api_client() -> None:
     result = run("reporter", "--help")
 
     assert result.returncode == 0
@@ -75,19 +75,19 @@ def test_help_shows_the_options_and_imports_no_client() -> None:
         ),
     ],
 )
-def test_the_kubelet_source_refuses_what_makes_no_sense(arguments: list[str], text: str) -> None:
+def test_kubelet_reporter_rejects_missing_or_conflicting_options(arguments: list[str], text: str) -> None:
     result = run("reporter", "--source", "kubelet", *arguments)
 
     assert result.returncode == 2
     assert text in result.stderr
 
 
-def test_a_kubeconfig_that_is_missing_is_one_line_also_from_the_process_of_its_own() -> None:
+def test_kubelet_reporter_prints_one_error_line_for_a_missing_kubeconfig() -> None:
     result = run("reporter", "--source", "kubelet", "--node-name", "n", "--kubeconfig", "/nowhere/config")
 
     assert result.returncode == 1
     assert result.stderr == "sandberth: /nowhere/config: cannot be read: No such file or directory\n"
 
 
-def test_a_wrong_interval_is_wrong_usage() -> None:
+def test_reporter_exits_with_code_2_for_an_invalid_interval() -> None:
     assert run("reporter", "--interval", "soon").returncode == 2

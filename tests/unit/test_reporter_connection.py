@@ -1,4 +1,4 @@
-"""The reporter's connection against a real server: what each answer, and each fault, turns into."""
+"""Tests how the reporter's HTTP connection handles responses and faults of a server on loopback."""
 
 import asyncio
 import socket
@@ -19,9 +19,9 @@ from sandberth.reporter.connection import Connection
 from tests.certificates import Pair, self_signed
 from tests.http_fake import HttpFake, Reply, Request, http_fake
 
-SHORT = 0.5  # a timeout that a test waits for
+SHORT = 0.5  # Tests that expect a timeout use this one.
 LONG = 60.0
-NOT_FOR_EVER = 20.0  # less than the 30 s that the server hangs, and than the 100 s that it drips
+NOT_FOR_EVER = 20.0  # This is shorter than the server's hang (30 s) and its slowest response (100 s).
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def a_connection(server: HttpFake, timeout_seconds: float = LONG) -> Connection:
     return Connection(ClusterAccess(server.url, tokens=StaticToken("secret")), timeout_seconds)
 
 
-async def test_a_request_carries_the_token_and_the_body(server: HttpFake) -> None:
+async def test_reporter_request_carries_the_token_and_the_body(server: HttpFake) -> None:
     server.answers["/one"] = lambda request: Reply(request.body)
 
     answer = await a_connection(server).request("PATCH", "/one", {"a": [1, None]}, MERGE_PATCH)
@@ -52,7 +52,7 @@ async def test_a_request_carries_the_token_and_the_body(server: HttpFake) -> Non
     assert request.headers["Content-Type"] == MERGE_PATCH
 
 
-async def test_one_connection_serves_all_requests(server: HttpFake) -> None:
+async def test_reporter_reuses_one_connection_for_all_requests(server: HttpFake) -> None:
     server.answers["/chunks"] = Reply(b"x" * 10_000, chunked=True)
     connection = a_connection(server)
 
@@ -62,7 +62,7 @@ async def test_one_connection_serves_all_requests(server: HttpFake) -> None:
     assert server.connections == 1
 
 
-async def test_a_refusal_leaves_the_connection_in_use(server: HttpFake) -> None:
+async def test_reporter_keeps_its_connection_after_an_error_response(server: HttpFake) -> None:
     server.answers["/no"] = Reply(b"Forbidden (user=x, verb=get)", 403, {"Retry-After": "7"})
     connection = a_connection(server)
 
@@ -75,7 +75,7 @@ async def test_a_refusal_leaves_the_connection_in_use(server: HttpFake) -> None:
     assert server.connections == 1
 
 
-async def test_a_connection_that_the_server_closed_is_opened_anew(server: HttpFake) -> None:
+async def test_reporter_reconnects_after_the_server_closes_the_connection(server: HttpFake) -> None:
     server.answers["/last"] = Reply(b"bye", close=True)
     connection = a_connection(server)
     await connection.request("GET", "/last")
@@ -85,7 +85,9 @@ async def test_a_connection_that_the_server_closed_is_opened_anew(server: HttpFa
     assert server.connections == 2
 
 
-async def test_a_connection_at_rest_for_long_is_opened_anew(server: HttpFake, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reporter_reconnects_after_the_connection_was_idle_too_long(
+    server: HttpFake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connections, "_KEEP_ALIVE_SECONDS", 0.0)
     connection = a_connection(server)
 
@@ -96,7 +98,7 @@ async def test_a_connection_at_rest_for_long_is_opened_anew(server: HttpFake, mo
 
 
 @pytest.mark.parametrize("how", ["hang", "drip"])
-async def test_a_server_that_is_too_slow_is_left_in_time(server: HttpFake, how: str) -> None:
+async def test_reporter_request_times_out_on_a_slow_server_and_the_next_succeeds(server: HttpFake, how: str) -> None:
     server.answers["/slow"] = Reply(b"x" * 1000, how=how)
     connection = a_connection(server, SHORT)
     began = time.monotonic()
@@ -109,7 +111,7 @@ async def test_a_server_that_is_too_slow_is_left_in_time(server: HttpFake, how: 
     assert await connection.request("GET", "/one") == b'{"number": 1}'
 
 
-async def test_a_request_that_is_cancelled_ends_at_once(server: HttpFake) -> None:
+async def test_cancelled_reporter_request_does_not_wait_for_the_server(server: HttpFake) -> None:
     server.answers["/slow"] = Reply(how="hang")
     task = asyncio.create_task(a_connection(server).request("GET", "/slow"))
     await asyncio.to_thread(server.until_asked, "/slow")
@@ -123,7 +125,7 @@ async def test_a_request_that_is_cancelled_ends_at_once(server: HttpFake) -> Non
 
 
 @pytest.mark.parametrize("reply", [Reply(b"x" * 1000, how="cut"), Reply(b"x" * 3000), Reply(b"x" * 3000, chunked=True)])
-async def test_an_answer_that_is_cut_or_too_large_is_no_answer(
+async def test_truncated_or_oversized_response_raises_unreachable(
     server: HttpFake, reply: Reply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_RESPONSE_BYTES", 2000)
@@ -133,7 +135,9 @@ async def test_an_answer_that_is_cut_or_too_large_is_no_answer(
         await a_connection(server).request("GET", "/odd")
 
 
-async def test_the_size_limit_applies_to_each_response(server: HttpFake, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_response_size_limit_applies_per_response_not_per_connection(
+    server: HttpFake, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "MAX_RESPONSE_BYTES", 2000)
     server.answers["/large"] = Reply(b"x" * 1500)
     connection = a_connection(server)
@@ -141,7 +145,7 @@ async def test_the_size_limit_applies_to_each_response(server: HttpFake, monkeyp
     assert [len(await connection.request("GET", "/large")) for _ in range(2)] == [1500, 1500]
 
 
-async def test_nobody_listening_is_no_answer() -> None:
+async def test_refused_connection_raises_unreachable() -> None:
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         access = ClusterAccess(f"http://127.0.0.1:{held.getsockname()[1]}")
@@ -150,7 +154,7 @@ async def test_nobody_listening_is_no_answer() -> None:
             await Connection(access, LONG).request("GET", "/one")
 
 
-async def test_a_token_that_was_renewed_is_read_again(server: HttpFake, tmp_path: Path) -> None:
+async def test_reporter_rereads_its_token_file_after_a_401_response(server: HttpFake, tmp_path: Path) -> None:
     def answer(request: Request) -> Reply:
         return Reply(b"ok") if request.headers["Authorization"] == "Bearer new" else Reply(b"Unauthorized", 401)
 
@@ -169,7 +173,7 @@ async def test_a_token_that_was_renewed_is_read_again(server: HttpFake, tmp_path
     assert len(server.seen) == 3
 
 
-async def test_the_path_of_the_servers_url_is_kept(server: HttpFake) -> None:
+async def test_reporter_keeps_the_path_prefix_of_the_server_url(server: HttpFake) -> None:
     server.answers["/clusters/a/one"] = Reply(b"here")
 
     answer = await Connection(ClusterAccess(f"{server.url}/clusters/a"), LONG).request("GET", "/one")
@@ -177,7 +181,7 @@ async def test_the_path_of_the_servers_url_is_kept(server: HttpFake) -> None:
     assert answer == b"here"
 
 
-async def test_a_proxy_is_refused_rather_than_passed_over(server: HttpFake) -> None:
+async def test_reporter_connection_rejects_a_configured_proxy(server: HttpFake) -> None:
     with pytest.raises(SandberthError, match="proxy"):
         Connection(ClusterAccess(server.url, proxy="http://proxy:3128"), LONG)
 
@@ -185,7 +189,7 @@ async def test_a_proxy_is_refused_rather_than_passed_over(server: HttpFake) -> N
 # --- TLS ---
 
 
-async def test_a_certificate_verifies_by_its_own_name_at_any_address(pair: Pair) -> None:
+async def test_server_certificate_is_verified_against_the_configured_name_not_the_address(pair: Pair) -> None:
     context = ssl.create_default_context(cafile=str(pair.certificate))
     with http_fake(pair) as server:
         server.answers["/one"] = Reply(b"ok")

@@ -1,4 +1,4 @@
-"""What a kubelet's answers mean: which pods hold what, what is used, and what is no answer at all."""
+"""Tests reading Pod requests and node usage from the kubelet, and rejecting malformed responses."""
 
 import json
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ def encoded(document: Any) -> bytes:
 
 
 def requested(*pods: Document) -> tuple[int, int, int]:
-    """Return millicores, MiB and the number of pods that these hold together."""
+    """Return the total millicores, MiB and Pod count that the reporter computes for these Pods."""
     snapshot = take_snapshot(read_pods(encoded(a_pod_list(*pods))).pods)
     return snapshot.requested.cpu_millicores, snapshot.requested.memory_bytes // MIB, snapshot.pods
 
@@ -113,13 +113,13 @@ TABLE: dict[str, tuple[list[Document], tuple[int, int, int]]] = {
 
 
 @pytest.mark.parametrize("case", TABLE)
-def test_pods_hold_what_the_kubelet_counts(case: str) -> None:
+def test_reporter_sums_pod_requests_like_the_kubelet(case: str) -> None:
     pods, expected = TABLE[case]
 
     assert requested(*pods) == expected
 
 
-def test_a_static_pod_needs_no_version_and_no_time_of_creation() -> None:
+def test_static_pod_without_resource_version_or_creation_time_is_counted() -> None:
     pod = a_pod_document("static", annotations=STATIC)
     del pod["metadata"]["resourceVersion"]
     pod["metadata"]["creationTimestamp"] = None
@@ -146,12 +146,12 @@ def test_sandboxes_are_listed_by_attempt_with_their_nominal_size() -> None:
         (b'{"kind": "Status", "code": 500}', "but 'Status'"),
     ],
 )
-def test_what_is_no_list_is_an_error_and_not_an_empty_node(content: bytes, text: str) -> None:
+def test_malformed_kubelet_pod_list_is_an_error_and_not_an_empty_node(content: bytes, text: str) -> None:
     with pytest.raises(KubeletError, match=text):
         read_pods(content)
 
 
-def test_a_pod_that_cannot_be_read_is_named_and_the_others_count() -> None:
+def test_unreadable_pod_is_reported_and_the_other_pods_are_counted() -> None:
     odd = a_pod_document("odd", cpu="plenty")
     none = {"metadata": {"name": "none"}}
 
@@ -162,7 +162,7 @@ def test_a_pod_that_cannot_be_read_is_named_and_the_others_count() -> None:
     assert "'plenty' is not a quantity" in found.unreadable[0]
 
 
-def test_a_kubelet_that_does_not_list_the_reporters_own_pod_is_not_believed() -> None:
+def test_kubelet_pod_list_without_the_reporter_pod_is_rejected_as_still_starting() -> None:
     content = encoded(a_pod_list(a_pod_document("static", annotations=STATIC)))
 
     with pytest.raises(KubeletError, match="has not loaded its pods yet") as caught:
@@ -175,7 +175,7 @@ def test_a_kubelet_that_does_not_list_the_reporters_own_pod_is_not_believed() ->
 # --- usage ---
 
 
-def test_what_runs_is_told_by_its_containers() -> None:
+def test_read_running_returns_only_pods_that_have_containers() -> None:
     pods = {"kind": "PodList", "items": [{"metadata": {"uid": "a"}, "spec": {"containers": [{"name": "main"}]}}]}
     pods["items"].append({"metadata": {"uid": "b"}, "spec": {"containers": None}})
 
@@ -184,19 +184,19 @@ def test_what_runs_is_told_by_its_containers() -> None:
         read_running(b"404 page not found")
 
 
-def test_usage_is_the_nodes_own_rounded_up() -> None:
+def test_node_usage_comes_from_the_kubelet_summary_with_cpu_rounded_up() -> None:
     assert read_usage(encoded(a_summary(1_000_000_001, 12_345, pods=3))) == Resources(1001, 12_345)
 
 
 @pytest.mark.parametrize(
     "document", [a_summary(None), a_summary(1, None), {"node": {}}, {"node": {"cpu": None, "memory": None}}]
 )
-def test_usage_that_is_not_sampled_yet_is_unknown(document: Document) -> None:
+def test_node_usage_is_unknown_if_the_kubelet_has_no_sample_yet(document: Document) -> None:
     assert read_usage(encoded(document)) is None
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b'{"node": {"cpu": {"usageNanoCores": "x"}}}'])
-def test_what_is_no_summary_is_an_error(content: bytes) -> None:
+def test_malformed_kubelet_summary_is_an_error(content: bytes) -> None:
     with pytest.raises(KubeletError, match="not a summary"):
         read_usage(content)
 
@@ -229,7 +229,9 @@ def a_kubelet(server: HttpFake, authority: str = "", *, insecure: bool = False) 
     return Kubelet(Connection(kubelet_access(settings, StaticToken("secret")), 10))
 
 
-async def test_the_nodes_own_certificate_is_the_authority(server: HttpFake, pair: Pair) -> None:
+async def test_reporter_can_use_the_kubelet_certificate_as_its_certificate_authority(
+    server: HttpFake, pair: Pair
+) -> None:
     kubelet = a_kubelet(server, str(pair.certificate))
 
     usage, pods = await kubelet.usage(), await kubelet.pods()
@@ -241,7 +243,7 @@ async def test_the_nodes_own_certificate_is_the_authority(server: HttpFake, pair
     assert server.connections == 1
 
 
-async def test_no_token_is_sent_to_a_kubelet_that_does_not_verify(
+async def test_no_token_is_sent_to_a_kubelet_whose_certificate_fails_verification(
     server: HttpFake, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     stranger = self_signed(tmp_path_factory.mktemp("stranger"), "node-1")
@@ -253,7 +255,7 @@ async def test_no_token_is_sent_to_a_kubelet_that_does_not_verify(
     assert server.seen == []
 
 
-async def test_verification_is_left_out_only_when_told_and_said(
+async def test_insecure_kubelet_tls_skips_verification_and_logs_a_warning(
     server: HttpFake, caplog: pytest.LogCaptureFixture
 ) -> None:
     pods = await a_kubelet(server, insecure=True).pods()
@@ -262,7 +264,7 @@ async def test_verification_is_left_out_only_when_told_and_said(
     assert "The kubelet's certificate is not verified" in caplog.text
 
 
-def test_an_authority_that_is_missing_is_named(server: HttpFake) -> None:
+def test_missing_kubelet_ca_file_error_names_the_path(server: HttpFake) -> None:
     with pytest.raises(KubeletError, match=r"the authority /nowhere/ca\.crt cannot be used"):
         a_kubelet(server, "/nowhere/ca.crt")
 
@@ -275,14 +277,16 @@ def test_an_authority_that_is_missing_is_named(server: HttpFake) -> None:
         (500, "500 without a reason: Forbidden"),
     ],
 )
-async def test_a_refusal_says_what_is_missing(server: HttpFake, pair: Pair, status: int, text: str) -> None:
+async def test_kubelet_error_response_is_explained_by_status_code(
+    server: HttpFake, pair: Pair, status: int, text: str
+) -> None:
     server.answers["/pods"] = Reply(b"Forbidden (user=reporter)", status)
 
     with pytest.raises(KubeletError, match=text):
         await a_kubelet(server, str(pair.certificate)).pods()
 
 
-async def test_an_address_of_version_6_gets_its_brackets() -> None:
+async def test_ipv6_kubelet_address_is_put_in_brackets() -> None:
     settings = KubeletSettings(node_name="node-1", address="fd00::7", insecure_tls=True)
 
     assert kubelet_access(settings, StaticToken()).server == "https://[fd00::7]:10250"

@@ -45,7 +45,7 @@ def log(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def start(tmp_path: Path, pair: Pair, kubelet: HttpFake, api: HttpFake, log: Path) -> Iterator[Start]:
-    """Start the command against both; it is killed at the end if it still runs."""
+    """Yield a function that starts the reporter against the fake kubelet and API server. Teardown kills it."""
     started: list[subprocess.Popen[bytes]] = []
 
     def run(*options: str) -> subprocess.Popen[bytes]:
@@ -67,8 +67,9 @@ def metrics(log: Path) -> str:
     return text
 
 
-def test_it_reports_and_ends_well(start: Start, api: HttpFake, log: Path) -> None:
-    process = start("--interval", "1h")  # a short one leaves a request a second, which a stalled machine may take
+def test_reporter_process_writes_reports_and_exits_cleanly_on_sigterm(start: Start, api: HttpFake, log: Path) -> None:
+    # A short interval would cut the request timeout to a second, which a slow machine can exceed.
+    process = start("--interval", "1h")
     for count in (1, 2):
         api.until_asked(STATUS, count)
         process.send_signal(signal.SIGUSR1)
@@ -85,7 +86,7 @@ def test_it_reports_and_ends_well(start: Start, api: HttpFake, log: Path) -> Non
     assert "Traceback" not in log.read_text()
 
 
-def test_a_signal_reports_at_once(start: Start, api: HttpFake) -> None:
+def test_sigusr1_triggers_an_immediate_report(start: Start, api: HttpFake) -> None:
     process = start("--interval", "1h")
     api.until_asked(STATUS)
 
@@ -95,7 +96,7 @@ def test_a_signal_reports_at_once(start: Start, api: HttpFake) -> None:
 
 
 @pytest.mark.parametrize("path", ["/pods", "/stats/summary"])
-def test_it_ends_at_once_while_the_kubelet_hangs(start: Start, kubelet: HttpFake, path: str) -> None:
+def test_reporter_process_exits_on_sigterm_while_the_kubelet_hangs(start: Start, kubelet: HttpFake, path: str) -> None:
     kubelet.answers[path] = Reply(how="hang")
     process = start("--interval", "1h")
     kubelet.until_asked(path)
@@ -107,7 +108,9 @@ def test_it_ends_at_once_while_the_kubelet_hangs(start: Start, kubelet: HttpFake
     assert time.monotonic() - began < 8, "the kubelet has ten seconds to answer"
 
 
-def test_it_keeps_the_process_id_and_leaves_the_command_line_behind(start: Start, api: HttpFake) -> None:
+def test_reporter_execs_the_kubelet_process_module_without_a_token_in_its_arguments(
+    start: Start, api: HttpFake
+) -> None:
     process = start("--interval", "1h")
     api.until_asked(STATUS)
 
@@ -117,7 +120,9 @@ def test_it_keeps_the_process_id_and_leaves_the_command_line_behind(start: Start
     assert b"a-token" not in b"".join(command)
 
 
-def test_it_stays_small_with_a_hundred_pods(start: Start, api: HttpFake, kubelet: HttpFake) -> None:
+def test_reporter_process_stays_under_40_mib_with_a_hundred_pods(
+    start: Start, api: HttpFake, kubelet: HttpFake
+) -> None:
     kubelet_of(kubelet, 100)
     process = start("--interval", "100ms")
     api.until_asked(STATUS, 10)
@@ -125,10 +130,12 @@ def test_it_stays_small_with_a_hundred_pods(start: Start, api: HttpFake, kubelet
     status = Path(f"/proc/{process.pid}/status").read_text()
 
     peak_kib = int(status.partition("VmHWM:")[2].split()[0])
-    assert peak_kib < 40 * 1024  # 30 MiB with Python 3.11 on x86-64
+    assert peak_kib < 40 * 1024  # The peak is about 30 MiB with Python 3.11 on x86-64.
 
 
-def test_environment_variables_stand_for_options(pair: Pair, kubelet: HttpFake, api: HttpFake, tmp_path: Path) -> None:
+def test_reporter_options_can_be_set_by_environment_variables(
+    pair: Pair, kubelet: HttpFake, api: HttpFake, tmp_path: Path
+) -> None:
     options = arguments(tmp_path, pair, kubelet, api)
     pairs = zip(options[1::2], options[2::2], strict=True)
     twins = {name.removeprefix("--").replace("-", "_"): value for name, value in pairs}

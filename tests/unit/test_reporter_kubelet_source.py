@@ -1,4 +1,4 @@
-"""The reporter of one node: when it reports, what a fault costs, and when it leaves a node to another."""
+"""Tests the reporter of one node: when it reports, how it handles faults, and when it yields to another reporter."""
 
 import asyncio
 import logging
@@ -26,7 +26,7 @@ MIB = 2**20
 
 
 class KubeletFake:
-    """A kubelet whose answers a test sets; `faults` are raised by the next calls, one each."""
+    """A fake kubelet whose responses the test sets. Each call raises the next entry of `faults`, if there is one."""
 
     def __init__(self) -> None:
         self.held: tuple[PodFacts, ...] = (a_pod(),)
@@ -35,7 +35,7 @@ class KubeletFake:
         self.faults: list[Exception] = []
         self.stats_fault: KubeletError | None = None
         self.asked = 0
-        self.runs: set[str] = set()  # beside what it lists
+        self.runs: set[str] = set()  # These UIDs have running containers, whether or not the Pod list shows them.
         self.asked_what_runs = 0
 
     async def running(self) -> frozenset[str]:
@@ -60,7 +60,7 @@ class KubeletFake:
 
 
 class Bench:
-    """A reporter between a kubelet and an API server; its retries come at once, their pauses are kept."""
+    """Connects a reporter to a fake kubelet and a fake API server, with a clock that the test can advance."""
 
     def __init__(self, settings: KubeletSettings = SETTINGS) -> None:
         self.kubelet = KubeletFake()
@@ -81,7 +81,7 @@ class Bench:
                 await task
 
     async def until_written(self, count: int = 1) -> dict[str, Any]:
-        """Return the report that the server holds once so many were accepted."""
+        """Wait until the server has accepted `count` reports, and return the latest."""
         await until(lambda: len(self.server.accepted) >= count)
         assert self.server.report is not None
         return self.server.report
@@ -99,7 +99,7 @@ def asyncio_time() -> float:
 
 async def until(claim: Any) -> None:
     async with asyncio.timeout(DEADLINE_SECONDS):
-        while not claim():  # noqa: ASYNC110 - what is waited for has no event
+        while not claim():  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(0.005)
 
 
@@ -107,7 +107,7 @@ def no_answer() -> Unreachable:
     return Unreachable("PATCH", "/x", TimeoutError())
 
 
-async def test_the_report_says_what_kubelet_owner_and_environment_say() -> None:
+async def test_node_report_contains_kubelet_data_node_uid_and_configured_capacity() -> None:
     bench = Bench(replace(SETTINGS, allocatable=Resources(1930, 2**33)))
 
     async with bench.running():
@@ -123,7 +123,7 @@ async def test_the_report_says_what_kubelet_owner_and_environment_say() -> None:
     assert report["complete"]
 
 
-async def test_a_sandbox_that_the_kubelet_lists_no_more_counts_for_as_long_as_it_runs() -> None:
+async def test_force_deleted_sandbox_is_reported_while_its_containers_still_run() -> None:
     bench = Bench()
     box, other = bench.kubelet.held[0], a_pod(uid="other", attempt_id=None, owner_uid=None)
     bench.kubelet.held = (box, other)
@@ -135,7 +135,7 @@ async def test_a_sandbox_that_the_kubelet_lists_no_more_counts_for_as_long_as_it
 
     assert await listed() == ["box-uid.1"]
     assert bench.kubelet.asked_what_runs == 0
-    bench.kubelet.held = ()  # force-deleted, both
+    bench.kubelet.held = ()  # Both Pods are force-deleted.
     bench.kubelet.runs = {box.uid, other.uid}
     assert await listed() == ["box-uid.1"]
     assert await listed() == ["box-uid.1"]
@@ -157,7 +157,7 @@ async def test_the_partial_list_of_a_restarted_kubelet_does_not_lower_the_report
     assert (bench.server.report["sequence"], bench.server.report["pods"]) == (2, 2)
 
 
-async def test_a_kubelet_that_does_not_tell_what_runs_is_believed_in_what_it_lists() -> None:
+async def test_reporter_trusts_the_pod_list_if_the_running_pods_endpoint_fails() -> None:
     bench = Bench()
     await bench.tick()
     bench.kubelet.held = ()
@@ -172,7 +172,7 @@ async def test_a_kubelet_that_does_not_tell_what_runs_is_believed_in_what_it_lis
     assert list(bench.server.report["sandboxes"]) == []
 
 
-async def test_what_is_not_known_is_left_out() -> None:
+async def test_kubelet_report_omits_unknown_capacity_and_usage() -> None:
     bench = Bench()
     bench.kubelet.used = None
 
@@ -185,7 +185,9 @@ async def test_what_is_not_known_is_left_out() -> None:
 @pytest.mark.parametrize(
     ("usage", "used"), [(UsageSource.NONE, None), (UsageSource.REQUESTS, {"cpu": "0", "memory": "0"})]
 )
-async def test_usage_is_as_told(usage: UsageSource, used: dict[str, str] | None) -> None:
+async def test_reported_usage_follows_the_configured_usage_source(
+    usage: UsageSource, used: dict[str, str] | None
+) -> None:
     bench = Bench(replace(SETTINGS, usage=usage))
     bench.kubelet.stats_fault = KubeletError("x", "nobody should ask")
 
@@ -195,7 +197,7 @@ async def test_usage_is_as_told(usage: UsageSource, used: dict[str, str] | None)
     assert bench.server.report.get("used") == used
 
 
-async def test_without_stats_the_rest_is_reported_and_that_is_said_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reporter_keeps_reporting_without_kubelet_stats_and_logs_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     bench = Bench()
     bench.kubelet.stats_fault = KubeletError("/stats 403", "403, it lacks the right")
@@ -210,7 +212,7 @@ async def test_without_stats_the_rest_is_reported_and_that_is_said_once(caplog: 
     assert caplog.text.count("The kubelet's stats are back") == 1
 
 
-async def test_one_write_a_report_and_one_read_in_all() -> None:
+async def test_reporter_reads_node_capacity_once_and_writes_once_per_report() -> None:
     bench = Bench()
 
     for _ in range(5):
@@ -220,7 +222,7 @@ async def test_one_write_a_report_and_one_read_in_all() -> None:
     assert bench.server.sent == bench.server.accepted == [(1, number) for number in range(1, 6)]
 
 
-async def test_reports_come_once_an_interval() -> None:
+async def test_kubelet_reporter_writes_at_most_one_report_per_interval() -> None:
     bench = Bench(replace(SETTINGS, interval_seconds=0.1))
     began = asyncio_time()
 
@@ -230,7 +232,7 @@ async def test_reports_come_once_an_interval() -> None:
     assert asyncio_time() - began >= 0.4
 
 
-def test_processes_that_start_together_do_not_stay_together() -> None:
+def test_reporters_that_start_together_get_different_schedule_offsets() -> None:
     shifts = {
         KubeletReporter(KubeletFake(), ReportServer(), SETTINGS, rng=Random(seed)).schedule._early_seconds
         for seed in range(10)
@@ -243,7 +245,7 @@ def test_processes_that_start_together_do_not_stay_together() -> None:
 # --- faults ---
 
 
-async def test_a_kubelet_that_is_down_is_asked_again_soon_and_told_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reporter_retries_an_unreachable_kubelet_and_logs_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     bench = Bench()
     bench.kubelet.faults = [KubeletError("ConnectionRefusedError", "no answer (refused)") for _ in range(2)]
@@ -257,7 +259,7 @@ async def test_a_kubelet_that_is_down_is_asked_again_soon_and_told_once(caplog: 
     assert caplog.text.count("Node node-1 is reported.") == 1
 
 
-async def test_an_api_server_that_is_down_is_asked_again_and_no_number_is_used_twice() -> None:
+async def test_reporter_retries_after_api_errors_without_reusing_a_sequence_number() -> None:
     bench = Bench()
     await bench.tick()
     bench.server.before = [no_answer(), ApiError(503, "ServiceUnavailable", "not now")]
@@ -269,7 +271,7 @@ async def test_an_api_server_that_is_down_is_asked_again_and_no_number_is_used_t
     assert bench.server.accepted == [(1, 1), (1, 4)]
 
 
-async def test_another_cause_is_told_too(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reporter_logs_again_when_the_failure_cause_changes(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     bench.kubelet.faults = [KubeletError("/pods 403", "403, no right"), KubeletError("TimeoutError", "no answer")]
 
@@ -281,7 +283,7 @@ async def test_another_cause_is_told_too(caplog: pytest.LogCaptureFixture) -> No
     assert "no answer" in caplog.text
 
 
-async def test_pauses_grow_to_the_interval_and_are_jittered(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reporter_retry_delay_grows_up_to_the_interval_with_jitter(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(replace(SETTINGS, interval_seconds=20.0))
     pauses: list[float] = []
     loop = asyncio.get_running_loop()
@@ -297,7 +299,7 @@ async def test_pauses_grow_to_the_interval_and_are_jittered(monkeypatch: pytest.
     assert len(set(pauses)) == 40
 
 
-async def test_the_servers_wish_for_a_pause_is_granted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reporter_honours_retry_after(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     pauses: list[float] = []
     monkeypatch.setattr(asyncio.get_running_loop(), "call_later", lambda pause, _: pauses.append(pause))
@@ -309,7 +311,7 @@ async def test_the_servers_wish_for_a_pause_is_granted(monkeypatch: pytest.Monke
     bench.reporter._retry = None
 
 
-async def test_a_fault_of_our_own_is_logged_and_the_next_report_comes(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reporter_logs_an_unexpected_exception_and_keeps_reporting(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     bench.kubelet.faults = [RuntimeError("a bug")]
 
@@ -320,7 +322,7 @@ async def test_a_fault_of_our_own_is_logged_and_the_next_report_comes(caplog: py
     assert bench.server.accepted == [(1, 1)]
 
 
-async def test_a_list_that_could_not_be_read_to_its_end_is_not_complete(caplog: pytest.LogCaptureFixture) -> None:
+async def test_report_is_marked_incomplete_if_a_pod_is_unreadable(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     bench.kubelet.unreadable = ("'plenty' is not a quantity",)
 
@@ -332,10 +334,10 @@ async def test_a_list_that_could_not_be_read_to_its_end_is_not_complete(caplog: 
     assert caplog.text.count("1 pods are left out: they cannot be read ('plenty' is not a quantity)") == 1
 
 
-# --- whose node it is ---
+# --- Ownership of the NodeCapacity ---
 
 
-async def test_a_node_capacity_that_is_not_there_yet_is_waited_for(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reporter_waits_until_its_node_capacity_exists(caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench()
     bench.server.is_there = False
 
@@ -350,7 +352,7 @@ async def test_a_node_capacity_that_is_not_there_yet_is_waited_for(caplog: pytes
     assert caplog.text.count("there is no NodeCapacity node-1 yet; the operator creates one for each Node") == 1
 
 
-async def test_one_that_belongs_to_no_node_is_left_alone() -> None:
+async def test_reporter_does_not_write_to_a_node_capacity_without_an_owning_node() -> None:
     bench = Bench()
     bench.server.node_uid = None
 
@@ -360,7 +362,7 @@ async def test_one_that_belongs_to_no_node_is_left_alone() -> None:
     assert bench.server.sent == []
 
 
-async def test_a_node_that_comes_back_is_reported_to_its_new_object_under_its_new_uid() -> None:
+async def test_reporter_uses_the_new_node_uid_after_the_node_is_recreated() -> None:
     bench = Bench()
     await bench.tick()
     bench.server.replace_object("uid-2")
@@ -372,7 +374,9 @@ async def test_a_node_that_comes_back_is_reported_to_its_new_object_under_its_ne
     assert (report["nodeUID"], report["epoch"], report["sequence"]) == ("node-uid-2", 1, 1)
 
 
-async def test_a_reporter_that_is_outdone_stops(caplog: pytest.LogCaptureFixture) -> None:
+async def test_reporter_stops_writing_when_another_reporter_has_a_higher_epoch(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     bench = Bench()
     await bench.tick()
     bench.server.report = {"epoch": 5, "sequence": 1}
@@ -403,7 +407,7 @@ async def test_a_reporter_resumes_when_the_other_has_been_silent_for_ten_interva
     assert bench.reporter.not_ready() is None
 
 
-async def test_one_that_was_outdone_reports_again_to_a_new_object() -> None:
+async def test_superseded_reporter_resumes_when_the_node_capacity_is_recreated() -> None:
     bench = Bench()
     await bench.tick()
     bench.server.report = {"epoch": 5, "sequence": 1}
@@ -419,7 +423,7 @@ async def test_one_that_was_outdone_reports_again_to_a_new_object() -> None:
 # --- probes ---
 
 
-async def test_it_lives_while_tries_end_whatever_their_end() -> None:
+async def test_reporter_liveness_fails_only_if_no_report_attempt_finishes() -> None:
     bench = Bench(replace(SETTINGS, interval_seconds=20))
     bench.now_s += 200
     assert bench.reporter.not_alive() is None
@@ -433,7 +437,7 @@ async def test_it_lives_while_tries_end_whatever_their_end() -> None:
     assert bench.reporter.not_alive() is None
 
 
-async def test_metrics_count_reports_and_pods() -> None:
+async def test_reporter_metrics_count_reports_and_pods() -> None:
     bench = Bench()
     bench.kubelet.faults = [KubeletError("x", "down")]
     for _ in range(3):

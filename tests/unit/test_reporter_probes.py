@@ -1,4 +1,4 @@
-"""The reporter's own server: answers to probes and scrapes, and patience with whoever asks strangely."""
+"""Tests how the reporter's HTTP server handles probes, scrapes and misbehaving clients."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -12,7 +12,7 @@ from sandberth.reporter.probes import exposition
 
 
 class State:
-    """What the checks answer."""
+    """Holds the results of the liveness and readiness checks."""
 
     def __init__(self) -> None:
         self.alive: str | None = None
@@ -50,7 +50,7 @@ def get(path: str, method: str = "GET") -> bytes:
     return f"{method} {path} HTTP/1.1\r\nHost: x\r\nUser-Agent: kube-probe\r\n\r\n".encode()
 
 
-async def test_probes_follow_their_checks(probes: ProbeServer, state: State) -> None:
+async def test_reporter_probes_return_the_result_of_their_health_checks(probes: ProbeServer, state: State) -> None:
     live, ready = await ask(probes.port, get("/livez")), await ask(probes.port, get("/readyz?verbose"))
     state.alive, state.ready = "stuck", None
     dead, well = await ask(probes.port, get("/livez")), await ask(probes.port, get("/readyz"))
@@ -63,7 +63,7 @@ async def test_probes_follow_their_checks(probes: ProbeServer, state: State) -> 
     assert well.startswith(b"HTTP/1.1 200 ")
 
 
-async def test_metrics_are_prometheus_text(probes: ProbeServer) -> None:
+async def test_reporter_serves_metrics_in_prometheus_text_format(probes: ProbeServer) -> None:
     head, _, body = (await ask(probes.port, get("/metrics"))).partition(b"\r\n\r\n")
 
     assert b"Content-Type: text/plain; version=0.0.4" in head
@@ -73,27 +73,29 @@ async def test_metrics_are_prometheus_text(probes: ProbeServer) -> None:
     assert b"sandberth_reporter_pods 7\n" in body
 
 
-async def test_other_paths_and_methods_are_refused(probes: ProbeServer) -> None:
+async def test_probe_server_rejects_unknown_paths_and_post_and_answers_head_without_a_body(probes: ProbeServer) -> None:
     assert (await ask(probes.port, get("/"))).startswith(b"HTTP/1.1 404 ")
     assert (await ask(probes.port, get("/livez", "POST"))).startswith(b"HTTP/1.1 405 ")
     assert (await ask(probes.port, get("/livez", "HEAD"))).endswith(b"\r\n\r\n")
 
 
 @pytest.mark.parametrize("request_text", [b"x" * 100_000, b"\x00\xff\r\n\r\n"])
-async def test_what_is_no_request_harms_nobody(probes: ProbeServer, request_text: bytes) -> None:
+async def test_probe_server_keeps_serving_after_a_malformed_request(probes: ProbeServer, request_text: bytes) -> None:
     with suppress(ConnectionError):
         await ask(probes.port, request_text)
 
     assert (await ask(probes.port, get("/livez"))).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_silent_clients_are_sent_away(probes: ProbeServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_probe_server_disconnects_a_client_that_does_not_finish_its_request(
+    probes: ProbeServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "_REQUEST_SECONDS", 0.1)
 
     assert await ask(probes.port, b"GET /livez HTTP/1.1\r\n") == b""
 
 
-async def test_at_the_connection_limit_a_probe_replaces_the_oldest_client(
+async def test_probe_server_closes_the_oldest_connection_at_its_connection_limit(
     probes: ProbeServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "_REQUEST_SECONDS", 60.0)

@@ -1,4 +1,4 @@
-"""When ticks come: at once, on time, skipped rather than queued, and out of turn when asked."""
+"""Tests the report schedule: the first tick is immediate, missed ticks are skipped, and a trigger adds a tick."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -9,11 +9,11 @@ from sandberth.reporter.schedule import Schedule, slot_of
 from sandberth.reporter.settings import Phase
 
 DEADLINE_SECONDS = 60.0
-LONG_SECONDS = 1000.0  # an interval that no test outlives: what comes then comes for another reason
+LONG_SECONDS = 1000.0  # No test runs this long, so the interval cannot be the cause of a tick.
 
 
 class Ticks:
-    """What a schedule called, with the loop's time of each call, since before the schedule began."""
+    """Records the slots and the time of each tick. Times count from the creation of this object."""
 
     def __init__(self, on_tick: Callable[[int], Coroutine[Any, Any, None]] | None = None) -> None:
         self.slots: list[frozenset[int] | None] = []
@@ -46,7 +46,7 @@ async def while_running(schedule: Schedule, ticks: Ticks, act: Coroutine[Any, An
             await task
 
 
-async def test_the_first_tick_comes_at_once_and_is_for_all() -> None:
+async def test_first_report_tick_is_immediate_and_covers_all_nodes() -> None:
     ticks = Ticks()
 
     await while_running(Schedule(LONG_SECONDS), ticks, ticks.until(1))
@@ -54,7 +54,7 @@ async def test_the_first_tick_comes_at_once_and_is_for_all() -> None:
     assert ticks.slots == [None]
 
 
-async def test_sync_ticks_are_an_interval_apart_and_for_all() -> None:
+async def test_synchronous_report_ticks_are_one_interval_apart() -> None:
     ticks = Ticks()
 
     await while_running(Schedule(0.05), ticks, ticks.until(4))
@@ -63,7 +63,7 @@ async def test_sync_ticks_are_an_interval_apart_and_for_all() -> None:
     assert ticks.times[3] >= 3 * 0.05 - 0.01
 
 
-async def test_a_trigger_ticks_for_all_now() -> None:
+async def test_trigger_causes_an_immediate_report_tick_for_all_nodes() -> None:
     schedule, ticks = Schedule(LONG_SECONDS), Ticks()
 
     async def act() -> None:
@@ -76,7 +76,7 @@ async def test_a_trigger_ticks_for_all_now() -> None:
     assert ticks.slots == [None, None]
 
 
-async def test_a_trigger_during_a_tick_is_not_lost() -> None:
+async def test_trigger_during_a_report_tick_causes_another_tick() -> None:
     async def trigger_in_the_first(number: int) -> None:
         if number == 1:
             schedule.trigger()
@@ -88,7 +88,7 @@ async def test_a_trigger_during_a_tick_is_not_lost() -> None:
     assert ticks.slots == [None, None]
 
 
-async def test_newcomers_get_a_tick_of_their_own() -> None:
+async def test_waking_the_schedule_causes_an_extra_tick_without_any_due_slots() -> None:
     schedule, ticks = Schedule(LONG_SECONDS), Ticks()
 
     async def act() -> None:
@@ -101,20 +101,20 @@ async def test_newcomers_get_a_tick_of_their_own() -> None:
     assert ticks.slots == [None, frozenset()]
 
 
-async def test_a_slow_tick_skips_the_ticks_that_it_covers() -> None:
+async def test_report_ticks_missed_during_a_slow_tick_are_skipped() -> None:
     async def be_slow_once(number: int) -> None:
         if number == 2:
-            await asyncio.sleep(0.35)  # covers three more ticks of 0.1 s
+            await asyncio.sleep(0.35)  # This sleep spans three more ticks of 0.1 s.
 
     ticks = Ticks(be_slow_once)
 
     await while_running(Schedule(0.1), ticks, ticks.until(4))
 
-    assert ticks.times[2] >= 0.49  # not at 2, 3 and 4, and not right after the slow one
+    assert ticks.times[2] >= 0.49  # The ticks at 0.2, 0.3 and 0.4 s are skipped and not made up for.
     assert ticks.times[3] >= 0.59
 
 
-async def test_staggered_slots_all_come_once_an_interval() -> None:
+async def test_staggered_schedule_visits_its_slots_in_order_without_gaps() -> None:
     schedule, ticks = Schedule(10.0, Phase.STAGGERED), Ticks()
 
     await while_running(schedule, ticks, ticks.until(4))
@@ -124,7 +124,7 @@ async def test_staggered_slots_all_come_once_an_interval() -> None:
     assert handled == list(range(1, len(handled) + 1))
 
 
-async def test_a_slow_staggered_tick_leaves_no_slot_out() -> None:
+async def test_staggered_schedule_catches_up_on_slots_missed_during_a_slow_tick() -> None:
     async def be_slow_once(number: int) -> None:
         if number == 2:
             await asyncio.sleep(0.35)
@@ -139,14 +139,14 @@ async def test_a_slow_staggered_tick_leaves_no_slot_out() -> None:
     assert not ticks.slots[1] & ticks.slots[2]
 
 
-def test_slots_are_the_same_in_every_process_and_spread_the_nodes() -> None:
+def test_report_slot_of_a_node_is_deterministic_and_nodes_are_spread_over_slots() -> None:
     slots = [slot_of(f"node-{number}", 100) for number in range(1000)]
 
     assert slot_of("node-1", 100) == 79
     assert len(set(slots)) > 90
 
 
-def test_sync_has_one_slot_and_short_intervals_are_not_cut_too_fine() -> None:
+def test_schedule_has_one_slot_if_it_is_synchronous_or_the_interval_is_short() -> None:
     assert Schedule(20).slots == 1
     assert Schedule(20, Phase.STAGGERED).slots == 100
     assert Schedule(0.1, Phase.STAGGERED).slots == 1

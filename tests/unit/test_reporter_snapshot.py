@@ -1,4 +1,4 @@
-"""What a report says of a node's pods, and the index that finds them."""
+"""Tests how a node's Pods are summed up for a report, and the index of Pods by node."""
 
 from datetime import UTC, datetime
 from random import Random
@@ -28,7 +28,7 @@ def a_pod(
     phase: str = "Running",
     version: int = 1,
 ) -> PodFacts:
-    """Return a pod as the cache keeps it: a Sandbox's with `attempt`, anybody's without."""
+    """Return the cached facts of a Pod. The Pod belongs to a Sandbox only if `attempt` is given."""
     metadata: dict[str, Any] = {
         "name": name,
         "namespace": "team",
@@ -53,14 +53,14 @@ def names_on(index: PodsByNode, node: str) -> set[str]:
     return {pod.name for pod in index.on(node)}
 
 
-def test_a_node_without_pods_holds_nothing() -> None:
+def test_snapshot_of_a_node_without_pods_is_empty_and_complete() -> None:
     snapshot = take_snapshot([])
 
     assert (snapshot.allocated, snapshot.requested, snapshot.pods, snapshot.sandboxes) == (ZERO, ZERO, 0, ())
     assert snapshot.complete
 
 
-def test_sandboxes_count_nominally_and_others_by_request() -> None:
+def test_snapshot_counts_sandboxes_by_nominal_size_and_other_pods_by_requests() -> None:
     snapshot = take_snapshot([a_sandbox(1), a_pod("other", requests=("500m", "3Gi"))])
 
     assert snapshot.allocated == Resources(1500, 5 * GIB)
@@ -69,7 +69,7 @@ def test_sandboxes_count_nominally_and_others_by_request() -> None:
     assert snapshot.sandboxes == (f"box-1.1 1000 {2 * GIB}",)
 
 
-def test_a_nominal_size_that_cannot_be_read_is_the_requests_own() -> None:
+def test_snapshot_uses_the_pod_request_if_the_nominal_size_is_invalid() -> None:
     snapshot = take_snapshot([a_sandbox(1, nominal=("many", "2Gi"))])
 
     assert snapshot.sandboxes == (f"box-1.1 250 {2 * GIB}",)
@@ -77,7 +77,7 @@ def test_a_nominal_size_that_cannot_be_read_is_the_requests_own() -> None:
 
 
 @pytest.mark.parametrize("phase", ["Succeeded", "Failed"])
-def test_ended_pods_hold_nothing(phase: str) -> None:
+def test_snapshot_excludes_finished_pods(phase: str) -> None:
     snapshot = take_snapshot([a_sandbox(1, phase=phase), a_pod("other", phase=phase), a_sandbox(2)])
 
     assert snapshot.pods == 1
@@ -85,25 +85,25 @@ def test_ended_pods_hold_nothing(phase: str) -> None:
     assert snapshot.requested == Resources(250, GIB)
 
 
-def test_pending_pods_hold_their_room() -> None:
+def test_snapshot_counts_pending_pods() -> None:
     assert take_snapshot([a_sandbox(1, phase="Pending")]).allocated == Resources(1000, 2 * GIB)
 
 
-def test_an_empty_attempt_label_makes_a_pod_an_ordinary_one() -> None:
+def test_snapshot_treats_a_pod_with_an_empty_attempt_label_as_an_ordinary_pod() -> None:
     snapshot = take_snapshot([a_pod(attempt="", nominal=("1", "1Gi"))])
 
     assert snapshot.sandboxes == ()
     assert snapshot.allocated == Resources(250, GIB)
 
 
-def test_an_id_that_two_pods_carry_is_listed_once_and_both_count() -> None:
+def test_snapshot_lists_a_duplicate_attempt_id_once_and_counts_both_pods() -> None:
     snapshot = take_snapshot([a_sandbox(1), a_pod("box-1-copy", attempt="box-1.1", nominal=("8", "8Gi"))])
 
     assert snapshot.sandboxes == (f"box-1.1 1000 {2 * GIB}",)
     assert snapshot.allocated == Resources(1250, 3 * GIB)
 
 
-def test_lines_are_sorted_and_read_back_by_the_operator() -> None:
+def test_sandbox_lines_of_a_report_are_sorted_and_parseable() -> None:
     pods = [a_sandbox(number) for number in range(20)]
     Random(0).shuffle(pods)
 
@@ -113,7 +113,7 @@ def test_lines_are_sorted_and_read_back_by_the_operator() -> None:
     assert {parse_line(line).attempt_id for line in lines} == {f"box-{number}.1" for number in range(20)}
 
 
-def test_a_list_that_is_too_long_is_cut_and_says_so_while_the_totals_are_whole() -> None:
+def test_snapshot_over_the_sandbox_limit_is_truncated_but_keeps_full_totals() -> None:
     count = MAX_REPORTED_SANDBOXES + 1
     snapshot = take_snapshot([a_sandbox(number) for number in range(count)])
 
@@ -122,11 +122,11 @@ def test_a_list_that_is_too_long_is_cut_and_says_so_while_the_totals_are_whole()
     assert snapshot.allocated.cpu_millicores == count * 1000
 
 
-def test_the_longest_list_is_still_complete() -> None:
+def test_snapshot_exactly_at_the_sandbox_limit_is_complete() -> None:
     assert take_snapshot([a_sandbox(number) for number in range(MAX_REPORTED_SANDBOXES)]).complete
 
 
-def test_the_body_is_what_the_model_reads() -> None:
+def test_report_body_validates_against_the_report_model() -> None:
     node = NodeDescription("node-uid", Resources(192_000, 512 * GIB), Resources(1500, GIB))
     now = datetime(2026, 11, 30, 8, 0, 1, 999_999, tzinfo=UTC)
     body = report_body(node, take_snapshot([a_sandbox(1)]), epoch=3, sequence=7, interval_seconds=0.5, now=now)
@@ -142,7 +142,7 @@ def test_the_body_is_what_the_model_reads() -> None:
     assert body["requested"] == {"cpu": "250m", "memory": "1Gi"}
 
 
-def test_what_is_not_known_is_left_out() -> None:
+def test_report_body_omits_unknown_capacity_and_usage() -> None:
     now = datetime(2026, 11, 30, tzinfo=UTC)
     body = report_body(
         NodeDescription("uid", ZERO, None), take_snapshot([]), epoch=1, sequence=1, interval_seconds=20, now=now
@@ -151,7 +151,7 @@ def test_what_is_not_known_is_left_out() -> None:
     assert not {"capacity", "used"} & body.keys()
 
 
-def test_the_index_finds_pods_by_node_from_before_and_after_its_start() -> None:
+def test_node_index_includes_pods_observed_before_and_after_its_creation() -> None:
     store: Store[PodFacts] = Store()
     store.observe(a_pod("early"))
     index = PodsByNode(store)
@@ -164,7 +164,7 @@ def test_the_index_finds_pods_by_node_from_before_and_after_its_start() -> None:
     assert names_on(index, "unknown") == set()
 
 
-def test_the_index_follows_binding_end_and_deletion() -> None:
+def test_node_index_follows_pod_binding_completion_and_deletion() -> None:
     store: Store[PodFacts] = Store()
     index = PodsByNode(store)
     store.observe(a_pod(node="", version=1))
@@ -181,7 +181,7 @@ def test_the_index_follows_binding_end_and_deletion() -> None:
     assert names_on(index, "node-1") == set()
 
 
-def test_a_pod_that_is_only_pinned_is_not_on_its_node_yet() -> None:
+def test_node_index_excludes_a_pinned_pod_until_it_is_bound() -> None:
     store: Store[PodFacts] = Store()
     index = PodsByNode(store)
 
@@ -192,7 +192,7 @@ def test_a_pod_that_is_only_pinned_is_not_on_its_node_yet() -> None:
     assert names_on(index, "node-1") == {"one"}
 
 
-def test_list_and_totals_agree_whatever_happens_to_the_pods() -> None:
+def test_snapshot_list_and_totals_stay_consistent_under_random_pod_changes() -> None:
     rng = Random(7)
     store: Store[PodFacts] = Store()
     index = PodsByNode(store)
@@ -214,7 +214,7 @@ def test_list_and_totals_agree_whatever_happens_to_the_pods() -> None:
         assert snapshot.allocated - listed == foreign
 
 
-def test_requests_stay_apart_from_nominal_sizes() -> None:
+def test_snapshot_sums_requests_separately_from_nominal_sizes() -> None:
     pod = a_sandbox(1, requests=("250m", "2Gi"))
 
     assert pod.requests == Requests(250, 2 * GIB)

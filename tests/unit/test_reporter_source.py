@@ -1,4 +1,4 @@
-"""The API reporter against a cluster in memory: whom it reports, with which usage, and what one failure costs."""
+"""Tests the API reporter on an in-memory cluster: which nodes it reports, their usage, and failed writes."""
 
 import asyncio
 import logging
@@ -21,7 +21,7 @@ LONG = 3600.0
 
 
 class ClusterFake(Client):
-    """A client of a cluster that is this object: lists, watches and report writes."""
+    """A client that serves lists, watches and report writes from memory."""
 
     def __init__(self) -> None:
         self.version = 100
@@ -29,9 +29,9 @@ class ClusterFake(Client):
         self.streams: dict[str, list[asyncio.Queue[bytes]]] = {path: [] for path in self.objects}
         self.metrics: bytes | ApiError = ApiError(404, "", "404 page not found")
         self.metrics_reads = 0
-        self.broken: set[str] = set()  # names of nodes whose status cannot be written
+        self.broken: set[str] = set()  # Status writes fail for the nodes with these names.
         self.slow: set[str] = set()
-        self.withheld: set[str] = set()  # paths that cannot be listed
+        self.withheld: set[str] = set()  # List requests fail for these paths.
         self.at_once = self.most_at_once = 0
         self._written = asyncio.Event()
 
@@ -149,7 +149,7 @@ async def test_every_node_is_reported_with_its_own_pods(cluster: ClusterFake) ->
     assert first["capacity"] == {"cpu": "8", "memory": "16Gi"}
 
 
-async def test_nothing_is_reported_before_all_lists(cluster: ClusterFake) -> None:
+async def test_api_reporter_writes_nothing_until_all_informers_are_synced(cluster: ClusterFake) -> None:
     cluster.withheld.add(pod_path())
 
     async with running(cluster) as reporter:
@@ -164,7 +164,7 @@ async def test_nothing_is_reported_before_all_lists(cluster: ClusterFake) -> Non
     assert (report["sequence"], report["pods"]) == (1, 1)
 
 
-async def test_a_new_node_is_reported_at_once(cluster: ClusterFake) -> None:
+async def test_api_reporter_reports_a_new_node_immediately(cluster: ClusterFake) -> None:
     async with running(cluster):
         await cluster.until_reported("node-2")
         cluster.add_node("node-3")
@@ -173,7 +173,7 @@ async def test_a_new_node_is_reported_at_once(cluster: ClusterFake) -> None:
     assert cluster.sequence("node-1") == 1
 
 
-async def test_an_object_of_another_node_uid_is_not_reported_until_it_is_remade(cluster: ClusterFake) -> None:
+async def test_node_capacity_owned_by_an_old_node_uid_gets_no_report_until_recreated(cluster: ClusterFake) -> None:
     cluster.add_node("node-3", "uid-new", owner="uid-old")
 
     async with running(cluster) as reporter:
@@ -188,7 +188,7 @@ async def test_an_object_of_another_node_uid_is_not_reported_until_it_is_remade(
     assert (report["nodeUID"], report["epoch"], report["sequence"]) == ("uid-newer", 1, 1)
 
 
-async def test_a_failing_node_stops_no_other_and_is_told_once(
+async def test_write_failure_for_one_node_is_logged_once_and_does_not_block_other_nodes(
     cluster: ClusterFake, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.broken.add("node-1")
@@ -209,7 +209,7 @@ async def test_a_failing_node_stops_no_other_and_is_told_once(
     assert "again" in told[1]
 
 
-async def test_a_node_whose_size_cannot_be_read_is_reported_all_the_same(cluster: ClusterFake) -> None:
+async def test_node_with_invalid_allocatable_cpu_is_reported_with_zero_cpu(cluster: ClusterFake) -> None:
     cluster.objects[node_path()]["node-1"]["status"]["allocatable"]["cpu"] = "-"
 
     async with running(cluster):
@@ -218,7 +218,7 @@ async def test_a_node_whose_size_cannot_be_read_is_reported_all_the_same(cluster
     assert report["capacity"]["cpu"] == "0"
 
 
-async def test_no_more_than_sixteen_writes_at_once(cluster: ClusterFake) -> None:
+async def test_api_reporter_has_at_most_sixteen_concurrent_writes(cluster: ClusterFake) -> None:
     for number in range(3, 60):
         cluster.add_node(f"node-{number}")
 
@@ -228,7 +228,7 @@ async def test_no_more_than_sixteen_writes_at_once(cluster: ClusterFake) -> None
     assert 1 < cluster.most_at_once <= 16
 
 
-async def test_requests_stand_in_for_usage_where_asked(cluster: ClusterFake) -> None:
+async def test_api_reporter_reports_requests_as_usage_if_configured(cluster: ClusterFake) -> None:
     cluster.add_pod("a", "node-1", cpu="250m")
 
     async with running(cluster, UsageSource.REQUESTS):
@@ -237,7 +237,7 @@ async def test_requests_stand_in_for_usage_where_asked(cluster: ClusterFake) -> 
     assert report["used"] == report["requested"] == {"cpu": "250m", "memory": "1Gi"}
 
 
-async def test_usage_is_left_out_where_not_wanted(cluster: ClusterFake) -> None:
+async def test_api_reporter_does_not_read_metrics_if_usage_is_disabled(cluster: ClusterFake) -> None:
     async with running(cluster, UsageSource.NONE):
         report = await cluster.until_reported("node-1")
 
@@ -245,7 +245,7 @@ async def test_usage_is_left_out_where_not_wanted(cluster: ClusterFake) -> None:
     assert cluster.metrics_reads == 0
 
 
-async def test_usage_comes_from_one_list_a_tick_and_changes_of_state_are_told_once(
+async def test_api_reporter_lists_node_metrics_once_per_tick_and_logs_availability_changes_once(
     cluster: ClusterFake, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -272,20 +272,22 @@ async def test_usage_comes_from_one_list_a_tick_and_changes_of_state_are_told_on
     assert [("not served" in line, "fails" in line) for line in told] == [(True, False), (False, False), (False, True)]
 
 
-async def test_reports_come_every_interval_also_staggered(cluster: ClusterFake) -> None:
+async def test_api_reporter_reports_every_node_repeatedly_with_a_staggered_schedule(cluster: ClusterFake) -> None:
     async with running(cluster, interval=0.2, phase=Phase.STAGGERED):
         for node in ("node-1", "node-2"):
             await cluster.until_reported(node, 3)
 
 
 @pytest.mark.parametrize("how", ["seconds_since_activity", "seconds_blind"])
-async def test_old_pods_hold_reports_back(cluster: ClusterFake, monkeypatch: pytest.MonkeyPatch, how: str) -> None:
+async def test_api_reporter_pauses_reports_while_its_pod_cache_is_stale(
+    cluster: ClusterFake, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
     async with running(cluster) as reporter:
         await cluster.until_reported("node-2")
         monkeypatch.setattr(reporter.pods, how, lambda: 1000.0)
         reporter.trigger()
         async with asyncio.timeout(DEADLINE_SECONDS):
-            while not reporter._is_held_back:  # noqa: ASYNC110 - it has nobody to tell
+            while not reporter._is_held_back:  # noqa: ASYNC110 - There is no event to wait for.
                 await asyncio.sleep(0)
         assert cluster.sequence("node-1") == 1
         monkeypatch.undo()

@@ -1,4 +1,4 @@
-"""The order of reports against an API server that checks what the real one was seen to check."""
+"""Tests the ordering of reports against a fake that checks the same preconditions as the API server."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ async def test_the_first_report_takes_the_next_epoch_and_the_sequence_grows() ->
     assert server.accepted == [(5, 1), (5, 2), (5, 3)]
 
 
-async def test_the_first_report_clears_what_it_leaves_out() -> None:
+async def test_first_report_clears_fields_left_by_the_previous_reporter() -> None:
     server = ReportServer()
     server.report = {"epoch": 4, "sequence": 1, "used": {"cpu": "1"}}
     sent: list[Any] = []
@@ -48,7 +48,7 @@ async def test_the_first_report_clears_what_it_leaves_out() -> None:
     assert server.report == {"epoch": 5, "sequence": 1}
 
 
-async def test_a_stale_view_of_the_object_costs_one_more_try() -> None:
+async def test_report_write_is_retried_if_the_cached_node_capacity_is_stale() -> None:
     server = ReportServer()
     stale = server.capacity()
     server.version += 5
@@ -58,7 +58,7 @@ async def test_a_stale_view_of_the_object_costs_one_more_try() -> None:
     assert server.accepted == [(3, 1)]
 
 
-async def test_of_two_reporters_the_older_stops() -> None:
+async def test_older_of_two_reporters_stops_writing() -> None:
     server = ReportServer()
     older, younger = Writer(server), Writer(server)
     seen = server.capacity()
@@ -72,7 +72,7 @@ async def test_of_two_reporters_the_older_stops() -> None:
     assert server.accepted == [(1, 1), (2, 1), (2, 2)]
 
 
-async def test_a_higher_epoch_in_the_stream_stops_without_a_write() -> None:
+async def test_reporter_that_sees_a_higher_epoch_stops_without_sending_a_write() -> None:
     server = ReportServer()
     writer = Writer(server)
     await writer.write(server.capacity(), make)
@@ -81,7 +81,7 @@ async def test_a_higher_epoch_in_the_stream_stops_without_a_write() -> None:
     assert server.sent == [(1, 1)]
 
 
-async def test_two_that_start_together_get_different_epochs() -> None:
+async def test_two_reporters_that_start_together_get_different_epochs() -> None:
     server = ReportServer()
     first, second = Writer(server), Writer(server)
     seen = server.capacity()
@@ -92,7 +92,7 @@ async def test_two_that_start_together_get_different_epochs() -> None:
     assert server.accepted == [(1, 1), (2, 1)]
 
 
-async def test_another_object_of_that_name_is_not_touched_and_has_a_new_history() -> None:
+async def test_recreated_node_capacity_rejects_stale_writes_and_restarts_at_epoch_one() -> None:
     server = ReportServer()
     writer = Writer(server)
     seen = server.capacity()
@@ -106,7 +106,7 @@ async def test_another_object_of_that_name_is_not_touched_and_has_a_new_history(
     assert server.accepted[-1] == (1, 1)
 
 
-async def test_a_stopped_reporter_goes_on_with_a_new_object() -> None:
+async def test_superseded_report_writer_writes_to_a_recreated_node_capacity() -> None:
     server = ReportServer()
     writer = Writer(server)
     await writer.write(server.capacity(), make)
@@ -118,7 +118,7 @@ async def test_a_stopped_reporter_goes_on_with_a_new_object() -> None:
     assert await writer.write(server.capacity(), make) is Outcome.WRITTEN
 
 
-async def test_a_report_that_vanished_is_begun_anew_above_every_epoch_seen() -> None:
+async def test_removed_report_is_rewritten_with_a_higher_epoch() -> None:
     server = ReportServer()
     server.report = {"epoch": 6, "sequence": 1}
     writer = Writer(server)
@@ -131,7 +131,7 @@ async def test_a_report_that_vanished_is_begun_anew_above_every_epoch_seen() -> 
     assert server.accepted == [(7, 1), (8, 1)]
 
 
-async def test_a_sequence_that_was_not_answered_is_never_used_again() -> None:
+async def test_report_sequence_number_is_not_reused_after_a_lost_response() -> None:
     server = ReportServer()
     writer = Writer(server)
     await writer.write(server.capacity(), make)
@@ -145,7 +145,7 @@ async def test_a_sequence_that_was_not_answered_is_never_used_again() -> None:
     assert server.accepted == [(1, 1), (1, 3)]
 
 
-async def test_an_epoch_taken_without_an_answer_is_left_behind() -> None:
+async def test_reporter_takes_a_new_epoch_if_the_response_to_its_first_write_is_lost() -> None:
     server = ReportServer()
     writer = Writer(server)
     server.after.append(no_answer())
@@ -158,7 +158,7 @@ async def test_an_epoch_taken_without_an_answer_is_left_behind() -> None:
     assert server.accepted == [(1, 1), (2, 1)]
 
 
-async def test_a_report_that_is_itself_refused_is_an_error_and_the_epoch_stays() -> None:
+async def test_invalid_report_raises_an_error_and_keeps_the_epoch() -> None:
     server = ReportServer()
     writer = Writer(server)
     await writer.write(server.capacity(), make)
@@ -171,7 +171,7 @@ async def test_a_report_that_is_itself_refused_is_an_error_and_the_epoch_stays()
     assert server.accepted == [(1, 1), (1, 3)]
 
 
-async def test_a_conflict_is_tried_again_with_a_number_of_its_own() -> None:
+async def test_report_write_is_retried_after_a_conflict_with_a_new_sequence_number() -> None:
     server = ReportServer()
     writer = Writer(server)
     await writer.write(server.capacity(), make)
@@ -181,7 +181,7 @@ async def test_a_conflict_is_tried_again_with_a_number_of_its_own() -> None:
     assert server.accepted == [(1, 1), (1, 3)]
 
 
-async def test_endless_conflicts_end_as_an_error() -> None:
+async def test_report_write_fails_after_repeated_conflicts() -> None:
     server = ReportServer()
     server.before.extend(ApiError(409, "Conflict", "busy") for _ in range(50))
 
@@ -191,7 +191,7 @@ async def test_endless_conflicts_end_as_an_error() -> None:
     assert len(server.sent) < 10
 
 
-async def test_an_object_that_is_gone_is_no_error() -> None:
+async def test_report_write_to_a_deleted_node_capacity_returns_gone_without_an_error() -> None:
     server = ReportServer()
     writer = Writer(server)
     seen = server.capacity()
@@ -207,7 +207,7 @@ def replace_epoch(capacity: Capacity, epoch: int) -> Capacity:
     return Capacity(capacity.uid, capacity.name, capacity.resource_version, capacity.node_uid, epoch, 1)
 
 
-def test_what_is_kept_of_a_node_capacity() -> None:
+def test_decode_capacity_keeps_identity_owner_epoch_and_sequence() -> None:
     document: dict[str, Any] = {
         "metadata": {
             "name": "node-1",

@@ -1,4 +1,4 @@
-"""Reading everything at a start and at a takeover: what vanished meanwhile goes, and what cannot be read is named."""
+"""Tests the full read at startup and takeover: deleted objects are dropped, and failed reads are reported."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -52,7 +52,7 @@ def names_of(state: State) -> set[str]:
     return {node.metadata.name for node in state.streams.nodes}
 
 
-async def test_what_vanished_unseen_is_gone_after_everything_was_read(
+async def test_resync_removes_objects_whose_deletion_was_missed(
     server: ScriptedServer, state: State, resync: Resync
 ) -> None:
     for name, version in (("stays", 5), ("gone", 6), ("younger", 40)):
@@ -60,7 +60,7 @@ async def test_what_vanished_unseen_is_gone_after_everything_was_read(
     server.answer(a_list(a_node("stays", 5), version=30, more="next"))
     server.answer(a_list(a_node("new", 20), version=30))
     server.answer(a_list(version=30)).answer(a_list(version=30))
-    server.answer(a_list(version=50))  # pools
+    server.answer(a_list(version=50))  # This is the list of pools.
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
@@ -69,14 +69,14 @@ async def test_what_vanished_unseen_is_gone_after_everything_was_read(
     assert names_of(state) == {"stays", "new", "younger"}
 
 
-async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
+async def test_resync_discards_the_pages_of_an_expired_list(
     server: ScriptedServer, state: State, resync: Resync
 ) -> None:
     state.streams.observe_node(a_node("gone", 5))
     server.answer(a_list(a_node("gone", 5), version=30, more="next"))
     server.answer(status(410, "Expired"), status=410)
     server.answer(a_list(version=50)).answer(a_list(version=50)).answer(a_list(version=50))
-    server.answer(a_list(version=50))  # pools
+    server.answer(a_list(version=50))  # This is the list of pools.
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
@@ -85,7 +85,7 @@ async def test_what_was_seen_on_pages_of_a_list_that_expired_does_not_count(
     assert names_of(state) == set()
 
 
-async def test_doubted_sandboxes_are_all_that_are_known(state: State) -> None:
+async def test_cached_sandboxes_are_marked_unverified_and_unmarked_on_deletion(state: State) -> None:
     state.streams.observe_sandbox(a_sandbox("one", 5))
     assert state.streams.unverified == set()
 
@@ -99,18 +99,20 @@ async def test_doubted_sandboxes_are_all_that_are_known(state: State) -> None:
     assert state.streams.unverified == set()
 
 
-async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, state: State, resync: Resync) -> None:
+async def test_resync_reports_an_unreadable_resource_until_the_read_succeeds(
+    server: ScriptedServer, state: State, resync: Resync
+) -> None:
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     reading = asyncio.create_task(resync.read_all())
     async with asyncio.timeout(60):
-        while resync.obstacle is None:  # noqa: ASYNC110 - nothing announces it
+        while resync.obstacle is None:  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(0.01)
 
     assert "nodes cannot be read" in resync.obstacle
 
     for _ in range(3):
         server.answer(a_list(version=30))
-    server.answer(a_list(version=50))  # pools
+    server.answer(a_list(version=50))  # This is the list of pools.
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
     await asyncio.wait_for(reading, 60)
@@ -118,12 +120,12 @@ async def test_what_cannot_be_read_is_named_until_it_is(server: ScriptedServer, 
 
 
 @pytest.mark.parametrize("garbage", [b"<html>502</html>", [], {}, {"metadata": {}, "items": [{}]}], ids=str)
-async def test_an_answer_that_is_no_list_is_waited_out(
+async def test_resync_retries_after_a_malformed_list_response(
     server: ScriptedServer, state: State, resync: Resync, garbage: Any
 ) -> None:
     server.answer(garbage).answer(a_list(a_node("one", 5), version=30)).answer(garbage).answer(a_list(version=30))
     server.answer(a_list(version=30))
-    server.answer(a_list(version=50))  # pools
+    server.answer(a_list(version=50))  # This is the list of pools.
     server.answer(status(404, "NotFound", name="sandberth-flags"), status=404)
     server.answer(status(404, "NotFound", name="sandberth-installed-flags"), status=404)
 
@@ -132,7 +134,7 @@ async def test_an_answer_that_is_no_list_is_waited_out(
     assert names_of(state) == {"one"}
 
 
-async def test_a_look_that_fails_for_a_fault_of_ours_ends_no_net(
+async def test_resync_logs_an_unexpected_exception_instead_of_raising_it(
     state: State, resync: Resync, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def read() -> None:
@@ -144,7 +146,7 @@ async def test_a_look_that_fails_for_a_fault_of_ours_ends_no_net(
 
 
 @pytest.mark.parametrize(("code", "reason"), [(403, "Forbidden"), (404, "NotFound")])
-async def test_pools_that_are_not_installed_do_not_hold_up_the_start(server, state, resync, code, reason):
+async def test_resync_completes_if_pools_are_forbidden_or_not_installed(server, state, resync, code, reason):
     for _ in range(3):
         server.answer(a_list(version=30))
     server.answer(status(code, reason), status=code)

@@ -1,4 +1,4 @@
-"""Turns: oldest first within a tenant, and every tenant has its turn."""
+"""Tests the round-robin queue, which alternates between tenants and serves each tenant's oldest key first."""
 
 from itertools import pairwise
 
@@ -13,7 +13,7 @@ def drained(line: RoundRobinQueue[str]) -> list[str]:
     return [line.pop() for _ in range(len(line))]
 
 
-def test_a_newcomer_waits_for_one_turn_of_each_other_tenant_and_not_for_their_thousands() -> None:
+def test_round_robin_queue_serves_a_new_tenant_ahead_of_the_backlog_of_another() -> None:
     line: RoundRobinQueue[str] = RoundRobinQueue()
     for number in range(5000):
         line.push(f"a{number}", "a")
@@ -23,13 +23,13 @@ def test_a_newcomer_waits_for_one_turn_of_each_other_tenant_and_not_for_their_th
     assert [line.pop() for _ in range(4)] == ["a0", "b0", "c0", "a1"]
 
 
-def test_nobody_to_take_is_an_error() -> None:
+def test_pop_from_an_empty_round_robin_queue_raises_index_error() -> None:
     with pytest.raises(IndexError):
         RoundRobinQueue[str]().pop()
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=60))
-def test_each_key_comes_once_and_the_oldest_of_its_tenant_first(tenants: list[str]) -> None:
+def test_round_robin_queue_returns_each_key_once_in_fifo_order_per_tenant(tenants: list[str]) -> None:
     line: RoundRobinQueue[str] = RoundRobinQueue()
     keys = [f"{tenant}{number}" for number, tenant in enumerate(tenants)]
     for key in keys:
@@ -43,7 +43,7 @@ def test_each_key_comes_once_and_the_oldest_of_its_tenant_first(tenants: list[st
 
 
 @given(st.lists(st.sampled_from("abc"), min_size=1, max_size=60))
-def test_no_tenant_is_passed_over_twice(tenants: list[str]) -> None:
+def test_round_robin_queue_serves_every_waiting_tenant_in_each_round(tenants: list[str]) -> None:
     line: RoundRobinQueue[str] = RoundRobinQueue()
     for number, tenant in enumerate(tenants):
         line.push(f"{tenant}{number}", tenant)

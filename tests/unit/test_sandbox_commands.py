@@ -48,12 +48,14 @@ NEW = a_sandbox(None)
         (EXPIRED, Goal.FINISHED, True),
         (READY, Goal.FINISHED, None),
         (LEAVING, Goal.READY, False),
-        (LEAVING, Goal.FINISHED, None),  # its Pod may end well before it is gone
+        (LEAVING, Goal.FINISHED, None),  # Its Pod may still succeed before the Sandbox is gone.
         (LEAVING, Goal.DELETED, None),
         (FAILED, Goal.DELETED, None),
     ],
 )
-def test_waiting_ends_when_the_goal_is_met_or_cannot_be(sandbox: dict[str, Any], goal: Goal, met: bool | None) -> None:
+def test_wait_ends_when_the_goal_is_met_or_can_no_longer_be_met(
+    sandbox: dict[str, Any], goal: Goal, met: bool | None
+) -> None:
     end = verdict(sandbox, goal, existed=True)
 
     assert (end.is_met if end else None) is met
@@ -68,14 +70,16 @@ def test_waiting_ends_when_the_goal_is_met_or_cannot_be(sandbox: dict[str, Any],
         (Goal.READY, False, False, "does not exist"),
     ],
 )
-def test_what_is_not_there_is_deleted_and_nothing_else(goal: Goal, existed: bool, met: bool, text: str) -> None:
+def test_wait_for_a_missing_sandbox_succeeds_only_if_the_goal_is_deletion(
+    goal: Goal, existed: bool, met: bool, text: str
+) -> None:
     end = verdict(None, goal, existed=existed)
 
     assert end is not None
     assert (end.is_met, end.text) == (met, text)
 
 
-def test_a_failure_is_told_with_its_reason() -> None:
+def test_wait_messages_include_the_sandbox_phase_and_reason() -> None:
     end = verdict(FAILED, Goal.READY, existed=True)
 
     assert end is not None
@@ -84,7 +88,7 @@ def test_a_failure_is_told_with_its_reason() -> None:
     assert state_text(NEW) == "not seen by the operator yet"
 
 
-def test_a_row_tells_the_state_and_its_reason_and_knows_what_is_not_known() -> None:
+def test_list_row_shows_phase_and_reason_and_leaves_unknown_values_empty() -> None:
     cells = row(PENDING, NOW, with_namespace=True)
     blank = row(NEW, NOW)
 
@@ -93,14 +97,14 @@ def test_a_row_tells_the_state_and_its_reason_and_knows_what_is_not_known() -> N
     assert blank == ("box", None, None, None, None, None, "2m30s", None, "0", None, None, None)
 
 
-def test_sandboxes_are_chosen_by_phase_and_node() -> None:
+def test_list_filters_sandboxes_by_phase_and_node() -> None:
     READY["status"]["nodeName"] = "node-1"
 
     assert is_asked_for(READY, None, None)
     assert is_asked_for(READY, [Phase.RUNNING, Phase.FAILED], ["node-1"])
     assert not is_asked_for(READY, [Phase.FAILED], None)
     assert not is_asked_for(READY, None, ["node-2"])
-    assert is_asked_for(NEW, [Phase.PENDING], None)  # no operator has seen it, so it waits
+    assert is_asked_for(NEW, [Phase.PENDING], None)  # A Sandbox without a status counts as Pending.
 
 
 @pytest.mark.parametrize(
@@ -118,9 +122,9 @@ def test_sandboxes_are_chosen_by_phase_and_node() -> None:
         (900_000, "10d"),
     ],
 )
-def test_durations_read_as_kubectl_writes_them(seconds: float, text: str) -> None:
+def test_durations_are_formatted_like_kubectl_ages(seconds: float, text: str) -> None:
     assert duration_text(seconds) == text
 
 
-def test_no_instant_has_no_age() -> None:
+def test_age_of_a_missing_timestamp_is_none() -> None:
     assert age(None, NOW) is None

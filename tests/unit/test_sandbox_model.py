@@ -1,4 +1,4 @@
-"""What the models accept, refuse and write back; what a template may not hold."""
+"""Tests validation and serialisation of the API models, and the fields that a Pod template may not set."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -57,24 +57,24 @@ def test_sandbox_is_read_with_its_defaults() -> None:
 @pytest.mark.parametrize(
     ("given", "kept"), [(1, "1"), (2.0, "2"), (0.5, "0.5"), ("0.5", "0.5"), ("1e3", "1e3"), ("12e-3", "12e-3")]
 )
-def test_cpu_is_kept_as_the_text_of_a_quantity(given: object, kept: str) -> None:
+def test_sandbox_cpu_is_stored_as_a_quantity_string(given: object, kept: str) -> None:
     sandbox = Sandbox.from_object(a_sandbox({"image": "b", "resources": {"cpu": given, "memory": "1Gi"}}))
 
     assert sandbox.spec.resources.cpu == kept
 
 
 @pytest.mark.parametrize("cpu", ["", "-1", -1, 0, "0", "1GiB", "1.5e", "abc", "1E", "100k", "129e6", True, None, []])
-def test_bad_cpu_is_named(cpu: object) -> None:
+def test_invalid_sandbox_cpu_error_names_the_field(cpu: object) -> None:
     assert "resources.cpu" in refusal_of({"image": "b", "resources": {"cpu": cpu, "memory": "1Gi"}})
 
 
 @pytest.mark.parametrize("memory", ["", "-1", 0, "1GiB", "1.5e", "1E", "1Pi", 1000, float("nan"), float("inf")])
-def test_bad_memory_is_named(memory: object) -> None:
+def test_invalid_sandbox_memory_error_names_the_field(memory: object) -> None:
     assert "spec.resources.memory: " in refusal_of({"image": "b", "resources": {"cpu": 1, "memory": memory}})
 
 
 @pytest.mark.parametrize("memory", ["129e6", "128974848000m", "1Mi", "1023Ti", 2**30])
-def test_every_legal_spelling_of_memory_is_read(memory: object) -> None:
+def test_sandbox_memory_accepts_every_valid_quantity_format(memory: object) -> None:
     sandbox = Sandbox.from_object(a_sandbox({"image": "b", "resources": {"cpu": 1, "memory": memory}}))
 
     assert sandbox.spec.resources.memory == str(memory)
@@ -104,7 +104,7 @@ def test_bad_spec_is_refused_with_the_name_of_the_field(spec: dict[str, Any], me
     assert message in refusal_of(spec)
 
 
-def test_several_faults_stand_in_one_line() -> None:
+def test_several_validation_errors_are_joined_into_one_line() -> None:
     text = refusal_of({"image": "b", "resources": {"cpu": 0, "memory": 0}})
 
     assert "spec.resources.cpu: " in text
@@ -112,13 +112,13 @@ def test_several_faults_stand_in_one_line() -> None:
     assert "\n" not in text
 
 
-def test_unknown_fields_are_ignored() -> None:
+def test_sandbox_model_ignores_unknown_fields() -> None:
     obj = {**a_sandbox({**an_image_spec(), "later": 1}), "status": {"phase": "Running", "later": {"a": 1}}}
 
     assert Sandbox.from_object(obj).status.phase == "Running"
 
 
-def test_status_reads_back_what_it_wrote() -> None:
+def test_sandbox_status_survives_a_round_trip_through_the_api_format() -> None:
     status = SandboxStatus(
         phase="Running",
         pod_ip="10.0.0.1",
@@ -134,7 +134,7 @@ def test_status_reads_back_what_it_wrote() -> None:
     assert SandboxStatus.model_validate(written) == status
 
 
-def test_a_message_longer_than_the_schema_allows_is_cut() -> None:
+def test_condition_message_longer_than_the_schema_allows_is_truncated() -> None:
     long = "x" * (MAX_MESSAGE_LENGTH + 1)
 
     condition = Condition(type="Placed", status="False", reason="InvalidPod", message=long, last_transition_time=MOMENT)
@@ -152,7 +152,7 @@ def test_node_capacity_names_the_node_that_owns_it() -> None:
     assert owned.spec.unschedulable is False
 
 
-def test_report_uses_the_names_of_the_api() -> None:
+def test_node_report_model_uses_the_api_field_names() -> None:
     report = {
         "epoch": 3,
         "sequence": 4,
@@ -170,12 +170,12 @@ def test_report_uses_the_names_of_the_api() -> None:
     assert read.to_api() == {**report, "complete": True, "pods": 0}
 
 
-def test_a_line_reads_back_what_was_formatted() -> None:
+def test_sandbox_line_of_a_report_survives_formatting_and_parsing() -> None:
     assert parse_line(format_line("u-1.2", 500, 1024)) == ("u-1.2", 500, 1024)
 
 
 @pytest.mark.parametrize("line", ["", "a", "a 1", "a 1 2 3", "a 1m 2", "a -1 2", " 1 2", "a  1 2", "a ² 2"])
-def test_a_bad_line_is_refused_with_its_text(line: str) -> None:
+def test_malformed_sandbox_line_error_quotes_the_line(line: str) -> None:
     with pytest.raises(ValueError, match="not `<attempt id>") as caught:
         parse_line(line)
 
@@ -210,13 +210,13 @@ def test_forbidden_template_field_is_refused(pod_fields: dict[str, Any], refusal
     assert refusals(a_template(**pod_fields), frozenset()) == [refusal]
 
 
-def test_privileged_ephemeral_container_is_refused_twice() -> None:
+def test_privileged_ephemeral_container_gets_two_validation_errors() -> None:
     found = refusals(a_template(ephemeralContainers=[PRIVILEGED]), frozenset())
 
     assert len(found) == 2
 
 
-def test_allowed_host_feature_passes_and_the_others_do_not() -> None:
+def test_pod_template_may_use_only_the_allowed_host_features() -> None:
     spec = a_template(hostPID=True, hostIPC=True)
 
     assert refusals(spec, parse_host_features(" hostPID , ")) == ["hostIPC is not allowed in a Sandbox"]
@@ -230,7 +230,7 @@ def test_allowed_host_feature_passes_and_the_others_do_not() -> None:
         {"containers": [{"name": "a", "securityContext": {"privileged": False}}]},
     ],
 )
-def test_harmless_or_malformed_template_is_left_to_the_server(pod_fields: dict[str, Any]) -> None:
+def test_harmless_or_malformed_pod_template_is_left_to_api_server_validation(pod_fields: dict[str, Any]) -> None:
     spec = a_template(**pod_fields)
 
     assert refusals(spec, frozenset()) == []
@@ -238,7 +238,7 @@ def test_harmless_or_malformed_template_is_left_to_the_server(pod_fields: dict[s
     assert ignored_preferences(spec) == []
 
 
-def test_our_prefix_is_refused_wherever_it_stands() -> None:
+def test_reserved_sandberth_prefix_is_rejected_in_labels_and_annotations() -> None:
     template = {
         "metadata": {"labels": {"sandberth.dev/attempt": "x"}, "annotations": {"sandberth.dev/a": "b", "ok": "y"}},
         "spec": {"containers": [{"name": "main"}]},
@@ -267,14 +267,16 @@ PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
         ({"resourceClaims": [{"name": "gpu"}]}, "resourceClaims"),
     ],
 )
-def test_what_only_the_scheduler_can_do_is_named(pod_fields: dict[str, Any], field: str) -> None:
+def test_template_fields_that_need_kube_scheduler_are_detected_and_allowed(
+    pod_fields: dict[str, Any], field: str
+) -> None:
     spec = a_template(**pod_fields)
 
     assert scheduler_features(spec) == [field]
     assert refusals(spec) == []
 
 
-def test_preferences_are_listed_and_need_no_scheduler() -> None:
+def test_scheduling_preferences_are_listed_as_ignored_and_need_no_kube_scheduler() -> None:
     spec = a_template(
         affinity={
             "nodeAffinity": {PREFERRED: [{}], REQUIRED: {"nodeSelectorTerms": []}},
@@ -291,7 +293,7 @@ def test_preferences_are_listed_and_need_no_scheduler() -> None:
     ]
 
 
-def test_image_needs_no_judgement_of_a_template() -> None:
+def test_sandbox_with_an_image_passes_all_pod_template_checks() -> None:
     spec = SandboxSpec.model_validate(an_image_spec())
 
     assert (refusals(spec, frozenset()), scheduler_features(spec), ignored_preferences(spec)) == ([], [], [])

@@ -27,7 +27,7 @@ COMPARED = ("type", "format", "enum", "minimum", "maximum", "default")
 COMPARED_WHEN_IN_MODEL = ("minItems", "maxItems", "minLength", "maxLength", "pattern")
 INTEGER_WIDTHS = ("int32", "int64")
 INT_OR_STRING = "x-kubernetes-int-or-string"
-UNCHECKED = ("status.placement",)  # the API server takes what the operator writes there
+UNCHECKED = ("status.placement",)  # The API server does not validate these fields.
 
 
 def crd_schema(crd_name: str) -> dict[str, Any]:
@@ -41,7 +41,7 @@ def model_schema(model: type[BaseModel]) -> dict[str, Any]:
 
 
 def resolved(schema: Schema, definitions: Schema) -> dict[str, Any]:
-    """Return the schema with its reference followed and "or null" taken away: in a CRD, null means absent."""
+    """Return the schema with `$ref` resolved and the null alternative removed, because null means absent in a CRD."""
     merged = dict(schema)
     if "$ref" in merged:
         target = definitions[merged.pop("$ref").removeprefix("#/$defs/")]
@@ -54,7 +54,7 @@ def resolved(schema: Schema, definitions: Schema) -> dict[str, Any]:
 
 
 def stated(schema: Schema) -> dict[str, Any]:
-    """Return what both sides must state in the same words."""
+    """Return the schema keywords that must be equal in the CRD and the model."""
     found = {key: schema[key] for key in (*COMPARED, *COMPARED_WHEN_IN_MODEL) if key in schema}
     if found.get("format") in INTEGER_WIDTHS:
         del found["format"]
@@ -63,7 +63,7 @@ def stated(schema: Schema) -> dict[str, Any]:
     if "enum" in found:
         found["enum"] = sorted(found["enum"])
     if found.get("default") in (None, [], {}) or isinstance(found.get("default"), dict):
-        found.pop("default", None)  # an object that is left out equals one whose fields are left out
+        found.pop("default", None)  # An omitted object is the same as an object whose fields are all omitted.
     if schema.get(INT_OR_STRING):
         found["type"] = INT_OR_STRING
     return found
@@ -101,7 +101,7 @@ def _member_differences(crd: Schema, model: Schema, definitions: Schema, path: s
 
 
 def all_differences(crd: Schema, model: Schema) -> list[str]:
-    """Return every difference in spec and status; metadata is Kubernetes' own."""
+    """Return every difference in spec and status. Metadata is skipped, because Kubernetes defines it."""
     definitions = model.get("$defs", {})
     return sorted(
         line
@@ -111,7 +111,7 @@ def all_differences(crd: Schema, model: Schema) -> list[str]:
 
 
 @pytest.mark.parametrize(("crd_name", "model"), KINDS)
-def test_model_and_crd_agree(crd_name: str, model: type[BaseModel]) -> None:
+def test_pydantic_model_matches_the_crd_schema(crd_name: str, model: type[BaseModel]) -> None:
     found = all_differences(crd_schema(crd_name), model_schema(model))
 
     assert found == []
@@ -140,7 +140,7 @@ def _edit(schema: dict[str, Any], path: str) -> dict[str, Any]:
         ("status", "properties", {"surprise": {"type": "string"}}, "status.surprise: in the CRD only"),
     ],
 )
-def test_a_changed_crd_is_noticed(path: str, key: str, value: object, difference: str) -> None:
+def test_schema_comparison_detects_a_changed_crd(path: str, key: str, value: object, difference: str) -> None:
     crd = copy.deepcopy(crd_schema("sandboxes.sandberth.dev"))
     _edit(crd, path)[key] = value
 
@@ -177,7 +177,7 @@ def test_every_field_is_described_for_kubectl_explain(crd_name: str) -> None:
     assert found == []
 
 
-def test_the_decision_which_the_schema_leaves_open_is_described_field_by_field() -> None:
+def test_placement_description_in_the_crd_mentions_every_decision_field() -> None:
     text = crd_schema("sandboxes.sandberth.dev")["properties"]["status"]["properties"]["placement"]["description"]
     fields = {field.alias for model in (Decision, DecisionFlags, Candidate) for field in model.model_fields.values()}
 
@@ -191,8 +191,8 @@ def _rules(schema: Schema) -> Iterator[Mapping[str, str]]:
             yield from _rules(field)
 
 
-def test_no_rule_stands_at_the_root_or_in_the_status_of_a_sandbox() -> None:
-    """There it would cost something at every write of the status."""
+def test_sandbox_crd_has_no_validation_rules_at_the_root_or_in_the_status() -> None:
+    """The API server would evaluate such a rule at every status write."""
     schema = crd_schema("sandboxes.sandberth.dev")
 
     assert "x-kubernetes-validations" not in schema
@@ -200,12 +200,12 @@ def test_no_rule_stands_at_the_root_or_in_the_status_of_a_sandbox() -> None:
 
 
 @pytest.mark.parametrize("crd_name", [name for name, _ in KINDS])
-def test_every_rule_has_a_message(crd_name: str) -> None:
+def test_every_crd_validation_rule_has_a_message(crd_name: str) -> None:
     assert [rule["rule"] for rule in _rules(crd_schema(crd_name)) if not rule.get("message")] == []
 
 
-def test_what_nobody_set_of_a_sandbox_is_not_stored_as_an_object_of_defaults() -> None:
-    """Each field that is stored costs the API server something at every write and every event."""
+def test_sandbox_crd_sets_no_defaults_for_object_fields_of_the_spec() -> None:
+    """Every stored field adds work for the API server at each write and each watch event."""
     schema = crd_schema("sandboxes.sandberth.dev")["properties"]["spec"]
 
     assert [

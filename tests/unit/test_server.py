@@ -1,4 +1,4 @@
-"""Scrapes: each gets the figures of now, and neither a flood of them nor one that is not read costs much."""
+"""Tests that every scrape gets current metrics, and that many or stalled scrapers cost little."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from sandberth.kube import probeserver as module
 
 
 class Figures:
-    """An exposition that takes a while, during which nothing else runs, and says which one it is."""
+    """Renders fake metrics slowly, blocking the event loop. The output is the number of renderings so far."""
 
     def __init__(self) -> None:
         self.made = 0
@@ -33,7 +33,7 @@ def figures() -> Figures:
     return Figures()
 
 
-async def test_a_flood_of_scrapes_shares_few_expositions_and_none_is_older_than_the_question(figures: Figures) -> None:
+async def test_concurrent_scrapes_share_rendered_metrics_but_never_get_stale_ones(figures: Figures) -> None:
     server = Server(alive=lambda: None, ready=lambda: None, exposition=figures)
     await server.start("127.0.0.1", 0)
     async with aiohttp.ClientSession() as http:
@@ -45,11 +45,11 @@ async def test_a_flood_of_scrapes_shares_few_expositions_and_none_is_older_than_
 
     assert first == "1"
     assert "1" not in flood
-    assert made < 40  # 80 where none is shared; in a flood that a busy machine draws out, a few more
+    assert made < 40  # Without sharing there would be 80. The margin allows for a slow machine.
     assert last == str(made + 1)
 
 
-async def test_a_scrape_that_goes_wrong_is_told_and_the_next_one_is_made_anew(figures: Figures) -> None:
+async def test_failed_scrape_returns_500_and_the_next_scrape_succeeds(figures: Figures) -> None:
     broken = True
 
     def exposition() -> bytes:
@@ -71,7 +71,7 @@ async def test_a_scrape_that_goes_wrong_is_told_and_the_next_one_is_made_anew(fi
 
 async def becomes(claim: Callable[[], bool]) -> None:
     async with asyncio.timeout(60):
-        while not claim():  # noqa: ASYNC110 - nothing announces it
+        while not claim():  # noqa: ASYNC110 - There is no event to wait for.
             await asyncio.sleep(0.01)
 
 
@@ -79,7 +79,7 @@ def connections(server: Server) -> int:
     return len(server._connections)
 
 
-async def test_a_large_exposition_arrives_whole() -> None:
+async def test_large_metrics_response_arrives_complete() -> None:
     text = "".join(f"figure {number}\n" for number in range(100_000))
     server = Server(alive=lambda: None, ready=lambda: None, exposition=text.encode)
     await server.start("127.0.0.1", 0)
@@ -90,7 +90,7 @@ async def test_a_large_exposition_arrives_whole() -> None:
     assert answers == [text, text]
 
 
-async def test_a_scraper_that_reads_nothing_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metrics_server_disconnects_a_scraper_that_stops_reading(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_RESPONSE_SECONDS", 0.1)
     more_than_the_kernel_takes = b"x" * 16_000_000
     server = Server(alive=lambda: None, ready=lambda: None, exposition=lambda: more_than_the_kernel_takes)
@@ -105,7 +105,7 @@ async def test_a_scraper_that_reads_nothing_is_dropped(monkeypatch: pytest.Monke
     await server.stop()
 
 
-async def test_however_many_connect_the_next_is_answered_and_the_oldest_make_way(
+async def test_metrics_server_closes_the_oldest_connections_at_its_connection_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Server, "max_connections", 10)

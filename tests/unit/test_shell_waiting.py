@@ -12,14 +12,15 @@ from tests.unit.test_client_requests import a_sandbox
 
 
 @pytest.mark.parametrize(("ready", "said"), [(False, ["waiting: no status from the operator yet"]), (True, [])])
-async def test_only_a_sandbox_without_a_status_is_said_to_have_none(caplog, monkeypatch, ready, said):
+async def test_run_logs_a_missing_status_only_if_the_sandbox_has_none(caplog, monkeypatch, ready, said):
     monkeypatch.setattr(waiting, "_SILENT_SECONDS", 0)
     caplog.set_level(logging.INFO, waiting.LOG.name)
     status = Snapshot(a_sandbox(ready=ready)).status
 
     async def wait(*_, **__):
         await asyncio.sleep(0.2)
-        await asyncio.sleep(0.2)  # the caller looks once even if this process was stalled
+        # The second sleep lets the caller check the status once, even if this process was stalled.
+        await asyncio.sleep(0.2)
 
     await waiting.wait_for_start(SimpleNamespace(status=status, wait=wait), 60)
 

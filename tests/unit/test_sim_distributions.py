@@ -7,7 +7,7 @@ from sandberth.sim.distributions import fixed, parse_times
 
 
 class Scripted(Random):
-    """Gives one number for ever."""
+    """A random number generator that always returns the same number."""
 
     def __init__(self, share: float) -> None:
         super().__init__()
@@ -18,14 +18,14 @@ class Scripted(Random):
 
 
 @pytest.mark.parametrize("text", ["1", "0", "0.001", ".5", "0.5-2", "exp:60", "lognormal:1,0.5"])
-def test_what_is_read_is_written_the_same(text: str) -> None:
+def test_time_distribution_survives_formatting_and_parsing(text: str) -> None:
     assert parse_times(str(parse_times(text))) == parse_times(text)
 
 
 @pytest.mark.parametrize(
     "text", ["", "x", "-1", "2-1", "1-", "exp:", "exp:x", "lognormal:1", "lognormal:1,9", "1e3", "nan", "inf", "9" * 9]
 )
-def test_anything_else_is_refused_naming_it(text: str) -> None:
+def test_invalid_time_distribution_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="'"):
         parse_times(text)
 
@@ -40,7 +40,7 @@ def test_anything_else_is_refused_naming_it(text: str) -> None:
         ("lognormal:2,0.5", 0.5, 2_000_000),
     ],
 )
-def test_a_draw_is_the_inverse_of_the_distribution_at_the_random_number(
+def test_distribution_draw_applies_the_inverse_cdf_to_the_random_number(
     text: str, share: float, microseconds: int
 ) -> None:
     assert parse_times(text).draw(Scripted(share)) == microseconds
@@ -48,12 +48,12 @@ def test_a_draw_is_the_inverse_of_the_distribution_at_the_random_number(
 
 @pytest.mark.parametrize("text", ["lognormal:1,5", "exp:1000000", "0-1000000"])
 @pytest.mark.parametrize("share", [0.0, 1 - 2**-53])
-def test_the_ends_of_the_random_numbers_give_a_time(text: str, share: float) -> None:
+def test_distribution_draw_is_not_negative_for_extreme_random_numbers(text: str, share: float) -> None:
     assert parse_times(text).draw(Scripted(share)) >= 0
 
 
 @pytest.mark.parametrize("text", ["2", "1-3", "exp:2", "lognormal:2,0.5"])
-def test_the_mean_is_that_of_the_draws(text: str) -> None:
+def test_distribution_mean_matches_the_average_of_its_draws(text: str) -> None:
     times, rng = parse_times(text), Random(0)
 
     drawn = math.fsum(times.draw(rng) for _ in range(40_000)) / 40_000 / 1e6
@@ -62,7 +62,7 @@ def test_the_mean_is_that_of_the_draws(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["2", "1-3", "exp:2", "lognormal:2,0.5"])
-def test_every_draw_takes_one_random_number(text: str) -> None:
+def test_distribution_draw_consumes_exactly_one_random_number(text: str) -> None:
     one, other = Random(0), Random(0)
 
     parse_times(text).draw(one)
@@ -71,6 +71,6 @@ def test_every_draw_takes_one_random_number(text: str) -> None:
     assert one.random() == other.random()
 
 
-def test_only_what_is_always_0_is_zero() -> None:
+def test_distribution_is_zero_only_if_every_draw_is_zero() -> None:
     assert fixed(0).is_zero
     assert not parse_times("0-1").is_zero

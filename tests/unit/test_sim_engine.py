@@ -1,4 +1,4 @@
-"""Whole runs: small ones, so that each says one thing about the production ledger in virtual time."""
+"""Tests small, complete simulations, which run the production ledger in virtual time."""
 
 from dataclasses import replace
 
@@ -41,7 +41,7 @@ def run(settings: Settings, view: View = View.RECONCILED, number: int = 0) -> Ou
         replace(CHURN, too_many_starting=True, max_starting=1),
     ],
 )
-def test_every_sandbox_that_was_asked_for_runs_waits_starts_or_has_ended(settings: Settings, view: View) -> None:
+def test_simulation_accounts_for_every_requested_sandbox(settings: Settings, view: View) -> None:
     outcome = run(settings, view)
 
     tally = outcome.tally
@@ -49,7 +49,7 @@ def test_every_sandbox_that_was_asked_for_runs_waits_starts_or_has_ended(setting
     assert sum(outcome.counts) + tally.waiting + tally.starting + tally.ended == tally.asked
 
 
-def test_where_sandboxes_live_for_ever_the_run_ends_when_all_were_created() -> None:
+def test_simulation_without_lifetimes_runs_until_all_sandboxes_are_created() -> None:
     outcome = run(replace(Settings(), create_latency=fixed(30)))
 
     assert sum(outcome.counts) == 500
@@ -57,12 +57,12 @@ def test_where_sandboxes_live_for_ever_the_run_ends_when_all_were_created() -> N
 
 
 @pytest.mark.parametrize("view", View)
-def test_the_same_seed_gives_the_same_run_and_another_does_not(view: View) -> None:
+def test_simulation_result_is_determined_by_the_seed(view: View) -> None:
     assert run(CHURN, view) == run(CHURN, view)
     assert run(CHURN, view).counts != run(replace(CHURN, seed=1), view).counts
 
 
-def test_the_herd_is_there_without_accounting_and_gone_with_it() -> None:
+def test_simulated_load_is_even_only_with_optimistic_or_reconciled_accounting() -> None:
     spread = {view: run(Settings(), view).evenness.cv_count for view in View}
 
     assert spread[View.METRICS] > 0.35
@@ -71,7 +71,7 @@ def test_the_herd_is_there_without_accounting_and_gone_with_it() -> None:
     assert spread[View.RECONCILED] < 0.03
 
 
-def test_in_progress_counts_where_creates_are_slow() -> None:
+def test_in_progress_accounting_evens_out_the_load_if_creates_are_slow() -> None:
     slow = replace(Settings(), create_latency=fixed(1), rate=0, burst=500)
 
     assert run(slow, View.METRICS).evenness.cv_count > 0.8
@@ -79,32 +79,34 @@ def test_in_progress_counts_where_creates_are_slow() -> None:
 
 
 @pytest.mark.parametrize("number", range(3))
-def test_the_reconciled_view_never_counts_too_little_and_the_optimistic_one_does(number: int) -> None:
+def test_reconciled_accounting_never_undercounts_but_optimistic_accounting_does(number: int) -> None:
     assert run(CHURN, View.RECONCILED, number).tally.undercount == 0
     assert run(CHURN, View.OPTIMISTIC, number).tally.undercount > 0
 
 
 @pytest.mark.parametrize("watch", [fixed(0.2), None])
 @pytest.mark.parametrize("failures", [0, 2])
-def test_it_does_not_whatever_the_watch_and_the_nodes_do(watch: object, failures: int) -> None:
+def test_reconciled_accounting_never_undercounts_with_missed_exits_or_node_failures(
+    watch: object, failures: int
+) -> None:
     settings = replace(CHURN, exit_watch_delay=watch, node_failures=failures, failure_detection=5, node_repair=5)
 
     assert run(settings).tally.undercount == 0
 
 
-def test_without_a_watch_ends_are_seen_later_and_more_is_counted_than_is_there() -> None:
+def test_simulation_without_an_exit_watch_overcounts_more() -> None:
     seen, unseen = run(CHURN), run(replace(CHURN, exit_watch_delay=None))
 
     assert unseen.tally.overcount_max > seen.tally.overcount_max
 
 
-def test_a_lost_report_leaves_the_optimistic_view_and_none_leaves_it_blind() -> None:
+def test_reconciled_accounting_balances_better_than_metrics_if_all_reports_are_lost() -> None:
     settings = replace(CHURN, report_loss=1.0)
 
     assert run(settings, View.METRICS).evenness.cv_allocated > 2 * run(settings).evenness.cv_allocated
 
 
-def test_replicas_that_do_not_see_each_other_herd_and_count_too_little() -> None:
+def test_simulated_replicas_without_shared_state_balance_worse_and_miscount_more() -> None:
     blind = run(replace(CHURN, replicas=4, create_latency=fixed(0.01)))
     sharing = run(replace(CHURN, replicas=4, create_latency=fixed(0.01), share_delay=fixed(0.01)))
 
@@ -113,7 +115,7 @@ def test_replicas_that_do_not_see_each_other_herd_and_count_too_little() -> None
     assert blind.tally.overcount_max > 2 * sharing.tally.overcount_max
 
 
-def test_a_full_fleet_refuses_and_what_waits_gets_room_when_some_is_free() -> None:
+def test_full_simulated_cluster_queues_sandboxes_until_capacity_is_free() -> None:
     full = run(replace(Settings(), nodes=2, node_cpu=(10,), noise=0))
     churning = run(replace(Settings(), nodes=2, node_cpu=(10,), noise=0, lifetime=fixed(5)))
 
@@ -122,14 +124,14 @@ def test_a_full_fleet_refuses_and_what_waits_gets_room_when_some_is_free() -> No
     assert churning.tally.ended > 80
 
 
-def test_a_capped_node_refuses_what_would_start_too_many() -> None:
+def test_simulated_starting_cap_refuses_sandboxes_over_the_limit() -> None:
     capped = replace(Settings(), create_latency=fixed(1), too_many_starting=True, max_starting=1)
 
     assert run(capped).tally.refused > 100
     assert run(replace(capped, max_starting=100)).tally.refused == 0
 
 
-def test_what_ran_on_a_node_that_failed_runs_elsewhere_and_the_node_comes_back() -> None:
+def test_simulated_sandboxes_are_replaced_after_a_node_failure_and_the_node_recovers() -> None:
     settings = replace(Settings(), duration=100, rate=4, node_failures=3, failure_detection=5, node_repair=5)
 
     outcome = run(replace(settings, seed=2))
@@ -140,7 +142,7 @@ def test_what_ran_on_a_node_that_failed_runs_elsewhere_and_the_node_comes_back()
     assert min(outcome.counts) > 0
 
 
-def test_operators_that_do_not_see_each_other_do_not_try_full_nodes_for_ever() -> None:
+def test_simulation_with_independent_replicas_terminates_on_a_full_cluster() -> None:
     full = Settings(nodes=5, node_cpu=(4,), overcommit=100, noise=0, burst=30, rate=0, duration=1, replicas=2)
 
     outcome = run(full)
@@ -151,7 +153,9 @@ def test_operators_that_do_not_see_each_other_do_not_try_full_nodes_for_ever() -
 
 @pytest.mark.parametrize("latency", [fixed(0), fixed(0.000001)])
 @pytest.mark.parametrize("watch", [fixed(0), None])
-def test_nor_do_they_where_nothing_takes_time(latency: Distribution, watch: Distribution | None) -> None:
+def test_simulation_with_independent_replicas_and_zero_latency_terminates_on_a_full_cluster(
+    latency: Distribution, watch: Distribution | None
+) -> None:
     full = Settings(nodes=5, node_cpu=(4,), overcommit=100, noise=0, burst=30, rate=0, duration=1, replicas=2)
 
     outcome = run(replace(full, create_latency=latency, exit_watch_delay=watch))
@@ -160,13 +164,13 @@ def test_nor_do_they_where_nothing_takes_time(latency: Distribution, watch: Dist
     assert (outcome.tally.waiting, outcome.tally.starting) == (10, 0)
 
 
-def test_the_spread_over_time_is_kept_for_the_first_run_alone() -> None:
+def test_simulation_records_load_history_only_for_the_first_run() -> None:
     assert [moment.seconds for moment in run(Settings()).history] == [float(second) for second in range(26)]
     assert run(Settings(), number=1).history == ()
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_every_scenario_runs_and_is_as_its_name_says(name: str) -> None:
+def test_every_simulation_scenario_runs_and_balances_its_load(name: str) -> None:
     settings = SCENARIOS[name]
 
     short = replace(settings, duration=min(settings.duration, 60), nodes=min(settings.nodes, 12))
@@ -177,7 +181,7 @@ def test_every_scenario_runs_and_is_as_its_name_says(name: str) -> None:
     assert outcome.evenness.cv_allocated < 0.3
 
 
-def test_the_defaults_are_those_of_the_flags() -> None:
+def test_simulation_defaults_match_the_flag_defaults() -> None:
     from sandberth.flags import Flags  # noqa: PLC0415
 
     assert Settings().parameters(View.METRICS) == Flags().parameters

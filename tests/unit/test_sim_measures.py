@@ -4,7 +4,7 @@ from sandberth.core.evenness import Evenness, evenness
 from sandberth.sim.measures import averaged, summary
 
 
-def test_even_counts_on_nodes_with_other_load_are_even_by_count_alone() -> None:
+def test_evenness_measures_sandbox_count_and_allocated_load_separately() -> None:
     seen = evenness([5, 5], [0.5, 0.3])
 
     assert seen.cv_count == 0
@@ -12,15 +12,15 @@ def test_even_counts_on_nodes_with_other_load_are_even_by_count_alone() -> None:
     assert seen.max_over_mean == pytest.approx(1.25)
 
 
-def test_no_node_and_no_load_are_even() -> None:
+def test_empty_or_idle_cluster_counts_as_perfectly_even() -> None:
     assert evenness([], []) == evenness([0, 0], [0.0, 0.0]) == Evenness(0, 0, 1)
 
 
-def test_looks_are_averaged() -> None:
+def test_evenness_samples_are_averaged_field_by_field() -> None:
     assert averaged([Evenness(0, 1, 1), Evenness(1, 2, 3)]) == Evenness(0.5, 1.5, 2)
 
 
-def test_the_95th_percentile_is_a_value_that_occurred() -> None:
+def test_summary_p95_is_one_of_the_input_values() -> None:
     values = [float(number) for number in range(20, 0, -1)]
 
     assert summary(values) == {"mean": 10.5, "p95": 19.0, "min": 1.0, "max": 20.0}

@@ -16,7 +16,7 @@ SMALL = Settings(nodes=3, duration=5, repeat=3)
 SPREAD = {"mean", "p95", "min", "max"}
 
 
-def test_the_json_has_exactly_the_promised_keys() -> None:
+def test_simulation_json_has_exactly_the_expected_keys() -> None:
     made = as_json(SMALL, run_all(SMALL))
 
     assert set(made) == {"parameters", "runs", "results"}
@@ -32,7 +32,7 @@ def test_the_json_has_exactly_the_promised_keys() -> None:
         assert (values["max"], values["min"]) == (max(values["counts"]), min(values["counts"]))
 
 
-def test_the_parameters_are_spelled_as_on_the_command_line() -> None:
+def test_simulation_json_formats_parameters_like_the_command_line() -> None:
     settings = replace(
         SMALL, heartbeat=None, create_latency=parse_times("lognormal:1,0.5"), sample_size=None, rate=2,
         rate_is_per_node=True, accounting=(View.RECONCILED,), measure_after=0,
@@ -47,13 +47,13 @@ def test_the_parameters_are_spelled_as_on_the_command_line() -> None:
     assert json.loads(json.dumps(parameters)) == parameters
 
 
-def test_any_number_of_processes_gives_the_same_result(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_result_does_not_depend_on_the_number_of_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runs, "WORTH_A_PROCESS", 0)
 
     assert run_all(SMALL, workers=2) == run_all(SMALL, workers=1)
 
 
-def test_progress_grows_to_1() -> None:
+def test_simulation_progress_rises_steadily_to_1() -> None:
     told: list[float] = []
 
     run_all(replace(SMALL, nodes=30, rate=2000, repeat=1, accounting=(View.METRICS,)), workers=1, progress=told.append)
@@ -63,7 +63,7 @@ def test_progress_grows_to_1() -> None:
     assert len(told) > 1, "also within a run"
 
 
-def test_a_large_fleet_is_shown_by_its_ends() -> None:
+def test_histogram_of_a_large_cluster_shows_only_the_fullest_and_emptiest_nodes() -> None:
     settings = replace(SMALL, nodes=100, repeat=1, accounting=(View.METRICS,))
 
     text = histograms(as_json(settings, run_all(settings))["results"])
@@ -73,7 +73,7 @@ def test_a_large_fleet_is_shown_by_its_ends() -> None:
 
 
 @pytest.mark.parametrize(("repeat", "columns"), [(1, 9), (2, 11)])
-def test_the_table_has_percentiles_where_there_are_several_runs(repeat: int, columns: int) -> None:
+def test_simulation_table_has_percentile_columns_only_for_repeated_runs(repeat: int, columns: int) -> None:
     settings = replace(SMALL, repeat=repeat)
 
     made = table(as_json(settings, run_all(settings))["results"], repeat)
@@ -82,7 +82,7 @@ def test_the_table_has_percentiles_where_there_are_several_runs(repeat: int, col
 
 
 @pytest.mark.parametrize("nodes", [3, 300])
-def test_the_picture_is_the_same_for_the_same_runs_and_small(nodes: int, tmp_path: Path) -> None:
+def test_simulation_plot_is_a_reproducible_svg(nodes: int, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     from sandberth.sim.plot import save_plot  # noqa: PLC0415
 

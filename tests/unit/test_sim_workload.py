@@ -7,7 +7,7 @@ from sandberth.sim.settings import Settings
 from sandberth.sim.workload import requests
 
 
-def test_the_article_asks_500_times_at_20_a_second() -> None:
+def test_default_workload_has_500_requests_at_20_per_second() -> None:
     asked = list(requests(Settings(), 0))
 
     assert len(asked) == 500
@@ -16,7 +16,7 @@ def test_the_article_asks_500_times_at_20_a_second() -> None:
     assert all(request.lifetime_us is None and request.exit_us is None for request in asked)
 
 
-def test_a_burst_comes_within_its_seconds_and_beside_a_rate_in_the_order_of_time() -> None:
+def test_workload_merges_a_burst_and_a_steady_rate_in_time_order() -> None:
     asked = list(requests(Settings(rate=2, duration=10, burst=30, burst_seconds=3), 0))
 
     assert len(asked) == 30 + 20
@@ -25,7 +25,7 @@ def test_a_burst_comes_within_its_seconds_and_beside_a_rate_in_the_order_of_time
     assert sum(request.at_us < 3_000_000 for request in asked) == 30 + 6
 
 
-def test_a_poisson_rate_is_that_rate_on_average_and_not_even() -> None:
+def test_poisson_arrivals_have_the_given_average_rate_and_varying_gaps() -> None:
     asked = list(requests(Settings(rate=50, duration=100, arrivals="poisson"), 0))
 
     gaps = {after.at_us - before.at_us for before, after in pairwise(asked)}
@@ -33,18 +33,18 @@ def test_a_poisson_rate_is_that_rate_on_average_and_not_even() -> None:
     assert len(gaps) > 1_000
 
 
-def test_a_rate_for_each_node_grows_with_the_nodes() -> None:
+def test_per_node_arrival_rate_scales_with_the_node_count() -> None:
     assert len(list(requests(Settings(nodes=7, rate=2, rate_is_per_node=True, duration=10), 0))) == 140
 
 
-def test_each_size_is_about_as_likely() -> None:
+def test_workload_picks_each_sandbox_size_equally_often() -> None:
     asked = list(requests(Settings(sandbox_cpu=(1, 2, 0.5), rate=300), 0))
 
     for size in (1000, 2000, 500):
         assert sum(r.cpu_millicores == size for r in asked) == pytest.approx(2500, rel=0.08)
 
 
-def test_the_share_that_ends_by_itself_does_so_within_its_life() -> None:
+def test_configured_share_of_sandboxes_exits_before_its_lifetime_ends() -> None:
     asked = list(requests(Settings(rate=400, self_exit=0.3, lifetime=parse_times("exp:60")), 0))
 
     exits = [request for request in asked if request.exit_us is not None]
@@ -54,7 +54,7 @@ def test_the_share_that_ends_by_itself_does_so_within_its_life() -> None:
     )
 
 
-def test_one_setting_does_not_shift_the_draws_of_another() -> None:
+def test_changing_one_workload_setting_does_not_change_the_random_draws_of_another() -> None:
     plain = list(requests(Settings(lifetime=parse_times("exp:60")), 3))
     changed = list(requests(Settings(lifetime=parse_times("exp:60"), self_exit=0.5, sandbox_cpu=(1, 2)), 3))
 
@@ -62,7 +62,7 @@ def test_one_setting_does_not_shift_the_draws_of_another() -> None:
     assert [r.create_us for r in plain] == [r.create_us for r in changed]
 
 
-def test_runs_and_seeds_differ() -> None:
+def test_workload_differs_between_runs_and_between_seeds() -> None:
     def lifetimes(seed: int, run: int) -> tuple[int | None, ...]:
         return tuple(r.lifetime_us for r in requests(Settings(seed=seed, lifetime=parse_times("exp:60")), run))
 

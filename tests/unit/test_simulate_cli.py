@@ -24,7 +24,7 @@ def parameters(*arguments: str) -> dict[str, Any]:
     return found
 
 
-def test_the_article_is_the_default_and_shows_histogram_table_and_which_measure_is_which() -> None:
+def test_simulate_without_options_prints_histograms_a_table_and_a_legend() -> None:
     code, output, errors = run()
 
     assert (code, errors) == (0, "")
@@ -35,18 +35,18 @@ def test_the_article_is_the_default_and_shows_histogram_table_and_which_measure_
     assert "the article's measure" in output
 
 
-def test_the_names_on_the_command_line_are_the_scenarios() -> None:
+def test_scenario_option_offers_exactly_the_defined_scenarios() -> None:
     assert {name.value for name in ScenarioName} == set(SCENARIOS)
 
 
-def test_options_override_the_scenario_and_the_rest_stays() -> None:
+def test_simulate_options_override_only_their_own_scenario_settings() -> None:
     found = parameters("--scenario", "storm", "--nodes", "3", "--report-loss", "0", "--measure-after", "end")
 
     assert (found["scenario"], found["nodes"], found["report_loss"]) == ("storm", 3, 0)
     assert (found["lifetime"], found["rate"], found["projected_usage"]) == ("exp:60", 6, True)
 
 
-def test_every_option_of_the_contract_is_taken() -> None:
+def test_simulate_options_appear_in_the_json_parameters() -> None:
     found = parameters(
         *("--nodes", "4", "--node-cpu", "192,96", "--rate", "7", "--burst", "11", "--heartbeat", "5-10"),
         *("--heartbeat-phase", "staggered", "--create-latency", "exp:0.1", "--sandbox-cpu", "1,0.5"),
@@ -66,19 +66,19 @@ def test_every_option_of_the_contract_is_taken() -> None:
     assert {name: found[name] for name in expected} == expected
 
 
-def test_a_burst_takes_the_place_of_the_rate_unless_both_are_given() -> None:
+def test_burst_option_replaces_the_rate_unless_both_are_given() -> None:
     assert parameters("--burst", "9")["rate"] == 0
     assert parameters("--burst", "9", "--rate", "1/node")["rate"] == 10
     assert parameters("--scenario", "churn", "--burst", "9", "--measure-after", "end")["rate"] == 0
 
 
-def test_projection_can_be_switched_off() -> None:
+def test_simulate_can_disable_projected_usage() -> None:
     found = parameters("--scenario", "storm", "--no-projected-usage", "--nodes", "2", "--measure-after", "end")
 
     assert found["projected_usage"] is False
 
 
-def test_the_same_seed_gives_the_same_bytes() -> None:
+def test_simulate_output_is_identical_for_the_same_seed() -> None:
     arguments = ("--scenario", "chaos", "--duration", "20", "--measure-after", "5", "--output", "json")
 
     first, second, other = run(*arguments), run(*arguments), run(*arguments, "--seed", "1")
@@ -108,7 +108,7 @@ def test_the_same_seed_gives_the_same_bytes() -> None:
         (["--plot", "picture.pdf"], "--plot"),
     ],
 )
-def test_bad_usage_is_one_line_and_exit_code_2(arguments: list[str], named: str) -> None:
+def test_invalid_simulate_option_prints_one_line_and_exits_with_code_2(arguments: list[str], named: str) -> None:
     command = [sys.executable, "-m", "sandberth", "simulate", *arguments]
 
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -118,7 +118,7 @@ def test_bad_usage_is_one_line_and_exit_code_2(arguments: list[str], named: str)
     assert named in done.stderr
 
 
-def test_a_picture_goes_where_it_should_and_the_json_stays_clean(tmp_path: Path) -> None:
+def test_plot_option_writes_the_file_and_keeps_stdout_valid_json(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
 
     code, output, errors = run("--output", "json", "--duration", "2", "--plot", str(tmp_path / "picture.svg"))
@@ -129,7 +129,7 @@ def test_a_picture_goes_where_it_should_and_the_json_stays_clean(tmp_path: Path)
     assert errors == f"picture: {tmp_path / 'picture.svg'}\n"
 
 
-def test_a_folder_that_is_not_there_is_said_before_the_run(tmp_path: Path) -> None:
+def test_simulate_fails_before_running_if_the_plot_folder_is_missing(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "sandberth", "simulate", "--plot", str(tmp_path / "nowhere" / "picture.svg")]
 
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -139,7 +139,7 @@ def test_a_folder_that_is_not_there_is_said_before_the_run(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("arguments", [["simulate", "--help"], ["simulate", "--duration", "1"]])
-def test_neither_help_nor_a_run_loads_what_it_does_not_need(arguments: list[str]) -> None:
+def test_simulate_does_not_import_cluster_or_plotting_libraries(arguments: list[str]) -> None:
     unwanted = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography")
     script = (
         "import sys; from typer.testing import CliRunner; from sandberth.cli.root import app\n"
@@ -152,7 +152,7 @@ def test_neither_help_nor_a_run_loads_what_it_does_not_need(arguments: list[str]
     assert done.stdout == "[]\n"
 
 
-def test_a_pool_adds_a_table_of_hits_and_start_times() -> None:
+def test_simulate_with_a_pool_prints_hits_and_start_times() -> None:
     _, output, _ = run("--burst", "40", "--pool", "30", "--create-latency", "2", "--claim-latency", "0.1")
 
     assert "reconciled 75.0% 30 10 0 0 0.100 2.000 2.000 2.000" in " ".join(output.split())
@@ -161,7 +161,7 @@ def test_a_pool_adds_a_table_of_hits_and_start_times() -> None:
 @pytest.mark.parametrize(
     ("arguments", "fix"), [("--pool 1 --replicas 2", "--replicas"), ("--claim-latency 1", "--pool")]
 )
-def test_pool_options_that_cannot_work_name_the_fix(arguments: str, fix: str) -> None:
+def test_invalid_simulate_pool_options_name_the_option_to_change(arguments: str, fix: str) -> None:
     code, _, errors = run(*arguments.split())
 
     assert code == 2

@@ -1,4 +1,4 @@
-"""The store: what is stale is dropped, what vanished is told, and a name never has two holders."""
+"""Tests that the store ignores stale events, reports deletions, and holds at most one object for each name."""
 
 from dataclasses import dataclass
 
@@ -22,7 +22,7 @@ def a_thing(uid: str = "u1", version: int = 1, name: str | None = None) -> Thing
 
 
 class DecisionLog(list[str]):
-    """What a listener was told, one short text a call."""
+    """A listener that records each notification as a short string."""
 
     def __call__(self, old: Thing | None, new: Thing | None) -> None:
         self.append(" ".join(f"{thing.uid}@{thing.resource_version}" if thing else "-" for thing in (old, new)))
@@ -40,7 +40,7 @@ def journal(store: Store[Thing]) -> DecisionLog:
     return journal
 
 
-def test_listeners_hear_of_the_first_sight_the_change_and_the_end(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_notifies_listeners_of_add_update_and_delete(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=1))
     store.observe(a_thing(version=2))
     store.observe(a_thing(version=3), deleted=True)
@@ -49,7 +49,9 @@ def test_listeners_hear_of_the_first_sight_the_change_and_the_end(store: Store[T
     assert len(store) == 0
 
 
-def test_what_is_not_newer_is_dropped(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_ignores_events_that_are_not_newer_than_the_cached_object(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing(version=5))
     store.observe(a_thing(version=5))
     store.observe(a_thing(version=4))
@@ -59,7 +61,9 @@ def test_what_is_not_newer_is_dropped(store: Store[Thing], journal: DecisionLog)
     assert store.get("u1") == a_thing(version=5)
 
 
-def test_a_replayed_state_does_not_revive_a_deleted_object(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_does_not_revive_a_deleted_object_from_a_replayed_event(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing(version=1))
     store.observe(a_thing(version=3), deleted=True)
     store.observe(a_thing(version=1))
@@ -70,14 +74,18 @@ def test_a_replayed_state_does_not_revive_a_deleted_object(store: Store[Thing], 
     assert "u1" not in store
 
 
-def test_a_deletion_is_remembered_also_for_what_was_never_seen(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_remembers_the_deletion_of_an_object_that_it_never_held(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing(version=3), deleted=True)
     store.observe(a_thing(version=2))
 
     assert journal == []
 
 
-def test_an_object_that_left_a_selection_may_come_back(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_accepts_a_newer_version_of_an_object_after_its_deletion_event(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing(version=1))
     store.observe(a_thing(version=2), deleted=True)
     store.observe(a_thing(version=3))
@@ -85,16 +93,20 @@ def test_an_object_that_left_a_selection_may_come_back(store: Store[Thing], jour
     assert journal == ["- u1@1", "u1@1 -", "- u1@3"]
 
 
-def test_a_new_holder_of_a_name_ends_the_old_one_first(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_deletes_the_old_object_first_when_a_new_uid_takes_its_name(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing("u1", 1, "one"))
     store.observe(a_thing("u2", 5, "one"))
-    store.observe(a_thing("u1", 4, "one"), deleted=True)  # the event that came late
+    store.observe(a_thing("u1", 4, "one"), deleted=True)  # This deletion event arrives late.
 
     assert journal == ["- u1@1", "u1@1 -", "- u2@5"]
     assert store.by_name("team", "one") == a_thing("u2", 5, "one")
 
 
-def test_an_earlier_holder_of_a_name_is_gone_when_it_comes_late(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_ignores_a_late_event_for_an_older_object_with_the_same_name(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing("u2", 5, "one"))
     store.observe(a_thing("u1", 1, "one"))
     store.observe(a_thing("u2", 6, "one"), deleted=True)
@@ -104,7 +116,7 @@ def test_an_earlier_holder_of_a_name_is_gone_when_it_comes_late(store: Store[Thi
     assert store.by_name("team", "one") is None
 
 
-def test_names_are_held_per_namespace(store: Store[Thing]) -> None:
+def test_store_keeps_objects_with_the_same_name_in_different_namespaces(store: Store[Thing]) -> None:
     store.observe(Thing("u1", 1, "one", "a"))
     store.observe(Thing("u2", 2, "one", "b"))
 
@@ -112,7 +124,9 @@ def test_names_are_held_per_namespace(store: Store[Thing]) -> None:
     assert len(list(store)) == 2
 
 
-def test_a_list_tells_what_vanished_before_what_is_new(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_replace_reports_deletions_before_updates_and_additions(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.replace([a_thing("u1", 1), a_thing("u2", 2)], 10)
     journal.clear()
 
@@ -121,7 +135,7 @@ def test_a_list_tells_what_vanished_before_what_is_new(store: Store[Thing], jour
     assert journal == ["u1@1 -", "u2@2 u2@12", "- u3@11"]
 
 
-def test_an_older_list_does_not_delete_what_is_newer(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_replace_keeps_objects_that_are_newer_than_the_list(store: Store[Thing], journal: DecisionLog) -> None:
     store.observe(a_thing(version=15))
 
     store.replace([], 10)
@@ -130,7 +144,9 @@ def test_an_older_list_does_not_delete_what_is_newer(store: Store[Thing], journa
     assert store.resource_version == 15
 
 
-def test_a_list_at_the_very_version_of_an_object_knows_of_it(store: Store[Thing], journal: DecisionLog) -> None:
+def test_store_replace_deletes_a_missing_object_whose_version_equals_that_of_the_list(
+    store: Store[Thing], journal: DecisionLog
+) -> None:
     store.observe(a_thing(version=10))
 
     store.replace([], 10)
@@ -138,7 +154,7 @@ def test_a_list_at_the_very_version_of_an_object_knows_of_it(store: Store[Thing]
     assert journal == ["- u1@10", "u1@10 -"]
 
 
-def test_the_version_passed_is_the_newest_of_events_bookmarks_and_lists(store: Store[Thing]) -> None:
+def test_store_resource_version_is_the_newest_of_events_bookmarks_and_lists(store: Store[Thing]) -> None:
     passed = [store.resource_version]
     store.observe(a_thing(version=3))
     passed.append(store.resource_version)
@@ -151,14 +167,14 @@ def test_the_version_passed_is_the_newest_of_events_bookmarks_and_lists(store: S
     assert passed == [0, 3, 9, 12]
 
 
-def test_the_answer_to_an_own_write_says_nothing_about_the_stream(store: Store[Thing]) -> None:
+def test_write_response_is_cached_without_advancing_the_store_resource_version(store: Store[Thing]) -> None:
     store.observe(a_thing(version=30), in_stream=False)
 
     assert store.get("u1") is not None
     assert store.resource_version == 0
 
 
-def test_a_listener_that_fails_stops_neither_the_store_nor_the_others(store: Store[Thing]) -> None:
+def test_failing_listener_does_not_stop_the_store_or_other_listeners(store: Store[Thing]) -> None:
     def fail(old: Thing | None, new: Thing | None) -> None:
         raise RuntimeError
 
@@ -172,7 +188,7 @@ def test_a_listener_that_fails_stops_neither_the_store_nor_the_others(store: Sto
     assert store.listener_errors == 2
 
 
-def test_the_memory_of_deleted_objects_is_bounded() -> None:
+def test_store_keeps_a_bounded_number_of_tombstones() -> None:
     store: Store[Thing] = Store(tombstones=2)
     for index in range(3):
         store.observe(a_thing(f"u{index}", 10 + index), deleted=True)

@@ -36,7 +36,7 @@ async def test_a_ca_without_key_identifiers_is_accepted_with_the_defaults_of_pyt
     await handshake(pair, client_context(ca))
 
 
-async def test_dates_are_ignored_only_for_the_nodes_own_certificate_and_names_never(tmp_path):
+async def test_pinned_kubelet_certificate_may_be_expired_but_must_match_the_host_name(tmp_path):
     pair, ca = signed_by_a_ca(tmp_path, "node", expired=True)
     own = kubelet._tls(str(pair.certificate), is_verified=True)
 

@@ -1,4 +1,4 @@
-"""Memory goes back to the system."""
+"""Tests that freed memory is returned to the operating system."""
 
 import os
 from pathlib import Path
@@ -15,7 +15,7 @@ def resident_mib() -> float:
     return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
-def test_what_was_freed_between_what_stays_goes_back() -> None:
+def test_malloc_trim_returns_fragmented_free_memory_to_the_system() -> None:
     trim = trimmer()
     if trim is None:
         pytest.skip("this C library has no malloc_trim")

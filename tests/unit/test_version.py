@@ -20,7 +20,7 @@ def test_the_python_package_reads_its_version_from_the_source():
     assert f'__version__ = "{__version__}"' in (ROOT / project["tool"]["hatch"]["version"]["path"]).read_text()
 
 
-def test_the_chart_has_the_version_and_no_other_default_image_tag():
+def test_chart_has_the_package_version_and_an_empty_default_image_tag():
     chart = yaml.safe_load((ROOT / "charts/sandberth/Chart.yaml").read_text())
     values = yaml.safe_load((ROOT / "charts/sandberth/values.yaml").read_text())
 
@@ -36,7 +36,7 @@ def test_image_tags_and_file_names_in_the_manual_have_the_version():
     assert {"README.md", "docs/install.md"} <= {page for page, _ in named}
 
 
-def test_the_newest_version_of_the_changelog_is_the_version():
+def test_newest_changelog_entry_has_the_package_version():
     newest, *_ = re.findall(r"^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
 
     assert newest == __version__, "add a section to CHANGELOG.md"
