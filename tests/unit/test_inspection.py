@@ -1,4 +1,4 @@
-"""What is foretold and explained, on fleets of plain values."""
+"""Tests capacity forecasts and placement explanations on in-memory fleets."""
 
 from random import Random
 
@@ -36,18 +36,18 @@ PARAMETERS = Parameters(overcommit_percent=100)
 
 
 def found(fleet: Fleet, count: int, parameters: Parameters = PARAMETERS, seed: int = 0) -> tuple[int, int]:
-    """Return how many fit, and how many of them at once."""
+    """Return how many Sandboxes fit, and how many of them can start immediately."""
     answer = forecast(fleet, some_requirements(), count, parameters=parameters, rng=Random(seed), now_s=NOW_S)
     assert sum(answer.by_node.values()) == answer.fit
     assert (answer.stopped is None) == (answer.fit == count)
     return answer.fit, answer.at_once
 
 
-# --- how many fit ---
+# --- Forecasts ---
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_as_many_fit_whichever_nodes_are_drawn_first(seed: int) -> None:
+def test_forecast_count_does_not_depend_on_the_random_seed(seed: int) -> None:
     nodes = [a_node(f"n{number}", allocatable=an_allocatable(cpu_millicores=1000 * number)) for number in range(6)]
     fleet = a_fleet(*nodes)
     hold(fleet, "n3", pod_uid="other", nominal=a_size(1500))
@@ -55,18 +55,18 @@ def test_as_many_fit_whichever_nodes_are_drawn_first(seed: int) -> None:
     assert found(fleet, 100, seed=seed) == (1 + 2 + 1 + 4 + 5, 14 - 1)
 
 
-def test_what_was_asked_for_is_not_exceeded() -> None:
+def test_forecast_does_not_exceed_the_requested_count() -> None:
     assert found(a_fleet(), 3) == (3, 3)
 
 
-def test_the_forecast_holds_its_room_so_that_a_second_one_finds_what_is_left() -> None:
-    fleet = a_fleet()  # 8 CPU
+def test_forecast_leaves_the_ledger_consistent() -> None:
+    fleet = a_fleet()  # The only node has 8 CPUs.
 
     assert found(fleet, 5) == (5, 5)
     fleet.ledger.verify()
 
 
-def test_limits_of_a_node_count() -> None:
+def test_forecast_respects_per_node_limits_and_cordons() -> None:
     fleet = a_fleet(a_node("few"), a_node("rest"), a_node("off"), a_node("cordoned", cordoned=True))
     fleet.set_settings("uid-of-few", settings_of(max_sandboxes=2))
     fleet.set_settings("uid-of-off", settings_of(unschedulable=True))
@@ -75,7 +75,7 @@ def test_limits_of_a_node_count() -> None:
     assert found(fleet, 50) == (2 + 4, 6)
 
 
-def test_with_a_cap_on_starting_some_fit_at_once_and_the_rest_as_those_start() -> None:
+def test_forecast_with_a_starting_cap_separates_immediate_from_later_starts() -> None:
     fleet = a_fleet(a_node("a"), a_node("b"))
     fleet.ledger.pod_observed(a_pod("real.1", node_name="a", starting=True))
 
@@ -85,23 +85,23 @@ def test_with_a_cap_on_starting_some_fit_at_once_and_the_rest_as_those_start() -
     fleet.ledger.verify()
 
 
-def test_nodes_without_a_report_count_like_the_others() -> None:
+def test_forecast_includes_nodes_without_a_report() -> None:
     fleet = a_fleet(a_node("silent"), reported=False)
 
     assert found(fleet, 9) == (8, 8)
 
 
-def test_no_node_takes_none() -> None:
+def test_forecast_for_a_cluster_without_nodes_is_zero() -> None:
     fleet = a_fleet()
     fleet.forget_node("uid-of-node-a")
 
     assert found(fleet, 1) == (0, 0)
 
 
-# --- all nodes compared ---
+# --- Ranking all nodes ---
 
 
-def test_a_survey_finds_what_a_decision_over_all_nodes_finds_and_reserves_nothing() -> None:
+def test_evaluate_all_ranks_nodes_like_a_placement_that_samples_every_node() -> None:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(30)), a_node("cordoned", cordoned=True))
     for number in range(30):
         hold(fleet, f"n{number}", pod_uid=f"other-{number}", nominal=a_size(100 * ((7 * number) % 30), GIB))
@@ -115,7 +115,7 @@ def test_a_survey_finds_what_a_decision_over_all_nodes_finds_and_reserves_nothin
     assert {why: len(nodes) for why, nodes in rejected.items()} == decision.rejected == {Rejection.CORDONED: 1}
 
 
-def test_in_a_survey_nodes_without_a_fresh_report_come_last_as_in_a_decision() -> None:
+def test_evaluate_all_ranks_nodes_without_a_fresh_report_last() -> None:
     everything = Parameters(sample_size=None, overcommit_percent=100, view=View.RECONCILED)
     fleet = a_fleet(a_node("fresh"), a_node("late"))
     hold(fleet, "fresh", pod_uid="other", nominal=a_size(4000, GIB))
@@ -131,7 +131,7 @@ def test_in_a_survey_nodes_without_a_fresh_report_come_last_as_in_a_decision() -
     assert candidates[0] == decision.chosen
 
 
-# --- what is in the way ---
+# --- Why a Sandbox does not fit ---
 
 
 def in_the_way(fleet: Fleet, **requirements: object) -> Obstacle:
@@ -141,7 +141,7 @@ def in_the_way(fleet: Fleet, **requirements: object) -> Obstacle:
     return only
 
 
-def test_the_node_that_lacks_least_comes_first_with_what_it_lacks() -> None:
+def test_explanation_lists_the_node_with_the_smallest_shortfall_first() -> None:
     fleet = a_fleet(*(a_node(f"n{number}", allocatable=an_allocatable(memory_bytes=4 * GIB)) for number in range(12)))
     for number in range(12):
         hold(fleet, f"n{number}", pod_uid=f"other-{number}", nominal=a_size(1, (2 if number == 10 else 3) * GIB))
@@ -152,14 +152,14 @@ def test_the_node_that_lacks_least_comes_first_with_what_it_lacks() -> None:
     assert obstacle.lacking == "n10 lacks 1Gi of memory: 2Gi of 4Gi are taken"
 
 
-def test_more_than_a_whole_node_is_said_to_be_that() -> None:
+def test_explanation_says_when_a_request_exceeds_a_whole_node() -> None:
     obstacle = in_the_way(a_fleet(), cpu_millicores=9000)
 
     assert obstacle.lacking.endswith("and even the total is too small")
     assert obstacle.remedy.startswith("request less")
 
 
-def test_a_node_that_would_do_when_empty_comes_before_one_that_never_will() -> None:
+def test_explanation_lists_a_full_node_before_a_node_that_is_too_small() -> None:
     fleet = a_fleet(a_node("small", allocatable=an_allocatable(cpu_millicores=4000)), a_node("full"))
     hold(fleet, "full", pod_uid="other", nominal=a_size(8000))
 
@@ -170,14 +170,14 @@ def test_a_node_that_would_do_when_empty_comes_before_one_that_never_will() -> N
     assert not obstacle.remedy.startswith("request less")
 
 
-def test_what_the_kubelet_counts_is_told_apart_from_what_sandberth_counts() -> None:
+def test_explanation_says_when_the_cpu_shortfall_comes_from_pod_requests() -> None:
     fleet = a_fleet()
     hold(fleet, "node-a", pod_uid="other", nominal=Resources(0, 0), requests=Requests(7500, 0))
 
     assert in_the_way(fleet).lacking == "node-a lacks 500m of CPU by requests: 7500m of 8 are taken"
 
 
-def test_a_taint_and_a_label_are_named() -> None:
+def test_explanation_names_the_untolerated_taint_or_the_missing_label() -> None:
     tainted = a_fleet(a_node(taints=(Taint("team", "a", "NoSchedule"), Taint("slow", "", "PreferNoSchedule"))))
     constraints = Constraints(node_selector=(("zone", "a"), ("arch", "x")))
     labelled = a_fleet(a_node(labels={"zone": "a"}))
@@ -187,7 +187,7 @@ def test_a_taint_and_a_label_are_named() -> None:
 
 
 @pytest.mark.parametrize("reason", list(Rejection))
-def test_every_reason_has_a_remedy(reason: Rejection) -> None:
+def test_every_node_rejection_reason_has_a_suggested_remedy(reason: Rejection) -> None:
     fleet = a_fleet()
     node = fleet.nodes["uid-of-node-a"]
 
@@ -207,7 +207,7 @@ def test_every_reason_has_a_remedy(reason: Rejection) -> None:
         *((SandboxCondition.FINISHED, reason) for reason in FinishedReason),
     ],
 )
-def test_every_reason_of_a_condition_has_words(kind: SandboxCondition, reason: str) -> None:
+def test_every_sandbox_condition_reason_has_an_explanation(kind: SandboxCondition, reason: str) -> None:
     condition = Condition.model_validate(
         {"type": kind, "status": "False", "reason": reason, "lastTransitionTime": "2026-01-01T00:00:00Z"}
     )
@@ -215,10 +215,10 @@ def test_every_reason_of_a_condition_has_words(kind: SandboxCondition, reason: s
     assert in_words(condition)
 
 
-# --- what is asked about ---
+# --- Reading the Sandbox to explain ---
 
 
-def test_a_size_is_the_ask_of_an_image_of_that_size() -> None:
+def test_sandbox_built_from_a_size_has_that_size_and_node_selector() -> None:
     requirements = requirements_of(sized("1500m", "2Gi", {"zone": "a"}, "team").spec)
 
     assert (requirements.nominal, requirements.divides_cpu) == (Resources(1500, 2 * GIB), True)
@@ -237,7 +237,7 @@ spec: {image: busybox, resources: {cpu: 2, memory: 1Gi}}
 """
 
 
-def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> None:
+def test_sandbox_manifest_may_contain_other_objects_and_omit_name_and_namespace() -> None:
     sandbox = sandbox_of(manifest_of(MANIFEST, "team"))
 
     assert sandbox.namespace == "team"
@@ -261,12 +261,12 @@ def test_a_manifest_may_hold_other_objects_and_need_no_name_or_namespace() -> No
         ("- 1\\n- 2", "v1alpha1, not 0"),
     ],
 )
-def test_a_manifest_that_is_no_sandbox_is_refused_with_the_field(text: str, complaint: str) -> None:
+def test_invalid_sandbox_manifest_is_rejected_with_the_cause(text: str, complaint: str) -> None:
     with pytest.raises(InvalidManifest, match=complaint):
         manifest_of(text, "")
 
 
-def test_dates_in_a_manifest_are_the_text_that_they_are() -> None:
+def test_manifest_dates_stay_strings_and_an_impossible_shutdown_time_is_rejected() -> None:
     dated = MANIFEST.replace("image: busybox,", "image: busybox, env: [{name: SINCE, value: 2026-12-17}],")
 
     assert sandbox_of(manifest_of(dated, "")).spec.env[0].value == "2026-12-17"
@@ -274,7 +274,7 @@ def test_dates_in_a_manifest_are_the_text_that_they_are() -> None:
         manifest_of(dated.replace("1Gi}", "1Gi}, lifetime: {shutdownTime: 2027-02-29T00:00:00Z}"), "")
 
 
-def test_node_2_comes_before_node_10() -> None:
+def test_natural_sort_puts_node_2_before_node_10() -> None:
     names = ["node-10", "node-2", "a", "node-2b", "10", ""]
 
     assert sorted(names, key=natural) == ["", "10", "a", "node-2", "node-2b", "node-10"]

@@ -62,7 +62,7 @@ def cluster():
     return Cluster()
 
 
-def test_a_burst_without_requests_evens_out_the_real_load(cluster):
+def test_extender_balances_a_burst_of_pods_without_requests_by_real_usage(cluster):
     cluster.state.fleet.accept_report(a_report("uid-of-a", 2, used=a_size(2_000)), NOW_S)
 
     chosen = Counter(node for number in range(40) for node in cluster.ask(a_pod(f"pod-{number}"), "abt"))
@@ -70,7 +70,7 @@ def test_a_burst_without_requests_evens_out_the_real_load(cluster):
     assert chosen == {"a": 10, "b": 30}
 
 
-def test_a_pod_counts_once_from_the_request_to_its_end(cluster):
+def test_extender_counts_a_pod_once_from_scoring_until_deletion(cluster):
     size = {names.NOMINAL_CPU_ANNOTATION: "2"}
     cluster.ask(a_pod(annotations=size), "a")
     cluster.show(a_pod(annotations=size))
@@ -79,14 +79,14 @@ def test_a_pod_counts_once_from_the_request_to_its_end(cluster):
     assert cluster.counted() == {"t": 2_000}
 
     cluster.show(a_pod(version=11, annotations=size, nodeName="b"))
-    cluster.ask(a_pod(annotations=size), "a")  # arrives after its timeout
+    cluster.ask(a_pod(annotations=size), "a")  # This request arrives late, after the Pod was bound.
     assert cluster.counted() == {"b": 2_000}
     cluster.show(a_pod(version=12, nodeName="b"), deleted=True)
     cluster.ask(a_pod(), "a")
     assert cluster.counted() == {}
 
 
-def test_a_failed_binding_and_a_pod_that_the_watch_never_showed_stop_counting(cluster):
+def test_extender_stops_counting_pods_that_failed_to_bind_or_never_appeared(cluster):
     cluster.ask(a_pod("failed"), "a")
     cluster.ask(a_pod("unseen", 20), "b")
 
@@ -98,7 +98,7 @@ def test_a_failed_binding_and_a_pod_that_the_watch_never_showed_stop_counting(cl
     assert cluster.counted() == {}
 
 
-def test_other_profiles_and_unknown_nodes_get_equal_scores_and_preferences_come_first(cluster):
+def test_extender_skips_other_profiles_and_unknown_nodes_and_yields_to_spread_preferences(cluster):
     assert (
         cluster.ask(a_pod(schedulerName="default-scheduler")) == cluster.ask(a_pod(), "xy") == cluster.counted() == {}
     )
@@ -110,7 +110,7 @@ def test_other_profiles_and_unknown_nodes_get_equal_scores_and_preferences_come_
     ("weights", "chosen"),
     [({"a": 1}, "aaaa"), ({"a": 1, "b": 2}, "bbbb"), ({"a": 1, "b": 1}, "aabb"), ({"t": 1}, "aabb")],
 )
-def test_load_decides_among_the_nodes_that_a_pod_prefers_most(cluster, weights, chosen):
+def test_extender_chooses_by_load_among_the_nodes_that_a_pod_prefers_most(cluster, weights, chosen):
     terms = [
         {
             "weight": weight,
@@ -125,7 +125,7 @@ def test_load_decides_among_the_nodes_that_a_pod_prefers_most(cluster, weights, 
     assert sorted(found) == list(chosen)
 
 
-def test_a_damaged_request_is_answered_or_rejected(cluster):
+def test_extender_scores_or_rejects_corrupt_requests_without_crashing(cluster):
     container = {"name": "main", "resources": {"requests": {"cpu": "1e3", "memory": "1Gi"}}}
     valid, rng = body(a_pod(containers=[container], tolerations=[{"key": "soft"}])), Random(1)
     pieces = [b"", b"-", b"9" * 400, b"null", b"[]", b"{}", b'"', b"\xff", b"\\ud800", b"e999"]
@@ -152,7 +152,7 @@ def test_a_damaged_request_is_answered_or_rejected(cluster):
     ],
     ids=["valid", "cut", "deep", "whole-nodes", "no-uid", "affinity", "many-nodes", "huge"],
 )
-async def test_the_endpoint_names_what_is_wrong(cluster, content, status, words):
+async def test_extender_endpoint_explains_why_a_request_is_invalid(cluster, content, status, words):
     async def huge():
         yield b" " * (MAX_REQUEST_BYTES + 1)
 
