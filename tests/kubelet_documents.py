@@ -1,4 +1,4 @@
-"""What a kubelet answers, as large and as detailed as real ones are: pods, and the summary of its stats."""
+"""Kubelet responses of realistic size and detail: the Pod list and the stats summary."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ def a_pod_document(
     annotations: dict[str, str] | None = None,
     status: Document | None = None,
 ) -> Document:
-    """Return a running pod of about 6 KB, with `sandbox_uid` the first attempt of that Sandbox."""
+    """Return a running Pod of about 6 KB. With `sandbox_uid`, it is the first Pod of that Sandbox."""
     amounts = {"cpu": cpu, "memory": memory}
     metadata: Document = {
         "name": name,
@@ -107,7 +107,7 @@ def a_pod_list(*pods: Document) -> Document:
 def a_summary(
     nano_cores: int | None = 1_234_567_890, working_set_bytes: int | None = 2**30, *, pods: int = 0
 ) -> Document:
-    """Return the answer to /stats/summary, of a node that runs that many pods of one container."""
+    """Return the response to /stats/summary for a node with that many single-container Pods."""
     cpu = {"time": "2026-11-30T08:00:10Z", "usageNanoCores": nano_cores, "usageCoreNanoSeconds": 10**15}
     memory = {"time": "2026-11-30T08:00:10Z", "workingSetBytes": working_set_bytes, "usageBytes": 2**31}
     stats: Document = {

@@ -1,4 +1,4 @@
-"""The kind bed as tests use it: kubectl and docker as a user has them, and waiting that says what it saw."""
+"""Helpers for tests on the kind cluster: kubectl, docker, and waits that report the cluster's state on failure."""
 
 import itertools
 import json
@@ -23,15 +23,15 @@ from sandberth.kube import names
 Object = dict[str, Any]
 T = TypeVar("T")
 
-IMAGE = "sandberth:dev"  # on every node, and with a shell and a Python in it
-# Ends at SIGTERM. A container's first process that says nothing about it ignores it, and takes the 30 s of grace to go.
-# A shell and a sleep: a few hundred of them fit into a machine.
+IMAGE = "sandberth:dev"  # This image is loaded on every node, and contains a shell and Python.
+# The trap is needed because PID 1 otherwise ignores SIGTERM, and deletion then takes the 30 s grace period. A shell
+# with `sleep` is small enough to run a few hundred on one machine.
 SLEEPING = ("sh", "-c", "trap 'exit 0' TERM; sleep 86400 & wait")
 BURNING = ("python3", "-c", "import signal, sys; signal.signal(15, lambda *_: sys.exit())\nwhile True: pass")
 GREETING = ("sh", "-c", "trap 'exit 0' TERM; echo hello; sleep 86400 & wait")
 _NUMBERS = itertools.count(1)
 _ELSEWHERE = ("--context", "--kubeconfig", "--cluster", "--server", "-s", "--user", "--token")
-_PATHS = {  # kind -> where its objects are
+_PATHS = {  # Maps each kind to its API path and plural name.
     names.SANDBOX_KIND: (f"apis/{names.API_VERSION}", names.SANDBOXES),
     names.NODECAPACITY_KIND: (f"apis/{names.API_VERSION}", names.NODECAPACITIES),
     "Pod": ("api/v1", "pods"),
@@ -47,11 +47,11 @@ _PATHS = {  # kind -> where its objects are
 
 
 class ForeignClusterError(RuntimeError):
-    """Whatever these tests were pointed at is not the bed that they made."""
+    """The tests were pointed at a cluster other than the kind cluster that they created."""
 
 
 def own_context(kubeconfig: Path, cluster: str) -> str:
-    """Return the bed's context. Raises ForeignClusterError where the file names any other, or another machine."""
+    """Return the test cluster's context. Raises ForeignClusterError if the file names another context or host."""
     config = yaml.safe_load(kubeconfig.read_text())
     expected = f"kind-{cluster}"
     present = config.get("current-context")
@@ -105,14 +105,14 @@ class KindBed:
         """Return a connection as the administrator, to be closed by `with`."""
         return self.cluster.api()
 
-    # What a user does.
+    # The following methods run commands as a user would.
 
     def kubectl(
         self, *arguments: str, text: str = "", check: bool = True, timeout_seconds: float = 120
     ) -> subprocess.CompletedProcess[str]:
-        """Run kubectl as the bed's administrator. Raises ForeignClusterError for an option that leads elsewhere.
+        """Run kubectl as the cluster's administrator. Raises ForeignClusterError if an option selects another cluster.
 
-        What follows "--" is the command of an exec and may say what it likes.
+        Arguments after "--" are the command of an exec, and are not checked.
         """
         own = arguments[: arguments.index("--")] if "--" in arguments else arguments
         leading = [each for each in own if each.partition("=")[0] in _ELSEWHERE]
@@ -145,13 +145,13 @@ class KindBed:
         return self.kubectl("logs", "--namespace", namespace, pod).stdout
 
     def on_node(self, node: str, *command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run a command in a node's container, as whoever owns the node could."""
+        """Run a command in a node's container, as the node's administrator could."""
         argv = [str(self.docker.program), "exec", node, *command]
         done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=120)
         assert not check or done.returncode == 0, f"{' '.join(command)} on {node}: {done.stderr.strip()}"
         return done
 
-    # What a user sees.
+    # The following methods read the cluster's state.
 
     def get(self, kind: str, name: str, namespace: str | None = None) -> Object | None:
         """Return an object, None when there is none."""
@@ -169,12 +169,12 @@ class KindBed:
         return items
 
     def read(self, path: str) -> Any:
-        """Return what the API server answers, by a connection that stays open: whoever waits asks again and again."""
+        """GET a path from the API server. The connection stays open, because waits poll repeatedly."""
         if not hasattr(self._reading, "api"):
             self._reading.api = self.api()
         try:
             return self._reading.api.get(path)
-        except ClusterUnreachableError:  # the server closes a connection that was idle for long
+        except ClusterUnreachableError:  # The API server closes idle connections, so retry once.
             return self._reading.api.get(path)
 
     def phase(self, sandbox: str, namespace: str = "default") -> str:
@@ -211,7 +211,7 @@ class KindBed:
         return found
 
     def account(self, namespace: str) -> str:
-        """Return what there is to know of a namespace, and what the operator said last: for failures."""
+        """Return a namespace's state and the operator's latest log lines, for failure messages."""
         parts = [
             self.kubectl(*arguments, check=False).stdout.strip()
             for arguments in (
@@ -229,14 +229,14 @@ class KindBed:
 
 
 def path_of(kind: str, namespace: str | None) -> str:
-    """Return where the objects of a kind are, of one namespace or of all."""
+    """Return the API path of a kind's objects, in one namespace or in all."""
     group, plural = _PATHS[kind]
     return f"/{group}/{plural}" if namespace is None else f"/{group}/namespaces/{namespace}/{plural}"
 
 
 @contextmanager
 def new_namespace(bed: KindBed) -> Iterator[str]:
-    """Make a namespace; at the end it is deleted with all that is in it, and nobody waits until it is gone."""
+    """Create a namespace. Afterwards delete it with its contents, without waiting for the deletion."""
     name = f"t-{os.getpid()}-{next(_NUMBERS)}"
     with bed.api() as api:
         api.post("/api/v1/namespaces", {"metadata": {"name": name}})
@@ -244,6 +244,7 @@ def new_namespace(bed: KindBed) -> Iterator[str]:
     try:
         yield name
     finally:
-        with bed.api() as api, suppress(ClusterApiError):  # there may be no Sandboxes any more, nor the namespace
-            api.request("DELETE", path_of(names.SANDBOX_KIND, name))  # first: no Pod is made again
+        with bed.api() as api, suppress(ClusterApiError):  # The test may have removed the Sandbox CRD or the namespace.
+            # Delete the Sandboxes first, so that their Pods are not recreated.
+            api.request("DELETE", path_of(names.SANDBOX_KIND, name))
             api.request("DELETE", f"/api/v1/namespaces/{name}")

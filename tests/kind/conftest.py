@@ -1,7 +1,7 @@
-"""One kind bed for all of these tests. It is made where it is missing, brought up to date, and stays up.
+"""Fixtures for the kind cluster that these tests share. It is created if missing, updated, and left running.
 
-Kept apart from any other cluster by its name; nothing here reads $KUBECONFIG or ~/.kube/config. Several tests run at
-once in it, each in a namespace of its own; those marked `alone` have the cluster to themselves.
+The cluster has its own name, and nothing here reads $KUBECONFIG or ~/.kube/config. Several tests run at once, each in
+its own namespace. Tests marked `alone` have the cluster to themselves.
 """
 
 import os
@@ -24,11 +24,11 @@ from tests.kind.rooms import wait_until_quiet
 
 NAME = os.environ.get("SANDBERTH_TEST_BED", "kindtest")
 WORKERS = 2
-AT_ONCE = 4  # one of so many tests needs the control plane's node for itself
+AT_ONCE = 4  # Schedule one test that needs the control-plane node to itself among every this many tests.
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Spread the tests that wait for one another over the first half, and put others that take long first."""
+    """Spread the tests that exclude each other over the first half of the run, and start other slow tests first."""
     ours = [item for item in items if "tests/kind/" in item.path.as_posix()]
     for item in ours:
         item.add_marker(pytest.mark.kind)
@@ -61,13 +61,13 @@ def pytest_terminal_summary(terminalreporter, exitstatus):
 
 @pytest.fixture(scope="session")
 def bed(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> KindBed:
-    """Two workers, with Sandberth as it is in this checkout."""
+    """A kind cluster with two workers that runs Sandberth from this checkout."""
     folder = _session_folder(tmp_path_factory)
     note = folder / "kind-bed"
     capture = pytestconfig.pluginmanager.getplugin("capturemanager")
-    # Minutes at the first time: whoever waits is to see why.
+    # The first setup takes minutes, so show its progress.
     with _without_time_limit(), capture.global_and_fixture_disabled(), locked(folder / "kind-bed.lock"):
-        if not note.exists():  # the first process does it for all
+        if not note.exists():  # Only the first pytest worker sets up the cluster.
             note.write_text("failed")
             progress = PlainProgress(sys.stderr)
             deploy(KindCluster.up(NAME, workers=WORKERS, closed=True, progress=progress), progress)
@@ -84,7 +84,7 @@ def _session_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @contextmanager
 def _without_time_limit() -> Iterator[None]:
-    """Stop the clock of the present test's time limit, which is this timer."""
+    """Pause the current test's timeout, which uses the ITIMER_REAL timer."""
     left, _ = signal.setitimer(signal.ITIMER_REAL, 0)
     try:
         yield
@@ -94,23 +94,23 @@ def _without_time_limit() -> Iterator[None]:
 
 @pytest.fixture
 def namespace(bed: KindBed) -> Iterator[str]:
-    """A namespace of its own, which goes with all that is in it."""
+    """A new namespace that is deleted with its contents after the test."""
     with new_namespace(bed) as name:
         yield name
 
 
 @pytest.fixture
 def client(bed: KindBed, namespace: str) -> Iterator[Client]:
-    """The Python client for that namespace."""
+    """The Python client for the test's namespace."""
     with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as client:
         yield client
 
 
 @pytest.fixture
 def own_node(bed: KindBed, namespace: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The control plane's node, on which only Pods that tolerate it run: those of this test alone.
+    """The control-plane node, reserved for this test. Its taint keeps the Pods of other tests away.
 
-    So its sums are exact while other tests run elsewhere. Tests that use it wait for one another.
+    The node's totals are therefore exact while other tests run. Tests that use this fixture run one at a time.
     """
     with ExitStack() as turn:
         with _without_time_limit():
@@ -121,7 +121,7 @@ def own_node(bed: KindBed, namespace: str, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def flags(bed: KindBed) -> Iterator[FlagsMap]:
-    """The ConfigMap of the flags, as it was when the test is over."""
+    """The flags ConfigMap. Its data is restored after the test."""
     flags = FlagsMap(bed)
     yield flags
     flags.restore()

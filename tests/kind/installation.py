@@ -1,4 +1,4 @@
-"""Sandberth as it runs in the bed: its Pods and their processes, the reports, the views, and the flags in force."""
+"""Helpers that inspect Sandberth in the kind cluster: its Pods, node reports, node totals and feature flags."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -21,7 +21,7 @@ PROGRAMS = (f"deployment/{OPERATOR}", f"daemonset/{REPORTER}")
 
 
 def pods_of(bed: KindBed, program: str) -> list[Object]:
-    """Return the Pods of the operator or of the reporter that are there to stay."""
+    """Return the operator's or the reporter's Pods that are not being deleted."""
     return [
         pod
         for pod in bed.list("Pod", names.NAMESPACE)
@@ -48,14 +48,14 @@ def is_ready(thing: Object) -> bool:
 
 
 def roll_out(bed: KindBed, *programs: str) -> None:
-    """Wait until these programs, by default all, run as their objects say."""
+    """Wait until the rollouts of these programs, by default all, are complete."""
     for program in programs or PROGRAMS:
         rollout = ("rollout", "status", program, "--namespace", names.NAMESPACE, "--timeout=240s")
         bed.kubectl(*rollout, timeout_seconds=250)
 
 
 def signal_processes(bed: KindBed, pod: Object, signal: str) -> None:
-    """Send a signal to the processes of a Pod's first container, as whoever owns its node can."""
+    """Send a signal from the node to the processes of a Pod's first container."""
     container = pod["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
     script = f"kill -{signal} $(grep -ls {container} /proc/[0-9]*/cgroup | cut -d/ -f3)"
     bed.on_node(pod["spec"]["nodeName"], "bash", "-c", script)
@@ -65,7 +65,7 @@ def signal_processes(bed: KindBed, pod: Object, signal: str) -> None:
 
 
 def status_of(bed: KindBed, node: str) -> NodeCapacityStatus:
-    """Return what the reporter and the operator say of a node."""
+    """Return the status of a node's NodeCapacity."""
     capacity = bed.get(names.NODECAPACITY_KIND, node)
     assert capacity is not None
     return NodeCapacityStatus.model_validate(capacity.get("status", {}))
@@ -79,7 +79,7 @@ def report_of(bed: KindBed, node: str) -> Report:
 
 
 def report_now(bed: KindBed, *nodes: str) -> None:
-    """Have these nodes report, so that the next reports are an interval away."""
+    """Trigger a report from these nodes, so that their next reports are a full interval away."""
     before = {node: report_of(bed, node).version for node in nodes}
     for node in nodes:
         bed.exec(reporter_on(bed, node)["metadata"]["name"], "sh", "-c", "kill -USR1 1", namespace=names.NAMESPACE)
@@ -93,10 +93,9 @@ def condition(bed: KindBed, node: str, kind: str) -> tuple[str, str]:
 
 
 def held_on(bed: KindBed, node: str) -> tuple[int, Resources]:
-    """Return how many Sandboxes the Pods on a node are, and what the node's view must come to, by the Pods alone.
+    """Return a node's number of Sandboxes and the resource total that the operator should count, from its Pods.
 
-    What one Pod comes to is what the reporter's tests compare with `kubectl describe node`; whether each counts once is
-    what is asked here.
+    The reporter's tests check each Pod's size against `kubectl describe node`. This checks that each Pod counts once.
     """
     pods = [convert_pod(pod) for pod in bed.list("Pod") if pod["spec"].get("nodeName") == node]
     living = [pod for pod in pods if not pod.terminal]
@@ -104,14 +103,14 @@ def held_on(bed: KindBed, node: str) -> tuple[int, Resources]:
 
 
 def viewed_on(bed: KindBed, node: str) -> tuple[int, Resources]:
-    """Return how many Sandboxes, and what sum, the operator believes to be on a node."""
+    """Return the number of Sandboxes and the resource total that the operator counts on a node."""
     view = status_of(bed, node).view
     assert view is not None
     return view.sandboxes, Resources(cpu_millicores(view.accounted.cpu), whole_bytes(view.accounted.memory))
 
 
 def wait_for_true_views(bed: KindBed, nodes: Sequence[str] = (), seconds: float = 90) -> None:
-    """Wait until the view of these nodes, by default all, is what their Pods come to; it is written every 10 s."""
+    """Wait until the operator's totals for these nodes (default: all) match their Pods. It writes them every 10 s."""
     nodes = nodes or [bed.control_plane, *bed.workers]
 
     def differing() -> dict[str, Any]:
@@ -128,13 +127,13 @@ def wait_for_true_views(bed: KindBed, nodes: Sequence[str] = (), seconds: float 
 
 
 def flags_in_force(bed: KindBed) -> dict[str, set[str]]:
-    """Return key -> value of the flags, by the metrics of every operator that is Ready."""
+    """Return the values of each flag, read from the metrics of every Ready operator."""
     values: dict[str, set[str]] = {}
     for pod in filter(is_ready, pods_of(bed, OPERATOR)):
         path = f"/api/v1/namespaces/{names.NAMESPACE}/pods/{pod['metadata']['name']}:8080/proxy/metrics"
         try:
             metrics: str = bed.read(path)
-        except ClusterApiError:  # of a Pod that went a moment ago
+        except ClusterApiError:  # The Pod has just been deleted.
             continue
         for line in metrics.splitlines():
             if line.startswith("sandberth_flag{") and line.endswith(" 1.0"):
@@ -144,7 +143,7 @@ def flags_in_force(bed: KindBed) -> dict[str, set[str]]:
 
 
 class FlagsMap:
-    """The ConfigMap of the flags, patched as an administrator does; `restore` brings its data back."""
+    """The flags ConfigMap, changed with `kubectl patch`. `restore` resets its data."""
 
     def __init__(self, bed: KindBed) -> None:
         self._bed = bed
@@ -152,25 +151,25 @@ class FlagsMap:
 
     @property
     def data(self) -> dict[str, str]:
-        """What stands in it."""
+        """The ConfigMap's current data."""
         found = self._bed.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
         assert found is not None
         data: dict[str, str] = found.get("data") or {}
         return data
 
     def patch(self, values: Mapping[str, str | None]) -> None:
-        """Patch the map; None takes a key out."""
+        """Patch the ConfigMap. A value of None removes the key."""
         patch = json.dumps({"data": dict(values)})
         where = ("--namespace", names.NAMESPACE, "configmap", names.FLAGS_CONFIGMAP)
         self._bed.kubectl("patch", *where, "--type=merge", f"--patch={patch}")
 
     def set(self, values: Mapping[str, str]) -> None:
-        """Patch the map and wait until the values hold: news of a change takes a moment."""
+        """Patch the ConfigMap and wait until the operators use the new values."""
         self.patch(values)
         wanted = {key: {value} for key, value in values.items()}
         self._bed.wait(lambda: wanted.items() <= flags_in_force(self._bed).items(), f"the flags are {wanted}")
 
     def restore(self) -> None:
-        """Bring back what stood there."""
+        """Restore the ConfigMap's original data."""
         added: dict[str, str | None] = {key: None for key in self.data if key not in self._before}
         self.patch(added | self._before)

@@ -1,4 +1,4 @@
-"""How much room the nodes have, by what kubectl shows, and Pods of others that take it."""
+"""Helpers that read a node's free capacity with kubectl, and build Pods that use it up."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -8,27 +8,27 @@ from sandberth.core.resources import Resources
 from sandberth.kube import names
 from tests.kind.bed import IMAGE, SLEEPING, KindBed, Object
 
-# For a Pod on the node of the control plane.
+# Lets a Pod run on the control-plane node.
 TOLERANT = {"tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]}
 
 
 def a_container(
     name: str = "main", requests: Mapping[str, Any] | None = None, command: Sequence[str] = SLEEPING, **fields: Any
 ) -> Object:
-    """Return a container that runs until it is told to end."""
+    """Return a container that runs until it gets SIGTERM."""
     resources = {"resources": {"requests": dict(requests)}} if requests else {}
     return {"name": name, "image": IMAGE, "imagePullPolicy": "Never", "command": list(command), **resources, **fields}
 
 
 def a_templated_sandbox(name: str, *containers: Object, fields: Mapping[str, Any] | None = None, **spec: Any) -> Object:
-    """Return a Sandbox of a whole pod spec; `fields` add to that, and `spec` to the Sandbox's own."""
+    """Return a Sandbox with a podTemplate. `fields` extend the Pod spec, and `spec` extends the Sandbox's spec."""
     pod_spec = {"containers": list(containers or [a_container()]), **(fields or {})}
     body = {"podTemplate": {"spec": pod_spec}, **spec}
     return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": {"name": name}, "spec": body}
 
 
 def a_pod(name: str, node: str, *containers: Object, **fields: Any) -> Object:
-    """Return a Pod of somebody else, bound to a node."""
+    """Return a plain Pod that is bound to a node."""
     spec = {"nodeName": node, "containers": list(containers or [a_container()]), **fields}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
 
@@ -65,7 +65,7 @@ def allocatable(bed: KindBed, node: str) -> Resources:
 
 
 def free(bed: KindBed, node: str) -> Resources:
-    """Return what a node has beyond the requests of its Pods."""
+    """Return a node's allocatable resources minus the requests of its Pods."""
     return allocatable(bed, node) - described(bed, node)
 
 
@@ -76,9 +76,9 @@ def pods_of_kubelet(bed: KindBed, node: str, endpoint: str = "pods") -> list[Obj
 
 
 def wait_until_quiet(bed: KindBed, namespace: str, node: str = "") -> None:
-    """Wait until the Pods of other tests are gone, from one node or from all: what they hold is room a moment later.
+    """Wait until the Pods of other tests are gone from one node or all, so that free capacity stays constant.
 
-    The kubelets are asked as well, which know a Pod for some seconds after the API server has forgotten it.
+    This also asks the kubelets, which keep a Pod for some seconds after the API server has deleted it.
     """
     nodes = [node] if node else [bed.control_plane, *bed.workers]
 
@@ -93,7 +93,7 @@ def wait_until_quiet(bed: KindBed, namespace: str, node: str = "") -> None:
 
 
 def settled(bed: KindBed, node: str) -> Resources:
-    """Return what a node has free, once that is the same twice: a Pod that just ended may still count."""
+    """Return a node's free resources once two readings agree, because a Pod that just ended may still count."""
     seen: list[Resources] = []
 
     def is_settled() -> bool:

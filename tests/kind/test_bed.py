@@ -1,4 +1,4 @@
-"""The bed itself: its nodes, the fences around them, and that no test reaches any other cluster."""
+"""The kind test cluster itself: its nodes, its firewalls, and the guards that keep tests off other clusters."""
 
 import os
 import socket
@@ -11,7 +11,7 @@ from sandberth.cluster.kind import hostsettings
 from sandberth.kube import names
 from tests.kind.bed import ForeignClusterError, KindBed, a_sandbox, own_context
 
-DOCUMENTATION_ADDRESS = "192.0.2.1"  # RFC 5737: nobody's, so a try that leaves the node harms nobody
+DOCUMENTATION_ADDRESS = "192.0.2.1"  # RFC 5737 reserves this address, so a packet that escapes reaches nobody.
 UNUSED_SERVICE_ADDRESS = "10.96.213.77"
 UNUSED_POD_ADDRESS = "10.244.199.3"
 TRY = """
@@ -36,7 +36,7 @@ def test_every_node_is_ready_and_runs_a_kubelet(bed: KindBed) -> None:
         assert node["status"]["nodeInfo"]["kubeletVersion"].startswith("v1.")
 
 
-def test_every_node_is_reported(bed: KindBed) -> None:
+def test_every_node_has_a_report_with_its_uid(bed: KindBed) -> None:
     reports = {each["metadata"]["name"]: each["status"]["report"] for each in bed.list(names.NODECAPACITY_KIND)}
 
     assert {node["metadata"]["name"]: node["metadata"]["uid"] for node in bed.list("Node")} == {
@@ -44,7 +44,7 @@ def test_every_node_is_reported(bed: KindBed) -> None:
     }
 
 
-def test_a_context_that_is_not_the_beds_is_refused(bed: KindBed, tmp_path: Path) -> None:
+def test_kubeconfig_with_another_context_than_the_test_cluster_is_rejected(bed: KindBed, tmp_path: Path) -> None:
     foreign = yaml.safe_load(bed.cluster.kubeconfig.read_text())
     foreign["current-context"] = "production"
     other = tmp_path / "kubeconfig"
@@ -54,7 +54,7 @@ def test_a_context_that_is_not_the_beds_is_refused(bed: KindBed, tmp_path: Path)
         own_context(other, bed.cluster.cluster)
 
 
-def test_a_kubeconfig_that_leads_to_another_machine_is_refused(bed: KindBed, tmp_path: Path) -> None:
+def test_kubeconfig_with_a_remote_server_is_rejected(bed: KindBed, tmp_path: Path) -> None:
     foreign = yaml.safe_load(bed.cluster.kubeconfig.read_text())
     foreign["clusters"][0]["cluster"]["server"] = "https://192.0.2.1:6443"
     other = tmp_path / "kubeconfig"
@@ -65,12 +65,12 @@ def test_a_kubeconfig_that_leads_to_another_machine_is_refused(bed: KindBed, tmp
 
 
 @pytest.mark.parametrize("option", ["--context=other", "--kubeconfig=/tmp/other", "--server=https://192.0.2.1"])
-def test_kubectl_is_not_led_to_another_cluster(bed: KindBed, option: str) -> None:
+def test_kubectl_helper_rejects_options_that_select_another_cluster(bed: KindBed, option: str) -> None:
     with pytest.raises(ForeignClusterError, match=f"is bound to {bed.context}"):
         bed.kubectl("get", "nodes", option)
 
 
-def test_the_environment_does_not_say_which_cluster(bed: KindBed, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubectl_helper_ignores_the_kubeconfig_variable(bed: KindBed, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECONFIG", "/nonexistent")
 
     assert bed.control_plane in bed.kubectl("get", "nodes", "--output=name").stdout
@@ -79,7 +79,7 @@ def test_the_environment_does_not_say_which_cluster(bed: KindBed, monkeypatch: p
 @pytest.mark.parametrize(
     ("address", "port"), [(DOCUMENTATION_ADDRESS, 443), (UNUSED_SERVICE_ADDRESS, 80), (UNUSED_POD_ADDRESS, 80)]
 )
-def test_a_sandbox_is_refused_at_once_what_is_not_in_the_cluster(
+def test_connection_from_a_sandbox_to_outside_the_cluster_fails_at_once(
     bed: KindBed, namespace: str, address: str, port: int
 ) -> None:
     bed.apply(a_sandbox(), namespace)
@@ -87,11 +87,11 @@ def test_a_sandbox_is_refused_at_once_what_is_not_in_the_cluster(
 
     answer = bed.exec("box", "python3", "-c", TRY, address, str(port), namespace=namespace).split()
 
-    assert answer[0] in ("ConnectionRefusedError", "OSError")  # refused, or no route
+    assert answer[0] in ("ConnectionRefusedError", "OSError")  # The connection is refused or has no route.
     assert answer[1] == "True"
 
 
-def test_a_service_without_endpoints_is_refused_at_once(bed: KindBed, namespace: str) -> None:
+def test_connection_to_a_service_without_endpoints_is_refused_at_once(bed: KindBed, namespace: str) -> None:
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "empty"}}
     bed.apply([service | {"spec": {"selector": {"app": "nobody"}, "ports": [{"port": 80}]}}, a_sandbox()], namespace)
     bed.wait_for_phase("box", namespace=namespace)
@@ -108,10 +108,10 @@ def test_a_sandbox_reaches_the_api_server_by_its_service(bed: KindBed, namespace
     assert bed.exec("box", "python3", "-c", TRY, "kubernetes.default.svc", "443", namespace=namespace) == "connected\n"
 
 
-def test_nothing_in_a_node_leaves_the_node_for_beyond_this_machine(bed: KindBed) -> None:
+def test_node_firewall_blocks_connections_to_external_addresses(bed: KindBed) -> None:
     for node in (bed.control_plane, *bed.workers):
         script = f"timeout 20 bash -c '</dev/tcp/{DOCUMENTATION_ADDRESS}/443'; echo $?"
-        assert bed.on_node(node, "bash", "-c", script).stdout == "1\n"  # 124 would be the end of the 20 s
+        assert bed.on_node(node, "bash", "-c", script).stdout == "1\n"  # A timeout would give exit code 124.
         routes = bed.on_node(node, "ip", "-4", "route").stdout
         assert "unreachable 10.244.0.0/16" in routes
         for chain in ("OUTPUT", "FORWARD"):
@@ -124,7 +124,7 @@ def test_nothing_in_a_node_leaves_the_node_for_beyond_this_machine(bed: KindBed)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the rules of this machine are read by root alone")
-def test_this_machine_refuses_what_a_node_without_a_fence_would_send(bed: KindBed) -> None:
+def test_host_firewall_blocks_traffic_that_passes_the_node_firewall(bed: KindBed) -> None:
     assert bed.cluster.network.is_fenced()
 
     (worker, *_) = bed.workers
@@ -136,7 +136,7 @@ def test_this_machine_refuses_what_a_node_without_a_fence_would_send(bed: KindBe
         bed.on_node(worker, "iptables", "-D", "OUTPUT", "-d", DOCUMENTATION_ADDRESS, "-j", "ACCEPT")
 
 
-def test_nobody_outside_this_machine_is_served(bed: KindBed) -> None:
+def test_cluster_ports_are_published_only_on_loopback(bed: KindBed) -> None:
     published = bed.docker.run("port", bed.control_plane).split()
     addresses = [each.rpartition(":")[0] for each in published if ":" in each]
 
@@ -146,5 +146,5 @@ def test_nobody_outside_this_machine_is_served(bed: KindBed) -> None:
         pass
 
 
-def test_what_kubelets_change_on_this_machine_is_noted_for_later(bed: KindBed) -> None:
+def test_host_settings_that_kubelets_change_are_saved_for_restoring(bed: KindBed) -> None:
     assert hostsettings.note_path().is_file()

@@ -32,14 +32,14 @@ EXAMPLES = Path(__file__).parents[2] / "docs/examples/python"
 
 
 class Size(TypedDict):
-    """How much a Sandbox here is given."""
+    """The CPU and memory of the Sandboxes in these tests."""
 
     cpu: str
     memory: str
 
 
 SMALL: Size = {"cpu": "50m", "memory": "48Mi"}
-BINARY = bytes(range(256)) * 4096  # 1 MiB with every byte there is, line ends and zeros among them
+BINARY = bytes(range(256)) * 4096  # 1 MiB with every byte value, including newlines and zeros.
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def processes(sandbox: Sandbox) -> str:
     return sandbox.exec(["sh", "-c", "for f in /proc/[0-9]*/cmdline; do tr '\\0' ' ' < $f; echo; done"]).stdout
 
 
-def test_a_command_gives_its_output_its_error_output_and_its_exit_code(sandbox: Sandbox) -> None:
+def test_exec_returns_stdout_stderr_and_exit_code(sandbox: Sandbox) -> None:
     result = sandbox.exec(["sh", "-c", "echo to $WHOM; echo grumble >&2; exit 3"], env={"WHOM": "the world"})
 
     assert (result.exit_code, result.stdout, result.stderr) == (3, "to the world\n", "grumble\n")
@@ -73,15 +73,15 @@ def test_a_slow_reader_gets_the_end_of_the_output_under_uvloop(bed: KindBed, san
     assert [uvloop.run(read()) for _ in range(4)] == [3_000_000] * 4
 
 
-def test_input_comes_out_as_it_went_in_and_ends(sandbox: Sandbox) -> None:
+def test_exec_passes_binary_stdin_unchanged_and_closes_it(sandbox: Sandbox) -> None:
     assert sandbox.exec(["cat"], stdin=BINARY).stdout_bytes == BINARY
     assert sandbox.exec(["cat"], stdin="").stdout == ""
-    assert sandbox.exec(["cat"], timeout=20).stdout == ""  # without stdin there is no input to wait for
-    # More unread input than this, and Kubernetes does not tell that the command has ended (kubectl hangs as well).
+    assert sandbox.exec(["cat"], timeout=20).stdout == ""  # Without stdin, the command does not wait for input.
+    # With more unread input than this, Kubernetes never reports that the command has ended (kubectl hangs too).
     assert sandbox.exec(["head", "-c", "10"], stdin=BINARY[:60_000]).stdout_bytes == BINARY[:10]
 
 
-def test_a_command_out_of_time_is_killed_with_its_children(sandbox: Sandbox) -> None:
+def test_exec_timeout_kills_the_command_and_its_children(sandbox: Sandbox) -> None:
     script = "echo begun; sleep 4321 & sleep 4321"
 
     with pytest.raises(ExecTimeout) as raised:
@@ -92,8 +92,8 @@ def test_a_command_out_of_time_is_killed_with_its_children(sandbox: Sandbox) -> 
     assert "4321" not in processes(sandbox)
 
 
-def test_an_image_without_env_runs_commands_that_cannot_be_killed(client: Client) -> None:
-    # PATH decides whether `env` is found, as it does where an image has none.
+def test_exec_works_without_the_env_program_but_cannot_kill_on_timeout(client: Client) -> None:
+    # An empty PATH hides `env`, which imitates an image without it.
     idle = "trap 'exit 0' TERM; /bin/sleep 86400 & wait"
     container = a_container(env=[{"name": "PATH", "value": "/nowhere"}], command=("/bin/sh", "-c", idle))
     with client.sandbox(template={"containers": [container]}, **SMALL) as sandbox:
@@ -109,7 +109,7 @@ def test_an_image_without_env_runs_commands_that_cannot_be_killed(client: Client
     assert not raised.value.killed
 
 
-def test_a_command_is_read_in_pieces_and_killed_when_nobody_reads_on(sandbox: Sandbox) -> None:
+def test_process_streams_output_and_is_killed_if_the_caller_stops_reading(sandbox: Sandbox) -> None:
     size = 0
     with sandbox.process(["head", "-c", "50000000", "/dev/zero"], timeout=120) as process:
         for chunk in process:
@@ -125,7 +125,7 @@ def test_a_command_is_read_in_pieces_and_killed_when_nobody_reads_on(sandbox: Sa
     assert "cat /dev/zero" not in processes(sandbox)
 
 
-def test_a_conversation(sandbox: Sandbox) -> None:
+def test_process_supports_alternating_writes_and_reads(sandbox: Sandbox) -> None:
     with sandbox.process(["sh"], stdin=True, timeout=60) as shell:
         shell.write("echo one\n")
         output = iter(shell)
@@ -149,7 +149,7 @@ def test_many_threads_share_one_client(sandbox: Sandbox) -> None:
 
 
 def test_logs_are_read_whole_and_followed(client: Client) -> None:
-    # It waits for the test, because a program that has ended is never running.
+    # The program waits for a file from the test, so that it is still Running when the test looks.
     counting = "echo line 1; until [ -e /tmp/go ]; do sleep 0.2; done; echo line 2; sleep 1; echo line 3; printf end"
     with client.sandbox(image=IMAGE, command=["sh", "-c", counting], until="running", **SMALL) as sandbox:
         lines = sandbox.logs(follow=True)
@@ -163,7 +163,7 @@ def test_logs_are_read_whole_and_followed(client: Client) -> None:
             sandbox.exec(["true"])
 
 
-def test_a_program_that_fails_and_a_sandbox_that_goes_say_so(client: Client) -> None:
+def test_client_raises_errors_for_a_failed_program_and_a_deleted_sandbox(client: Client) -> None:
     with (
         pytest.raises(SandboxFailed, match="exit code 7") as raised,
         client.sandbox(image=IMAGE, command=["sh", "-c", "exit 7"], until="finished", **SMALL) as sandbox,
@@ -174,17 +174,18 @@ def test_a_program_that_fails_and_a_sandbox_that_goes_say_so(client: Client) -> 
         client.get(raised.value.name)
 
 
-async def test_two_loops_of_one_thread_have_a_client_each(bed: KindBed, namespace: str) -> None:
+async def test_blocking_client_works_inside_a_running_event_loop(bed: KindBed, namespace: str) -> None:
     async with (
         AsyncClient(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as client,
         client.sandbox(image=IMAGE, command=SLEEPING, **SMALL) as sandbox,
     ):
         assert (await sandbox.exec(["echo", "hi"])).stdout == "hi\n"
-        with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as blocking:  # as in a notebook
+        # Jupyter notebooks call it this way.
+        with Client(kubeconfig=bed.cluster.kubeconfig, namespace=namespace) as blocking:
             assert blocking.get(sandbox.name).exec(["echo", "ho"]).stdout == "ho\n"
 
 
-def test_a_program_in_the_cluster_needs_the_rights_in_the_docs_and_no_more(bed: KindBed, namespace: str) -> None:
+def test_client_in_a_pod_works_with_the_role_from_the_docs(bed: KindBed, namespace: str) -> None:
     page = (EXAMPLES.parents[1] / "python.md").read_text()
     role = page.partition("```yaml\n")[2].partition("```")[0]
     program = (

@@ -1,4 +1,4 @@
-"""Containers that end beside others, or again and again: what real kubelets say, and what the Sandbox makes of it."""
+"""How a Sandbox's status reflects containers that crash repeatedly or end before other containers."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.kind.watching import Recording
 SOON_DONE = ("sh", "-c", "sleep 2; exit 0")
 
 
-def test_a_program_that_crashes_again_and_again_says_so_and_keeps_its_pod(bed: KindBed, namespace: str) -> None:
+def test_crash_looping_sandbox_reports_the_restarts_and_keeps_its_pod(bed: KindBed, namespace: str) -> None:
     crashing = a_container(command=("sh", "-c", "exit 3"))
     with Recording(bed, names.SANDBOX_KIND, namespace) as sandboxes:
         bed.apply(a_templated_sandbox("box", crashing, fields={"restartPolicy": "Always"}), namespace)
@@ -27,9 +27,7 @@ def test_a_program_that_crashes_again_and_again_says_so_and_keeps_its_pod(bed: K
     assert told["status"]["placement"]["attempt"] == 1
 
 
-def test_a_sidecar_that_outlives_the_program_ends_with_it_and_the_sandbox_succeeds(
-    bed: KindBed, namespace: str
-) -> None:
+def test_sandbox_with_a_sidecar_succeeds_when_its_main_container_exits(bed: KindBed, namespace: str) -> None:
     sidecar = a_container("sidecar", command=SLEEPING, restartPolicy="Always")
     program = a_container(command=SOON_DONE)
     bed.apply(a_templated_sandbox("box", program, fields={"initContainers": [sidecar]}), namespace)
@@ -41,7 +39,7 @@ def test_a_sidecar_that_outlives_the_program_ends_with_it_and_the_sandbox_succee
 
 
 @pytest.mark.parametrize(("code", "how"), [(0, "main ended with exit code 0"), (7, "main ended with exit code 7")])
-def test_a_second_container_that_runs_on_keeps_the_sandbox_running_and_not_ready(
+def test_sandbox_stays_running_but_not_ready_if_one_of_two_containers_exits(
     bed: KindBed, namespace: str, code: int, how: str
 ) -> None:
     program = a_container(command=("sh", "-c", f"sleep 2; exit {code}"))

@@ -1,4 +1,4 @@
-"""`sandberth dashboard` against real Pods: switched on as it says, forwarded, followed to the next leader."""
+"""`sandberth dashboard` with real Pods: enabling the dashboard, forwarding its port, and following a new leader."""
 
 import json
 import os
@@ -22,7 +22,7 @@ WHERE = ("--namespace", names.NAMESPACE)
 
 @contextmanager
 def dashboard(bed: KindBed, folder: Path) -> Iterator["subprocess.Popen[str]"]:
-    """Run the command as a user does who has the bed's kubectl on PATH."""
+    """Run `sandberth dashboard` with the test cluster's kubectl on PATH."""
     log = (folder / "dashboard.log").open("w")
     path = f"{bed.cluster.kubectl.parent}:{os.environ['PATH']}"
     argv = [sys.executable, "-u", "-m", "sandberth", "dashboard", "--no-open", "--name", bed.cluster.name]
@@ -37,7 +37,7 @@ def dashboard(bed: KindBed, folder: Path) -> Iterator["subprocess.Popen[str]"]:
 
 @pytest.fixture
 def page(bed: KindBed) -> Iterator[None]:
-    """The operator with its page, as `sandberth dashboard` says to switch it on; off again afterwards."""
+    """Enable the operator's dashboard as `sandberth dashboard` suggests, and disable it afterwards."""
     bed.kubectl("set", "env", *WHERE, DEPLOYMENT, "SANDBERTH_DASHBOARD_PORT=8090")
     roll_out(bed, DEPLOYMENT)
     yield
@@ -46,14 +46,14 @@ def page(bed: KindBed) -> Iterator[None]:
 
 
 def leader(bed: KindBed) -> str:
-    """Return the Pod that holds the Lease, "" while none does that is there to stay."""
+    """Return the Pod that holds the Lease, or "" if there is none or it is being deleted."""
     holder = bed.kubectl("get", "lease", OPERATOR, *WHERE, "--output=jsonpath={.spec.holderIdentity}").stdout
     name = holder.rpartition("_")[0]
     return name if name in {pod["metadata"]["name"] for pod in pods_of(bed, OPERATOR)} else ""
 
 
 def role_at(url: str) -> str:
-    """Return what the process behind the page says of itself, "" while none answers."""
+    """Return the role that the process serving the dashboard reports, or "" if none responds."""
     try:
         with urllib.request.urlopen(f"{url}events", timeout=5) as answer:
             return str(json.loads(answer.readline().removeprefix(b"data: "))["process"]["role"])
@@ -61,7 +61,7 @@ def role_at(url: str) -> str:
         return ""
 
 
-def test_switched_off_it_says_how_to_switch_it_on(bed: KindBed, tmp_path: Path) -> None:
+def test_dashboard_command_explains_how_to_enable_a_disabled_dashboard(bed: KindBed, tmp_path: Path) -> None:
     bed.wait(lambda: leader(bed), "a leader")
 
     with dashboard(bed, tmp_path) as process:
@@ -75,7 +75,7 @@ def test_switched_off_it_says_how_to_switch_it_on(bed: KindBed, tmp_path: Path) 
 
 @pytest.mark.alone
 @pytest.mark.usefixtures("page")
-def test_the_leaders_page_is_forwarded_and_the_next_leader_followed(bed: KindBed, tmp_path: Path) -> None:
+def test_dashboard_command_forwards_to_the_leader_and_follows_a_leader_change(bed: KindBed, tmp_path: Path) -> None:
     first = bed.wait(lambda: leader(bed), "a leader")
     with dashboard(bed, tmp_path) as process:
         assert process.stdout is not None

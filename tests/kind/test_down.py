@@ -1,4 +1,4 @@
-"""A bed that comes back, and what `down` leaves behind: nothing but what other beds need, and the cache."""
+"""Restarting a stopped kind cluster, and removing it without affecting other clusters."""
 
 import os
 from pathlib import Path
@@ -12,8 +12,8 @@ from tests.kind.bed import KindBed
 NAME = "kindtest-down"
 
 
-@pytest.mark.timeout(600)  # a whole cluster comes and goes
-def test_up_starts_what_is_stopped_and_down_removes_what_up_made_and_nothing_of_other_beds(bed: KindBed) -> None:
+@pytest.mark.timeout(600)  # The test creates and removes a whole cluster.
+def test_up_restarts_stopped_nodes_and_down_removes_only_its_own_cluster(bed: KindBed) -> None:
     docker, users_own = bed.docker, Path.home() / ".kube/config"
     before = users_own.read_bytes() if users_own.exists() else None
     second = KindCluster.up(NAME, workers=0)
@@ -25,7 +25,7 @@ def test_up_starts_what_is_stopped_and_down_removes_what_up_made_and_nothing_of_
 
         docker.run("kill", node)
         assert not second.healthy()
-        KindCluster.up(NAME, workers=0)  # starts what is stopped
+        KindCluster.up(NAME, workers=0)  # This restarts the stopped node.
 
         assert second.containers() == [node]
         bed.wait(second.healthy, "it is healthy again")
@@ -39,7 +39,7 @@ def test_up_starts_what_is_stopped_and_down_removes_what_up_made_and_nothing_of_
     assert not second.directory.exists()
     assert (users_own.read_bytes() if users_own.exists() else None) == before
     bed.wait(bed.cluster.healthy, "the other bed is healthy")
-    assert hostsettings.note_path().is_file()  # the settings go back when the last bed goes
+    assert hostsettings.note_path().is_file()  # The host settings are restored only when the last cluster is removed.
     if os.geteuid() == 0:
         assert not second.network.is_fenced()
         assert bed.cluster.network.is_fenced()

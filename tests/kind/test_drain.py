@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.alone, pytest.mark.soak]
 
 @pytest.fixture
 def worker(bed: KindBed) -> Iterator[str]:
-    """The worker on which the operator runs; in service again when the test is over."""
+    """The worker on which the operator runs. It is uncordoned after the test."""
     worker = max(bed.workers, key=lambda each: each in operator_nodes(bed))
     yield worker
     bed.kubectl("uncordon", worker)
@@ -21,7 +21,7 @@ def worker(bed: KindBed) -> Iterator[str]:
     bed.wait(lambda: condition(bed, worker, "Schedulable")[0] == "True", f"{worker} is in service again")
 
 
-def test_a_cordoned_worker_gets_nothing_until_it_is_uncordoned(
+def test_cordoned_node_gets_no_sandboxes_until_it_is_uncordoned(
     bed: KindBed, namespace: str, flags: FlagsMap, worker: str
 ) -> None:
     flags.set({"sandbox-placement-id-reconciliation": "true", "best-of-k-alpha": "0"})
@@ -44,10 +44,12 @@ def test_a_cordoned_worker_gets_nothing_until_it_is_uncordoned(
     assert all(f"the preferred node {worker} was not eligible: Cordoned" in each["message"] for each in placed)
     assert all(status["placement"]["rejected"]["Cordoned"] == 1 for status in cordoned)
     assert bed.node_of("before", namespace) == worker
-    assert after["nodeName"] == worker  # the emptier one by far
+    assert after["nodeName"] == worker  # The uncordoned worker has by far the lower load.
 
 
-def test_a_drain_moves_sandboxes_as_their_recovery_says(bed: KindBed, namespace: str, worker: str) -> None:
+def test_drain_recreates_or_fails_sandboxes_according_to_their_recovery_policy(
+    bed: KindBed, namespace: str, worker: str
+) -> None:
     recoveries = {"moves-1": "Recreate", "moves-2": "Recreate", "ends": "Never"}
     placement = {"preferredNode": worker}
     bed.apply([a_sandbox(box, placement=placement, recovery=each) for box, each in recoveries.items()], namespace)
@@ -55,19 +57,19 @@ def test_a_drain_moves_sandboxes_as_their_recovery_says(bed: KindBed, namespace:
         assert bed.wait_for_phase(box, namespace=namespace, seconds=120)["status"]["nodeName"] == worker
     uids = {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in bed.list("Pod", namespace)}
 
-    # Without --force: a Sandbox's Pod has a controller, so kubectl counts on its being made again.
+    # kubectl needs no --force, because a Sandbox's Pod has a controller.
     drain = ("drain", worker, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=180s")
     bed.kubectl(*drain, timeout_seconds=200)
 
     (other,) = set(bed.workers) - {worker}
-    roll_out(bed, f"deployment/{OPERATOR}")  # it was on that worker itself
+    roll_out(bed, f"deployment/{OPERATOR}")  # The drain evicted the operator too.
     for box in ("moves-1", "moves-2"):
         bed.wait(lambda box=box: bed.node_of(box, namespace) == other, f"{box} moved", 120, namespace)
         status = bed.wait_for_phase(box, namespace=namespace, seconds=120)["status"]
         assert status["placement"]["attempt"] == 2
     ended = bed.wait_for_phase("ends", names.Phase.FAILED, namespace, 120)["status"]
     finished = next(each for each in ended["conditions"] if each["type"] == "Finished")
-    assert finished["message"] in {  # whether an operator was there when the Pod ended, or came when it was gone
+    assert finished["message"] in {  # The message depends on whether an operator was running when the Pod ended.
         f"the Pod was lost on {worker}, and recovery is Never: EvictionByEvictionAPI",
         f"the Pod on {worker} is gone, and recovery is Never: EvictionByEvictionAPI",
         f"the Pod on {worker} is gone, and recovery is Never",

@@ -39,7 +39,7 @@ def test_a_folder_is_copied_both_ways_without_changes(box, tmp_path):
     assert box.files.list("/tmp/мои files/empty folder") == []
 
 
-def test_destinations_follow_the_rules_of_docker_cp(box, tmp_path):
+def test_copy_destinations_follow_the_rules_of_docker_cp(box, tmp_path):
     (tmp_path / "d").mkdir()
     (tmp_path / "d/f").write_text("x")
     box.files.write("/tmp/d/f", "x")
@@ -90,7 +90,7 @@ def test_file_errors_name_the_cause(box, tmp_path):
             call()
 
 
-def test_without_tar_copies_say_so_and_single_files_work(client, tmp_path):
+def test_without_tar_copying_fails_with_a_clear_error_but_read_and_write_work(client, tmp_path):
     with client.open(IMAGE, command=["/bin/sleep", "300"], env={"PATH": "/tmp"}) as box:
         with pytest.raises(FileError, match="files need sh"):
             box.files.upload(tmp_path, "/tmp")
@@ -105,7 +105,7 @@ def test_without_tar_copies_say_so_and_single_files_work(client, tmp_path):
             box.files.download("/tmp/a", tmp_path)
 
 
-def test_a_port_carries_connections_until_the_sandbox_is_deleted(box, caplog):
+def test_forwarded_port_carries_connections_until_the_sandbox_is_deleted(box, caplog):
     address = box.port(8080)
 
     def echo(data):

@@ -1,4 +1,4 @@
-"""Sandberth's sums against the kubelet's: what is exactly free fits, and a millicore or a byte more does not."""
+"""Sandberth's fit check agrees with the kubelet's: exactly the free amount fits, and any more does not."""
 
 from collections.abc import Iterator
 
@@ -31,8 +31,8 @@ def waits_for(bed: KindBed, name: str, namespace: str, why: str) -> None:
     assert waiting["status"]["placement"]["rejected"].get(why), waiting["status"]["placement"]
 
 
-# What the Pods below request by Kubernetes' rules: `kubectl describe` of some versions leaves out what a Pod as a whole
-# asks for, and the kubelet does not.
+# The effective requests of the Pods below. They are computed here because some versions of `kubectl describe` omit
+# Pod-level requests, which the kubelet counts.
 PEAK = Resources(max(150, 21 + 120), 7_000_000 + 100 * 2**20)
 OVERHEAD = Resources(17 + 30, 1_234_567 + 12_345_678)
 LEVEL = Resources(45, 20 * 2**20)
@@ -40,7 +40,7 @@ LEVEL = Resources(45, 20 * 2**20)
 
 @pytest.fixture
 def room(bed: KindBed, namespace: str, own_node: str) -> Iterator[Resources]:
-    """What a node has left beside Pods whose request is more than the sum of their containers."""
+    """A node's free resources next to Pods whose effective requests exceed the sum of their containers."""
     node, runtime_class = own_node, f"heavy-{namespace}"
     room = settled(bed, node) - PEAK - OVERHEAD - LEVEL
     first = a_container("first", {"cpu": "150m", "memory": "10Mi"}, ("true",))
@@ -71,7 +71,7 @@ def room(bed: KindBed, namespace: str, own_node: str) -> Iterator[Resources]:
     bed.kubectl("delete", "runtimeclass", runtime_class)
 
 
-def test_exactly_what_is_free_is_admitted_and_a_millicore_more_is_not_tried(
+def test_sandbox_that_fits_exactly_runs_and_one_with_a_millicore_more_gets_no_pod(
     bed: KindBed, namespace: str, own_node: str, room: Resources
 ) -> None:
     own = on(own_node) | TOLERANT
@@ -91,8 +91,8 @@ def test_exactly_what_is_free_is_admitted_and_a_millicore_more_is_not_tried(
     assert Resources(cpu_millicores(requested.cpu), whole_bytes(requested.memory)) == allocatable(bed, own_node)
 
 
-@pytest.mark.alone  # a Sandbox of an image alone tolerates no taint, so this takes a worker
-def test_memory_is_never_overcommitted_not_by_a_byte(bed: KindBed, namespace: str) -> None:
+@pytest.mark.alone  # A Sandbox without a podTemplate has no tolerations, so the test needs a worker to itself.
+def test_memory_is_not_overcommitted_even_by_one_byte(bed: KindBed, namespace: str) -> None:
     wait_until_quiet(bed, namespace)
     node = bed.workers[0]
     memory = settled(bed, node).memory_bytes

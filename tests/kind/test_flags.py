@@ -10,13 +10,13 @@ pytestmark = pytest.mark.alone
 
 
 def placement_of(bed: KindBed, box: str, namespace: str) -> Object:
-    """Apply a Sandbox and return why it is where it is."""
+    """Apply a Sandbox and return its `status.placement` once it runs."""
     bed.apply(a_sandbox(box), namespace)
     placement: Object = bed.wait_for_phase(box, namespace=namespace, seconds=120)["status"]["placement"]
     return placement
 
 
-def test_flags_hold_from_the_next_placement_on(bed: KindBed, namespace: str, flags: FlagsMap) -> None:
+def test_changed_flags_apply_to_the_next_placement(bed: KindBed, namespace: str, flags: FlagsMap) -> None:
     flags.set(
         {
             "sandbox-placement-optimistic-resource-accounting": "true",
@@ -36,7 +36,7 @@ def test_flags_hold_from_the_next_placement_on(bed: KindBed, namespace: str, fla
     assert second["flags"] == {"k": "all", "overcommitPercent": 300, "alpha": 7, "sampler": "deck"}
 
 
-def test_the_overcommitment_decides_what_the_kubelet_is_asked_for(
+def test_overcommit_flag_sets_the_pods_cpu_request_but_not_its_limit(
     bed: KindBed, namespace: str, flags: FlagsMap
 ) -> None:
     flags.set({"best-of-k-max-overcommit": "200"})
@@ -49,11 +49,11 @@ def test_the_overcommitment_decides_what_the_kubelet_is_asked_for(
     assert (resources["requests"]["cpu"], resources["limits"]["cpu"]) == ("25m", "50m")
 
 
-def test_a_value_that_cannot_be_read_is_named_in_a_warning_and_the_last_good_one_stays(
+def test_invalid_flag_value_causes_a_warning_event_and_keeps_the_last_valid_value(
     bed: KindBed, namespace: str, flags: FlagsMap
 ) -> None:
     flags.set({"best-of-k-alpha": "30"})
-    bad = f"a lot, says {namespace}"  # events stay for an hour: this one is told from those of other runs
+    bad = f"a lot, says {namespace}"  # Events last an hour, so the value must be unique to this run.
 
     flags.patch({"best-of-k-alpha": bad})
 
@@ -69,7 +69,7 @@ def test_a_value_that_cannot_be_read_is_named_in_a_warning_and_the_last_good_one
     assert placement_of(bed, "box", namespace)["flags"]["alpha"] == 30
 
 
-def test_a_key_that_is_taken_out_returns_to_its_default(bed: KindBed, namespace: str, flags: FlagsMap) -> None:
+def test_removed_flag_returns_to_its_default(bed: KindBed, namespace: str, flags: FlagsMap) -> None:
     flags.set({"best-of-k-sample-size": "1"})
     flags.patch({"best-of-k-sample-size": None})
 

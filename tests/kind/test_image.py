@@ -1,4 +1,4 @@
-"""The image as users meet it: run by hand without any right, and as the operator in a cluster."""
+"""The container image, run directly without privileges and as the operator in a cluster."""
 
 import json
 import subprocess
@@ -11,11 +11,11 @@ from tests.kind.bed import IMAGE, KindBed
 from tests.kind.installation import OPERATOR, REPORTER, pods_of
 
 COMPILERS = ("cc", "gcc", "g++", "c++", "clang", "tcc", "as", "ld", "make", "go", "rustc", "zig")
-NONE = "0000000000000000"  # of the capabilities
+NONE = "0000000000000000"  # An empty capability set, as /proc prints it.
 
 
 @pytest.mark.parametrize("command", [["--help"], ["version"], ["operator", "--help"], ["reporter", "--help"]])
-def test_it_answers_without_network_and_root_file_system_to_whoever_runs_it(bed: KindBed, command: list[str]) -> None:
+def test_image_runs_as_any_user_without_network_or_a_writable_root(bed: KindBed, command: list[str]) -> None:
     alone = ["--read-only", "--network=none", "--cap-drop=ALL", "--security-opt=no-new-privileges"]
 
     answer = bed.docker.run("run", "--rm", "--user=12345:12345", *alone, IMAGE, *command, timeout_seconds=120)
@@ -24,7 +24,7 @@ def test_it_answers_without_network_and_root_file_system_to_whoever_runs_it(bed:
     assert answer.strip()
 
 
-def test_it_runs_as_nobody_in_particular_and_holds_no_compiler(bed: KindBed) -> None:
+def test_image_runs_as_non_root_and_contains_no_compiler(bed: KindBed) -> None:
     script = f"id -u; id -g; for each in {' '.join(COMPILERS)}; do command -v $each; done; echo end"
 
     answer = bed.docker.run("run", "--rm", "--network=none", "--entrypoint=sh", IMAGE, "-c", script)
@@ -58,7 +58,7 @@ for module in pkgutil.walk_packages(sandberth.__path__, "sandberth."):
 @pytest.mark.parametrize(
     "command", ["demo", "cluster up", "cluster up --provider kind", "cluster image", "bench --bed x"]
 )
-def test_commands_that_start_a_cluster_say_that_the_image_cannot(bed, command):
+def test_cluster_commands_fail_in_the_image_with_an_explanation(bed, command):
     argv = [bed.docker.program, "run", "--rm", "--network=none", IMAGE, *command.split()]
 
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
@@ -83,7 +83,7 @@ def test_a_replaced_image_is_removed_only_after_it_has_lost_its_last_tag(bed, tm
     assert not bed.docker.has_image(identity)
 
 
-def test_its_labels_say_what_it_is(bed: KindBed) -> None:
+def test_image_has_oci_labels_entrypoint_and_user(bed: KindBed) -> None:
     inspected = bed.docker.run("image", "inspect", "--format", "{{json .Config}}", IMAGE)
 
     config = json.loads(inspected)
@@ -96,7 +96,7 @@ def test_its_labels_say_what_it_is(bed: KindBed) -> None:
 
 
 @pytest.mark.parametrize("program", [OPERATOR, REPORTER])
-def test_it_runs_in_the_cluster_without_root_and_without_a_place_to_write(bed: KindBed, program: str) -> None:
+def test_operator_and_reporter_run_unprivileged_on_a_read_only_file_system(bed: KindBed, program: str) -> None:
     script = "id -u; grep -E '^(CapEff|CapBnd|NoNewPrivs|Seccomp):' /proc/1/status; echo x > /x; echo x > /tmp/x"
 
     for pod in pods_of(bed, program):
@@ -106,7 +106,7 @@ def test_it_runs_in_the_cluster_without_root_and_without_a_place_to_write(bed: K
         assert answer.stderr.count("Read-only file system") == 2
 
 
-def test_it_reads_a_kubeconfig_with_a_read_only_root(bed):
+def test_image_reads_a_kubeconfig_with_a_read_only_root(bed):
     code = "from sandberth.kube.kubeconfig import cluster_access; print(cluster_access('/config').server)"
     options = ["--rm", "--read-only", "--network=none", "--user=0", f"--volume={bed.cluster.kubeconfig}:/config:ro"]
 

@@ -28,24 +28,23 @@ NOTHING = {
     "uid": 65532,
     "capabilities": [0, 0, 0, 0, 0],
     "no_new_privileges": "1",
-    "seccomp": "2",  # a filter
+    "seccomp": "2",  # Mode 2 means that a seccomp filter is active.
     "secrets": False,
     "may_unshare": False,
 }
 
 
 @pytest.mark.parametrize(("fields", "bounding_set"), [({}, 0b11001011), ({"runAs": "NonRoot"}, 0)])
-def test_a_bare_sandbox_has_no_token_no_further_capability_and_no_way_to_privileges(
-    bed, namespace, fields, bounding_set
-):
+def test_default_sandbox_has_no_token_extra_capabilities_or_privilege_escalation(bed, namespace, fields, bounding_set):
     bed.apply(a_sandbox(**fields), namespace)
     bed.wait_for_phase("box", namespace=namespace)
 
     found = json.loads(bed.exec("box", "python3", "-c", LOOK, namespace=namespace))
-    assert found == NOTHING | {"capabilities": [0, 0, 0, bounding_set, 0]}  # this image's own user is not root
+    # The image's user is not root, so only the bounding set can hold capabilities.
+    assert found == NOTHING | {"capabilities": [0, 0, 0, bounding_set, 0]}
 
 
-def test_a_template_that_says_nothing_is_as_restricted(bed: KindBed, namespace: str) -> None:
+def test_pod_template_without_a_security_context_gets_restricted_defaults(bed: KindBed, namespace: str) -> None:
     bed.apply(a_templated_sandbox("box", a_container()), namespace)
     bed.wait_for_phase("box", namespace=namespace)
 
@@ -54,13 +53,13 @@ def test_a_template_that_says_nothing_is_as_restricted(bed: KindBed, namespace: 
 
 @pytest.fixture
 def allowed_host_pid(bed: KindBed) -> Iterator[None]:
-    """What an administrator does to let templates see the processes of their node."""
+    """Allow hostPID in Sandbox templates, as an administrator would."""
     bed.kubectl("annotate", "namespace", names.NAMESPACE, "--overwrite", f"{names.HOST_FEATURES_ANNOTATION}=hostPID")
     yield
     bed.kubectl("annotate", "namespace", names.NAMESPACE, f"{names.HOST_FEATURES_ANNOTATION}-")
 
 
-def test_a_host_feature_is_refused_unless_the_administrator_allows_it(
+def test_sandbox_with_host_pid_is_rejected_unless_the_administrator_allows_it(
     bed: KindBed, namespace: str, request: pytest.FixtureRequest
 ) -> None:
     text = yaml.safe_dump(a_templated_sandbox("box", fields={"hostPID": True}))

@@ -4,7 +4,7 @@ from sandberth.kube import names
 from tests.kind.bed import GREETING, KindBed, a_sandbox
 
 
-def test_a_sandbox_runs_answers_exec_and_logs_and_goes(bed: KindBed, namespace: str) -> None:
+def test_sandbox_runs_serves_exec_and_logs_and_can_be_deleted(bed: KindBed, namespace: str) -> None:
     bed.apply(a_sandbox("box", cpu="100m", memory="48Mi", command=GREETING), namespace)
     sandbox = bed.wait_for_phase("box", namespace=namespace)
 
@@ -17,7 +17,7 @@ def test_a_sandbox_runs_answers_exec_and_logs_and_goes(bed: KindBed, namespace: 
     assert bed.get(names.SANDBOX_KIND, "box", namespace) is None
 
 
-def test_the_kubelet_enforces_the_size(bed: KindBed, namespace: str) -> None:
+def test_sandbox_memory_becomes_the_containers_cgroup_limit(bed: KindBed, namespace: str) -> None:
     whoami = "import os; print(os.getuid())"
     bed.apply(a_sandbox("box", memory="48Mi"), namespace)
     bed.wait_for_phase("box", namespace=namespace)
@@ -31,7 +31,7 @@ def test_the_kubelet_enforces_the_size(bed: KindBed, namespace: str) -> None:
     assert bed.exec("box", "sh", "-c", cgroup, namespace=namespace) == f"{48 * 2**20}\n"
 
 
-def test_a_program_that_ends_is_succeeded_or_failed(bed: KindBed, namespace: str) -> None:
+def test_sandbox_succeeds_or_fails_according_to_its_exit_code(bed: KindBed, namespace: str) -> None:
     bed.apply(
         [
             a_sandbox(name, command=["python3", "-c", f"raise SystemExit({code})"])

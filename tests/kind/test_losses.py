@@ -8,12 +8,12 @@ from tests.kind.rooms import a_container, a_templated_sandbox, condition_of
 from tests.kind.watching import Recording
 
 EVICTION_SECONDS = 240  # the kubelet measures volumes once a minute
-# Not with 0: of a Pod whose program ends well when it is told to, the kubelet does not say that it was evicted.
+# Exit with a non-zero code, because the kubelet does not report an eviction if the program exits with 0.
 INTERRUPTED = ("sh", "-c", "trap 'exit 143' TERM; sleep 86400 & wait")
 
 
 @pytest.mark.timeout(400)
-def test_an_evicted_sandbox_recovers_as_its_policy_says_and_tells_why(bed: KindBed, namespace: str) -> None:
+def test_evicted_sandbox_follows_its_recovery_policy_and_reports_the_eviction(bed: KindBed, namespace: str) -> None:
     mounts = [{"name": "scratch", "mountPath": "/scratch"}]
     program = a_container(command=INTERRUPTED, volumeMounts=mounts)
     fields = {"volumes": [{"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}]}
@@ -60,7 +60,7 @@ def test_a_sandbox_that_takes_more_memory_than_its_size_fails_as_oomkilled(bed: 
     assert "OOMKilled" in bed.kubectl("describe", "sandbox", "box", "--namespace", namespace).stdout
 
 
-def test_an_image_that_cannot_be_had_ends_at_the_start_deadline(bed: KindBed, namespace: str) -> None:
+def test_sandbox_with_a_missing_image_fails_at_the_start_deadline(bed: KindBed, namespace: str) -> None:
     absent = a_container() | {"image": f"{IMAGE}-absent"}
     lifetime = {"startDeadlineSeconds": 30}
     with Recording(bed, names.SANDBOX_KIND, namespace) as sandboxes:

@@ -1,4 +1,4 @@
-"""Names near their limits, which kubelets make folders and host names of."""
+"""Sandbox names near the length limit. Kubelets derive folder names and host names from them."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.kind.rooms import condition_of
 
 
 def long_name(length: int) -> str:
-    """Return a name of parts that are as long as they may be."""
+    """Return a name of this length whose DNS labels are as long as allowed."""
     return ".".join("x" * 63 for _ in range(4))[: length - 1] + "x"
 
 
@@ -22,8 +22,10 @@ def test_a_sandbox_with_a_long_name_runs(bed: KindBed, namespace: str, length: i
     assert bed.exec(name, "cat", "/etc/hostname", namespace=namespace).strip() == name[:63]
 
 
-def test_a_name_too_long_for_the_kubelets_folders_ends_at_the_start_deadline(bed: KindBed, namespace: str) -> None:
-    name = long_name(253)  # a Pod may have it; its folder of logs has the UID and the namespace beside it
+def test_sandbox_name_too_long_for_the_kubelets_log_folder_fails_at_the_start_deadline(
+    bed: KindBed, namespace: str
+) -> None:
+    name = long_name(253)  # This is a valid Pod name, but the log folder's name adds the UID and the namespace.
 
     bed.apply(a_sandbox(name, lifetime={"startDeadlineSeconds": 15}), namespace)
 

@@ -14,16 +14,16 @@ from tests.kind.watching import Recording
 
 pytestmark = pytest.mark.alone
 
-COUNT = 20  # run at the least
-OVERCOMMIT = 4  # best-of-k-max-overcommit, by default
+COUNT = 20  # At least this many Sandboxes must run.
+OVERCOMMIT = 4  # The default of the flag best-of-k-max-overcommit.
 MILLICORES = 500
-MOST_A_NODE = 60  # of 110 Pods that a kubelet takes
+MOST_A_NODE = 60  # This stays well below the kubelet's limit of 110 Pods.
 SECONDS = 150
 
 
 @pytest.fixture(scope="module")
 def namespace(bed: KindBed) -> Iterator[str]:
-    """One for the whole module: the second test deletes what the first one filled."""
+    """One namespace for the whole module, because the second test deletes what the first one created."""
     with new_namespace(bed) as name:
         yield name
 
@@ -42,7 +42,7 @@ def nodes_of(bed: KindBed, namespace: str) -> Counter[str]:
 
 
 def the_rest_waits(bed: KindBed, namespace: str) -> bool:
-    """Return whether every Sandbox runs or was told that it has no node, and some were."""
+    """Return whether every Sandbox runs or reports that no node fits, and at least one reports that."""
     waiting = [
         box for box in bed.list(names.SANDBOX_KIND, namespace) if box.get("status", {}).get("phase") == "Pending"
     ]
@@ -75,7 +75,7 @@ def test_workers_fill_evenly_to_four_times_their_cpu_and_no_kubelet_refuses_a_po
     assert len({pod["metadata"]["uid"] for pod in pods.versions}) == phases(bed, namespace)["Running"], "one Pod each"
     for node, count in nodes_of(bed, namespace).items():
         if node:
-            # The room varies: kube-scheduler may put CoreDNS and both operators on one worker.
+            # Free capacity varies, because kube-scheduler may put CoreDNS and both operators on one worker.
             assert count == room[node] // MILLICORES, "not as many as fit into four times the free CPU"
             assert count * MILLICORES > (OVERCOMMIT - 1) * allocatable(bed, node).cpu_millicores
             assert described(bed, node).cpu_millicores <= allocatable(bed, node).cpu_millicores
@@ -86,8 +86,8 @@ def test_workers_fill_evenly_to_four_times_their_cpu_and_no_kubelet_refuses_a_po
             assert rejected.get("OvercommitLimit", 0) + rejected.get("InsufficientCpu", 0) == len(bed.workers)
 
 
-def test_a_namespace_goes_with_all_its_sandboxes_and_the_ledger_forgets_them(bed: KindBed, namespace: str) -> None:
-    bed.apply(boxes(0, COUNT), namespace)  # nothing new where the test above has filled the namespace
+def test_deleting_a_namespace_removes_its_sandboxes_and_frees_their_capacity(bed: KindBed, namespace: str) -> None:
+    bed.apply(boxes(0, COUNT), namespace)  # This changes nothing if the previous test has filled the namespace.
     bed.wait(lambda: phases(bed, namespace)["Running"] >= COUNT, f"{COUNT} run", SECONDS, namespace)
     uids = {box["metadata"]["uid"] for box in bed.list(names.SANDBOX_KIND, namespace)}
 

@@ -1,4 +1,4 @@
-"""The operator killed in the middle of a burst: whatever was under way, each Sandbox ends up with one Pod."""
+"""The operator is killed in the middle of a burst, and each Sandbox still ends up with exactly one Pod."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -34,7 +34,7 @@ def kill_processes(bed: KindBed) -> None:
 
 
 @pytest.mark.parametrize("kill", [delete_pods, kill_processes])
-def test_each_sandbox_runs_in_one_pod_although_the_operator_was_killed_amid_them(
+def test_each_sandbox_gets_one_pod_if_the_operator_is_killed_during_a_burst(
     bed: KindBed, namespace: str, kill: Callable[[KindBed], None]
 ) -> None:
     boxes = [f"box-{number}" for number in range(COUNT)]
@@ -50,7 +50,7 @@ def test_each_sandbox_runs_in_one_pod_although_the_operator_was_killed_amid_them
     pods = bed.list("Pod", namespace)
     sandboxes = {each["metadata"]["uid"]: each["metadata"]["name"] for each in bed.list(names.SANDBOX_KIND, namespace)}
     assert sorted(pod["metadata"]["name"] for pod in pods) == sorted(boxes)
-    # The first attempt of each: none was lost and made again.
+    # Every Pod is from its Sandbox's first attempt, so none was lost and recreated.
     assert {pod["metadata"]["labels"][names.ATTEMPT_LABEL] for pod in pods} == {f"{uid}.1" for uid in sandboxes}
     report_now(bed, *bed.workers)
     reported = [line.split()[0] for worker in bed.workers for line in report_of(bed, worker).sandboxes]

@@ -1,4 +1,4 @@
-"""Nodes that Pods of others fill: Sandboxes go elsewhere, wait, and are woken."""
+"""When other workloads fill nodes, Sandboxes go to other nodes or wait until capacity is free."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.kind.watching import Recording
 pytestmark = pytest.mark.alone
 
 COUNT = 4
-LEFT_MILLICORES = 100  # less than what a Sandbox of one CPU requests at 400 %, and more than what comes and goes
+LEFT_MILLICORES = 100  # Too little for a 1-CPU Sandbox at 400 % overcommit, but enough for short-lived Pods.
 
 
 def a_large_sandbox(name: str) -> Object:
@@ -18,7 +18,7 @@ def a_large_sandbox(name: str) -> Object:
 
 
 def fill(bed: KindBed, node: str, namespace: str) -> str:
-    """Have a Deployment take what is free on a node; return its name."""
+    """Create a Deployment that requests nearly all of a node's free CPU, and return its name."""
     name = f"fills-{node}"
     millicores = settled(bed, node).cpu_millicores - LEFT_MILLICORES
     bed.apply(a_deployment(name, node, 2, {"cpu": f"{millicores // 2}m"}), namespace)
@@ -26,9 +26,7 @@ def fill(bed: KindBed, node: str, namespace: str) -> str:
     return name
 
 
-def test_sandboxes_go_around_a_full_node_wait_when_all_are_full_and_wake_when_a_deployment_shrinks(
-    bed: KindBed, namespace: str
-) -> None:
+def test_sandboxes_avoid_full_nodes_and_wait_until_a_deployment_frees_capacity(bed: KindBed, namespace: str) -> None:
     wait_until_quiet(bed, namespace)
     full, other = bed.workers
     fill(bed, full, namespace)

@@ -1,4 +1,4 @@
-"""What a RuntimeClass adds to a Pod, in every sum: kubectl's, the report's, and the operator's."""
+"""A RuntimeClass's Pod overhead is counted by kubectl, the node's report and the operator alike."""
 
 from collections.abc import Iterator
 
@@ -25,7 +25,7 @@ def runtime_class(bed: KindBed, namespace: str) -> Iterator[str]:
     bed.kubectl("delete", "runtimeclass", name)
 
 
-def test_the_overhead_of_a_runtime_class_is_part_of_every_sum(
+def test_runtime_class_overhead_is_counted_in_node_totals(
     bed: KindBed, namespace: str, own_node: str, runtime_class: str
 ) -> None:
     node = own_node

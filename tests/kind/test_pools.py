@@ -34,7 +34,7 @@ def without_host_name(text):
     return sorted(line for line in text.splitlines() if not line.startswith(("HOSTNAME=", "SANDBERTH_EXEC=")))
 
 
-def test_a_program_and_exec_see_the_same_warm_and_cold(bed, namespace, client):
+def test_warm_and_cold_starts_give_program_and_exec_the_same_environment(bed, namespace, client):
     bed.kubectl("create", "secret", "generic", "token", "--from-literal=value=a$$b", "--namespace", namespace)
     pod = ready_pod(bed, namespace, "OnClaim", image=IMAGE, env=[TOKEN])
     env = [TOKEN, {"name": "URL", "value": "é:$(TOKEN)"}, {"name": "PYTHONPATH", "value": "$(PYTHONPATH):/more"}]
@@ -56,7 +56,7 @@ def test_a_program_and_exec_see_the_same_warm_and_cold(bed, namespace, client):
     assert without_host_name(warm.logs()) == without_host_name(cold.logs())
 
 
-def test_a_missing_command_ends_like_in_a_cold_start(bed, namespace, client):
+def test_missing_command_fails_the_same_way_in_warm_and_cold_starts(bed, namespace, client):
     ready_pod(bed, namespace, "OnClaim", image=IMAGE, runAs="NonRoot")
 
     for box in warm_and_cold(client, "finished", image=IMAGE, command=["nonesuch"], run_as="NonRoot"):
@@ -65,7 +65,7 @@ def test_a_missing_command_ends_like_in_a_cold_start(bed, namespace, client):
         assert 'exec: "nonesuch": executable file not found in $PATH' in ended["message"]
 
 
-def test_waiting_is_cheap_without_a_shell_in_a_restricted_namespace(bed, namespace, client):
+def test_warm_pod_idles_cheaply_and_starts_without_a_shell_in_a_restricted_namespace(bed, namespace, client):
     bed.kubectl("label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
     images = bed.get("Node", bed.workers[0])["status"]["images"]
     pause = next(name for image in images for name in image["names"] if "/pause:" in name)
@@ -85,7 +85,7 @@ def test_waiting_is_cheap_without_a_shell_in_a_restricted_namespace(bed, namespa
     assert 0 < cores < 0.001
     assert int(status[status.index("VmHWM:") + 1]) < 2048
 
-    # The node image that Sandberth builds has the program in PATH, and the official one in the root.
+    # `pause` is in /usr/local/bin in the image that Sandberth builds, and in / in the official one.
     program = {"command": ["pause"], "env": [{"name": "PATH", "value": "/usr/local/bin:/"}]}
     warm, cold = warm_and_cold(client, template={"containers": [container | program]})
     for box in (warm, cold):
@@ -95,13 +95,13 @@ def test_waiting_is_cheap_without_a_shell_in_a_restricted_namespace(bed, namespa
     assert read("comm") == ["pause"]
 
 
-def test_a_waiting_pod_ends_before_its_grace_period(bed, namespace):
+def test_unclaimed_warm_pod_exits_before_its_grace_period_ends(bed, namespace):
     name = ready_pod(bed, namespace, "OnClaim", image=IMAGE)["metadata"]["name"]
 
     bed.kubectl("delete", "pod", name, "--namespace", namespace, "--grace-period=600", "--timeout=60s")
 
 
-def test_at_once_hands_over_the_running_program(bed, namespace, client):
+def test_pool_with_start_at_once_gives_the_sandbox_an_already_running_program(bed, namespace, client):
     name = ready_pod(bed, namespace, "AtOnce", image=IMAGE, command=list(GREETING))["metadata"]["name"]
 
     with client.sandbox(image=IMAGE, command=GREETING, **SIZE) as sandbox:

@@ -1,7 +1,7 @@
-"""A kubelet that refuses a Pod: the Pod goes, the room is given back, the Sandbox runs elsewhere.
+"""When a kubelet rejects a Pod, the Pod is deleted, its capacity is released, and the Sandbox runs elsewhere.
 
-What makes it refuse is a static Pod in a namespace that does not exist: the kubelet runs it and counts it, and the API
-server never takes in its mirror. So the API shows room that the kubelet does not have.
+The tests cause the rejection with a static Pod in a namespace that does not exist. The kubelet runs and counts that
+Pod, but the API server rejects its mirror Pod. The API therefore shows free capacity that the kubelet does not have.
 """
 
 import json
@@ -37,7 +37,7 @@ def unhide(bed: KindBed, node: str, name: str) -> None:
 
 @pytest.fixture
 def hide(bed: KindBed, namespace: str) -> Iterator[Hide]:
-    """Take all but a little of a node's CPU in a way that only its kubelet knows of; called with the node."""
+    """A function that uses up most of a node's CPU with a Pod that only its kubelet knows about."""
     wait_until_quiet(bed, namespace)
     with ExitStack() as stack:
 
@@ -69,7 +69,7 @@ def attempts(pods: Recording) -> set[str]:
     return {pod["metadata"]["labels"][names.ATTEMPT_LABEL].rpartition(".")[2] for pod in pods.versions}
 
 
-def test_a_pod_that_the_kubelet_finds_too_large_is_cleaned_up_and_placed_elsewhere(
+def test_pod_rejected_by_the_kubelet_is_deleted_and_the_sandbox_runs_elsewhere(
     bed: KindBed, namespace: str, hide: Hide
 ) -> None:
     full, other = bed.workers
@@ -97,7 +97,7 @@ def test_a_pod_that_the_kubelet_finds_too_large_is_cleaned_up_and_placed_elsewhe
     bed.wait(lambda: viewed_on(bed, full)[0] <= before, "the room is given back", 60)
 
 
-def test_a_sandbox_that_every_kubelet_refuses_waits_with_few_tries_and_runs_once_there_is_room(
+def test_sandbox_rejected_by_every_kubelet_backs_off_and_runs_once_capacity_is_free(
     bed: KindBed, namespace: str, hide: Hide
 ) -> None:
     for node in bed.workers:

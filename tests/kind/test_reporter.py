@@ -1,4 +1,4 @@
-"""The reporter of each node on real kubelets: its sums, its usage, what it costs, and what its token may write."""
+"""The per-node reporter on real kubelets: its totals, measured usage, own resource use and permissions."""
 
 import json
 import time
@@ -26,7 +26,7 @@ def report_of(bed: KindBed, node: str) -> Report:
 
 
 def newer_report(bed: KindBed, node: str, than: Report, count: int = 1) -> Report:
-    """Return a report that is at least so many reports newer, as they come by themselves."""
+    """Wait for `count` further periodic reports, and return the newest."""
     wanted = (than.epoch, than.sequence + count)
     seconds = (count + 2) * INTERVAL_SECONDS
     bed.wait(lambda: report_of(bed, node).version >= wanted, f"{count} more reports of {node}", seconds)
@@ -52,7 +52,7 @@ def in_reporter(bed: KindBed, node: str, *command: str, check: bool = True) -> s
 
 
 def report_now(bed: KindBed, node: str) -> Report:
-    """Return a report of the node as it is now."""
+    """Trigger a report from the node and return it."""
     before = report_of(bed, node)
     in_reporter(bed, node, "sh", "-c", "kill -USR1 1")
     bed.wait(lambda: report_of(bed, node).version > before.version, f"a report of {node}", 60)
@@ -60,7 +60,7 @@ def report_now(bed: KindBed, node: str) -> Report:
 
 
 def pods_on(bed: KindBed, node: str) -> list[Object]:
-    """Return what the API shows on that node and what has not ended."""
+    """Return the node's Pods that have not ended, according to the API server."""
     return [
         pod
         for pod in bed.list("Pod")
@@ -85,7 +85,7 @@ def used_millicores(report: Report) -> int:
     return cpu_millicores(report.used.cpu)
 
 
-def test_every_node_is_reported_by_its_own_kubelet(bed: KindBed) -> None:
+def test_every_node_has_a_complete_report_with_its_allocatable_resources(bed: KindBed) -> None:
     for node in [bed.control_plane, *bed.workers]:
         report, found = report_of(bed, node), bed.get("Node", node)
         assert found is not None
@@ -110,7 +110,7 @@ def test_tls_to_the_kubelets_is_verified(bed: KindBed) -> None:
 
 @pytest.fixture
 def all_sorts_of_pods(bed: KindBed, namespace: str, own_node: str) -> Iterator[str]:
-    """Pods of every kind on one node, settled; returns the node."""
+    """Start Pods of many kinds on one node, wait until they settle, and return the node."""
     node = own_node
     runtime_class = f"heavy-{namespace}"
 
@@ -183,7 +183,7 @@ def all_sorts_of_pods(bed: KindBed, namespace: str, own_node: str) -> Iterator[s
     bed.kubectl("delete", "runtimeclass", runtime_class)
 
 
-def test_requested_is_what_kubectl_describes_to_the_millicore_and_byte(
+def test_reported_requests_match_kubectl_describe_node_exactly(
     bed: KindBed, namespace: str, all_sorts_of_pods: str
 ) -> None:
     node = all_sorts_of_pods
@@ -201,13 +201,13 @@ def test_requested_is_what_kubectl_describes_to_the_millicore_and_byte(
     assert f"{box['metadata']['uid']}.1 50 {32 * MIB}" in report.sandboxes
 
 
-def test_static_pods_count_once(bed: KindBed, own_node: str) -> None:
+def test_report_counts_static_pods_once(bed: KindBed, own_node: str) -> None:
     pods = pods_on(bed, own_node)
     static = [pod for pod in pods if "kubernetes.io/config.mirror" in pod["metadata"].get("annotations", {})]
 
     report = report_now(bed, own_node)
 
-    assert len(static) >= 4  # etcd, API server, controller-manager, scheduler
+    assert len(static) >= 4  # These are etcd, the API server, the controller manager and the scheduler.
     assert report.pods == len(pods)
     assert requested(report) == described(bed, own_node)
 
@@ -215,7 +215,7 @@ def test_static_pods_count_once(bed: KindBed, own_node: str) -> None:
 # --- usage ---
 
 
-def test_a_sandbox_that_is_deleted_by_force_counts_until_it_really_ends(
+def test_force_deleted_sandbox_is_reported_until_its_containers_stop(
     bed: KindBed, namespace: str, own_node: str
 ) -> None:
     mark = f"mark_{namespace.replace('-', '_')}"
@@ -230,7 +230,7 @@ def test_a_sandbox_that_is_deleted_by_force_counts_until_it_really_ends(
         return any(line.startswith(f"{attempt} ") for line in report_now(bed, node).sandboxes)
 
     assert counts()
-    # The runtime's process for this Pod stands still, so that nobody can stop what runs in it.
+    # Pause the Pod's containerd shim, so that its containers cannot be stopped.
     shim = bed.on_node(node, "bash", "-c", f"ps -o ppid= -p $(pgrep -o -x -f 'sh -c {mark}=1.*')").stdout.strip()
     bed.on_node(node, "kill", "-STOP", shim)
     try:
@@ -244,11 +244,11 @@ def test_a_sandbox_that_is_deleted_by_force_counts_until_it_really_ends(
 
 
 @pytest.mark.alone
-def test_usage_follows_a_burner_within_two_reports(bed: KindBed, namespace: str) -> None:
+def test_reported_usage_shows_a_busy_sandbox_within_two_intervals(bed: KindBed, namespace: str) -> None:
     bed.apply(a_sandbox("burner", cpu="600m", command=BURNING), namespace)
     node = bed.wait_for_phase("burner", namespace=namespace)["status"]["nodeName"]
 
-    # Asked for, and not waited for: what one shows before the second is due, the second one shows as well.
+    # Trigger reports instead of waiting for them. Usage that shows earlier would show in the second periodic one too.
     bed.wait(lambda: used_millicores(report_now(bed, node)) >= 400, "a report of the usage", 2 * INTERVAL_SECONDS)
 
 
@@ -278,18 +278,18 @@ asyncio.run(main())
 
 
 def try_to_write(bed: KindBed, reporter: str, node: str, status: Object | None = None) -> str:
-    """Return what the API server says when the reporter of one node writes to a NodeCapacity, {} being its report."""
+    """Write to a NodeCapacity with a reporter's token and return the response. By default it writes a report."""
     return in_reporter(bed, reporter, "python3", "-P", "-c", TRY_TO_WRITE, node, json.dumps(status or {}))
 
 
-def test_a_reporters_token_is_refused_for_every_other_node(bed: KindBed) -> None:
+def test_reporter_token_cannot_write_the_report_of_another_node(bed: KindBed) -> None:
     own, other = bed.workers[0], bed.workers[1]
 
     assert f'this token belongs to node "{own}", not to {other}' in try_to_write(bed, own, other)
     assert try_to_write(bed, own, own) == "written\n"
 
 
-def test_a_reporter_writes_nothing_but_its_report(bed: KindBed) -> None:
+def test_reporter_token_cannot_write_status_fields_other_than_the_report(bed: KindBed) -> None:
     own = bed.workers[0]
     view = {"view": {"accounted": {"cpu": "1", "memory": "1"}}}
 
@@ -297,7 +297,7 @@ def test_a_reporter_writes_nothing_but_its_report(bed: KindBed) -> None:
     assert "not status.conditions" in try_to_write(bed, own, own, {"conditions": []})
 
 
-def test_a_kubelet_that_starts_anew_is_not_believed_before_it_knows_its_pods(bed: KindBed, own_node: str) -> None:
+def test_reports_keep_all_pods_while_the_kubelet_restarts(bed: KindBed, own_node: str) -> None:
     node = own_node
     before = report_now(bed, node)
     seen = []
@@ -321,7 +321,7 @@ def cpu_ticks(bed: KindBed, node: str) -> int:
     return int(fields[11]) + int(fields[12])
 
 
-def test_a_reporter_stays_within_its_budget(bed: KindBed, own_node: str) -> None:
+def test_reporter_stays_within_its_cpu_and_memory_budget(bed: KindBed, own_node: str) -> None:
     nodes = [bed.control_plane, *bed.workers]
     begin = {node: (report_of(bed, node), cpu_ticks(bed, node), time.monotonic()) for node in nodes}
 

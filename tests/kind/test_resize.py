@@ -6,7 +6,7 @@ from tests.kind.installation import wait_for_true_views
 from tests.kind.rooms import TOLERANT, a_container, a_templated_sandbox, described, settled
 
 
-def test_a_sandbox_that_is_resized_in_place_counts_by_its_new_size_and_runs_on(
+def test_sandbox_resized_in_place_keeps_running_and_counts_with_its_new_size(
     bed: KindBed, namespace: str, own_node: str
 ) -> None:
     node = own_node

@@ -1,4 +1,4 @@
-"""What the programs' accounts may do, by what the API server itself says."""
+"""The permissions of Sandberth's service accounts, as the API server reports them."""
 
 import re
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ from tests.kind.bed import KindBed
 from tests.unit.test_manifests import PROGRAMS
 
 ACCOUNTS = ("sandberth-operator", "sandberth-reporter")
-Right = tuple[str, str, str]  # resource, its name or "", verb
+Right = tuple[str, str, str]  # A permission is (resource, object name or "", verb).
 
 
 def rights(bed: KindBed, account: str, namespace: str) -> set[Right]:
@@ -28,7 +28,7 @@ def rights(bed: KindBed, account: str, namespace: str) -> set[Right]:
 
 
 def documented(account: str, roles: Iterable[str]) -> set[Right]:
-    """Return what the table of the manifests grants, in kubectl's spelling."""
+    """Return the permissions that the RBAC table expects for an account, in kubectl's notation."""
     return {
         (_as_kubectl_writes(resource), name, verb)
         for role, resource, objects, verbs in PROGRAMS
@@ -46,7 +46,7 @@ def _as_kubectl_writes(resource: str) -> str:
 
 
 @pytest.mark.parametrize("account", ACCOUNTS)
-def test_an_account_may_do_what_the_table_says_and_what_everybody_may(bed: KindBed, account: str) -> None:
+def test_service_account_has_exactly_the_documented_permissions(bed: KindBed, account: str) -> None:
     everybody = rights(bed, "an-account-without-rights", names.NAMESPACE)
 
     own = rights(bed, account, names.NAMESPACE) - everybody
@@ -55,7 +55,9 @@ def test_an_account_may_do_what_the_table_says_and_what_everybody_may(bed: KindB
 
 
 @pytest.mark.parametrize("account", ACCOUNTS)
-def test_elsewhere_an_account_has_its_cluster_role_alone(bed: KindBed, namespace: str, account: str) -> None:
+def test_service_account_has_only_its_cluster_role_in_other_namespaces(
+    bed: KindBed, namespace: str, account: str
+) -> None:
     everybody = rights(bed, "an-account-without-rights", namespace)
 
     own = rights(bed, account, namespace) - everybody
@@ -64,7 +66,7 @@ def test_elsewhere_an_account_has_its_cluster_role_alone(bed: KindBed, namespace
 
 
 @pytest.mark.parametrize("verb", ["create", "delete", "update", "patch"])
-def test_a_reporter_may_not_touch_what_a_sandbox_is_made_of(bed: KindBed, verb: str) -> None:
+def test_reporter_cannot_modify_sandboxes_pods_nodes_or_secrets(bed: KindBed, verb: str) -> None:
     who = f"--as=system:serviceaccount:{names.NAMESPACE}:sandberth-reporter"
 
     for resource in ("sandboxes.sandberth.dev", "pods", "nodecapacities.sandberth.dev", "nodes", "secrets"):

@@ -1,4 +1,4 @@
-"""The component scheduler in real containers, beside the cluster's own scheduler."""
+"""The optional scheduler component in real containers, next to the cluster's default scheduler."""
 
 import json
 import subprocess
@@ -25,7 +25,7 @@ def holder(bed: KindBed, namespace: str, lease: str) -> str:
 
 @pytest.fixture
 def manifest(bed: KindBed) -> Iterator[str]:
-    """The component's own objects, for the only node with kube-scheduler's image. The operator is not changed."""
+    """The component's manifests, pinned to the only node with kube-scheduler's image. The operator is unchanged."""
     objects = list(yaml.safe_load_all(bed.kubectl("kustomize", str(COMPONENT)).stdout))
     (pod,) = [each["spec"]["template"]["spec"] for each in objects if each["kind"] == "Deployment"]
     original = bed.get("Pod", f"kube-scheduler-{bed.control_plane}", "kube-system")
@@ -38,13 +38,16 @@ def manifest(bed: KindBed) -> Iterator[str]:
     bed.kubectl("delete", "--ignore-not-found", "lease", SCHEDULER, "-n", names.NAMESPACE)
 
 
-def test_it_schedules_and_explains_a_pod_with_a_lease_of_its_own(bed: KindBed, manifest: str, namespace: str) -> None:
+def test_sandberth_scheduler_binds_and_explains_a_pod_using_its_own_lease(
+    bed: KindBed, manifest: str, namespace: str
+) -> None:
     before = holder(bed, "kube-system", "kube-scheduler")
     spec = {"schedulerName": "sandberth", "containers": [{"name": "main", "image": IMAGE, "command": list(SLEEPING)}]}
 
     bed.kubectl("apply", "--filename=-", text=manifest)
     roll_out(bed, f"deployment/{SCHEDULER}")
-    for name in ("first", "second", "third"):  # on a busy machine a request can time out
+    # Try up to three Pods, because a request for scores can time out on a busy machine.
+    for name in ("first", "second", "third"):
         bed.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}, namespace)
         bed.wait(lambda: all(map(is_ready, bed.list("Pod", namespace))), "ready Pods", namespace=namespace)
         explain = ["explain", f"pod/{name}", "-n", namespace, "-o", "json", "--kubeconfig", str(bed.cluster.kubeconfig)]

@@ -1,4 +1,4 @@
-"""What only kube-scheduler can do, on real kubelets: volumes that wait for their consumer, anti-affinity, spread."""
+"""Sandboxes that need kube-scheduler: WaitForFirstConsumer volumes, Pod anti-affinity and topology spread."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -10,10 +10,10 @@ from sandberth.kube import names
 from tests.kind.bed import KindBed, Object
 from tests.kind.rooms import a_container, a_templated_sandbox, condition_of
 
-FOLDER = "/var/local-volumes"  # on the workers
+FOLDER = "/var/local-volumes"  # The folder on each worker that holds the local volumes.
 HOSTNAME = "kubernetes.io/hostname"
 WORK = [{"name": "work", "mountPath": "/data"}]
-BINDING_SECONDS = 150  # with a node that is given up after 30 s
+BINDING_SECONDS = 150  # This leaves time for the operator to give up on one node after 30 s.
 
 
 def a_class(name: str, provisioner: str) -> Object:
@@ -49,7 +49,7 @@ def node_of_pod(bed: KindBed, name: str, namespace: str) -> str:
 
 @pytest.fixture
 def local_class(bed: KindBed, namespace: str) -> Iterator[str]:
-    """A StorageClass with one local volume on each worker, as disks of a node are."""
+    """A StorageClass with one local PersistentVolume on each worker."""
     folder = f"{FOLDER}/{namespace}"
     volumes: list[Object] = [
         {
@@ -110,7 +110,7 @@ def test_a_volume_is_bound_on_the_chosen_node_and_keeps_its_data_for_the_next_sa
     assert bed.exec("second", "cat", "/data/note", namespace=namespace) == "kept\n"
 
 
-def test_a_volume_that_is_made_on_demand_leaves_the_choice_to_best_of_k(bed: KindBed, namespace: str) -> None:
+def test_operator_chooses_the_node_for_a_dynamically_provisioned_volume(bed: KindBed, namespace: str) -> None:
     bed.apply(a_class(namespace, "kubernetes.io/host-path"))
     try:
         bed.apply([a_claim("work", namespace), with_claim("box", "work")], namespace)
@@ -130,8 +130,8 @@ def labelled(sandbox: Object, app: str) -> Object:
     return sandbox | {"spec": sandbox["spec"] | {"podTemplate": template}}
 
 
-@pytest.mark.alone  # the number of attempts is exact only while nothing else happens on the workers
-def test_two_that_keep_apart_run_on_two_nodes_although_both_prefer_one(bed: KindBed, namespace: str) -> None:
+@pytest.mark.alone  # The number of attempts is exact only while nothing else runs on the workers.
+def test_anti_affinity_separates_two_sandboxes_that_prefer_the_same_node(bed: KindBed, namespace: str) -> None:
     preferred, other = bed.workers
     term = {"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": HOSTNAME}
     apart = {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}
@@ -149,12 +149,12 @@ def test_two_that_keep_apart_run_on_two_nodes_although_both_prefer_one(bed: Kind
     assert second["status"]["placement"]["attempt"] == 2, f"the preferred node is tried first, and once: {events}"
 
 
-def test_a_topology_spread_is_kept(bed: KindBed, namespace: str) -> None:
+def test_sandboxes_respect_a_topology_spread_constraint(bed: KindBed, namespace: str) -> None:
     spread = {
         "maxSkew": 1,
         "topologyKey": HOSTNAME,
         "whenUnsatisfiable": "DoNotSchedule",
-        "nodeTaintsPolicy": "Honor",  # else the control plane, which takes no Pods, counts as a node with none
+        "nodeTaintsPolicy": "Honor",  # Otherwise the tainted control-plane node counts as an empty domain.
         "labelSelector": {"matchLabels": {"app": "spread"}},
     }
     fields = {"topologySpreadConstraints": [spread]}

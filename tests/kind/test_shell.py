@@ -44,7 +44,7 @@ def sandberth(start):
     return run
 
 
-def test_run_gives_output_and_exit_code_and_leaves_nothing(sandberth, client):
+def test_run_returns_output_and_exit_code_and_deletes_the_sandbox(sandberth, client):
     script = 'cat; printf "%s|" $$ "$A" "$0"; exit 3'
 
     output, errors = sandberth(
@@ -67,11 +67,11 @@ def test_run_gives_output_and_exit_code_and_leaves_nothing(sandberth, client):
         (("--copy", "C:\\data", IMAGE, "ls"), 125, "Windows path"),
     ],
 )
-def test_run_names_what_failed_with_dockers_exit_code(sandberth, arguments, code, cause):
+def test_failed_run_names_the_cause_and_exits_with_dockers_code(sandberth, arguments, code, cause):
     assert cause in sandberth("run", *arguments, code=code)[1]
 
 
-def test_run_copies_first_and_then_keeps_streams_apart(sandberth, tmp_path):
+def test_run_copies_files_before_the_command_and_separates_stdout_from_stderr(sandberth, tmp_path):
     (tmp_path / "my job.sh").write_text("cat; pwd >&2; exit 4")
     job = ("--copy", tmp_path / "my job.sh", "-w", "/tmp/work", IMAGE, "sh", "my job.sh")
     data = (bytes(range(256)) + b"\r\n") * 4000
@@ -82,7 +82,7 @@ def test_run_copies_first_and_then_keeps_streams_apart(sandberth, tmp_path):
 
 
 @pytest.mark.parametrize(("number", "keep"), [(signal.SIGINT, False), (signal.SIGTERM, True)])
-def test_a_signal_stops_the_sandbox(bed, namespace, start, client, *, number, keep):
+def test_signal_to_run_interrupts_the_program_and_stops_the_sandbox(bed, namespace, start, client, *, number, keep):
     script = "trap 'echo interrupted' INT; trap 'sleep 2; exit' TERM; echo hello; while :; do sleep 9 & wait $!; done"
     process = start("run", *["--keep"] * keep, "--name", "box", *PLAIN, "sh", "-c", script)
     assert process.stdout.readline() == b"hello\n"
@@ -113,7 +113,7 @@ def test_exec_loses_nothing_to_a_slow_reader_and_ends_despite_unread_input(clien
         assert sandberth("exec", "-i", "box", "sh", "-c", "sleep 1; head -c 1", stdin=bytes(50_000_000))[0] == b"\0"
 
 
-def test_a_deleted_sandbox_is_not_taken_for_the_programs_exit(start, client):
+def test_run_exits_with_125_if_its_sandbox_is_deleted(start, client):
     process = start("run", "--exec", "--name", "box", IMAGE, *GREETING)
     process.stdout.readline()
 
@@ -122,7 +122,7 @@ def test_a_deleted_sandbox_is_not_taken_for_the_programs_exit(start, client):
     assert process.wait(90) == 125
 
 
-def test_a_closed_pipe_leaves_a_kept_sandbox_and_its_files(start, client):
+def test_run_with_keep_preserves_the_sandbox_and_its_files_if_stdout_is_closed(start, client):
     process = start("run", "--keep", "--exec", "--name", "box", IMAGE, "sh", "-c", "echo kept >/tmp/f; yes")
 
     process.stdout.close()
@@ -132,7 +132,7 @@ def test_a_closed_pipe_leaves_a_kept_sandbox_and_its_files(start, client):
     assert client.get("box").files.read("/tmp/f") == "kept\n"
 
 
-def test_commands_say_that_a_sandbox_has_ended(client, sandberth, tmp_path):
+def test_exec_cp_and_suspend_report_the_exit_code_of_a_finished_sandbox(client, sandberth, tmp_path):
     client.create(name="box", image=IMAGE, command=["sh", "-c", "exit 4"], cpu=0.1, memory="64Mi").wait("finished")
 
     for command in (("exec", "box", "true"), ("cp", "box:/etc/passwd", tmp_path), ("suspend", "box")):
@@ -148,7 +148,7 @@ def test_resume_fails_if_the_program_cannot_start(client, sandberth):
 
 
 @pytest.mark.parametrize("how", [(), ("--exec",)])
-def test_a_terminal_passes_keys_and_its_size_and_is_restored(start, how):
+def test_tty_mode_forwards_keys_and_window_size_and_restores_the_terminal(start, how):
     ours, theirs = pty.openpty()
     termios.tcsetwinsize(theirs, (30, 100))
     before, seen = termios.tcgetattr(theirs), bytearray()
@@ -173,7 +173,9 @@ def test_a_terminal_passes_keys_and_its_size_and_is_restored(start, how):
     assert (seen.count(b"first"), termios.tcgetattr(theirs)) == (1, before)
 
 
-def test_commands_find_a_pod_with_another_name(bed, namespace, client, sandberth, start, *, tmp_path):
+def test_commands_work_on_a_warm_pod_whose_name_differs_from_the_sandbox(
+    bed, namespace, client, sandberth, start, *, tmp_path
+):
     pod = ready_pod(bed, namespace, "OnClaim", image=IMAGE)
     server = ("sh", "-c", f"python3 -um http.server -b 127.0.0.1 -d /tmp & {SLEEPING[2]}")
     (tmp_path / "page").write_text("hello")

@@ -1,6 +1,6 @@
-"""Nodes that say nothing: a reporter killed or paused, a worker stopped and started.
+"""Nodes that stop reporting: a reporter is killed or paused, or a worker is stopped and restarted.
 
-Reports come every few seconds here, so that three and ten intervals are over soon.
+The report interval is only a few seconds here, so that the thresholds of three and ten intervals are reached quickly.
 """
 
 import json
@@ -27,13 +27,13 @@ from tests.kind.installation import (
 
 pytestmark = pytest.mark.alone
 
-INTERVAL_SECONDS = 4  # a Sandbox is placed between three and ten of them, also on a busy machine
+INTERVAL_SECONDS = 4  # Long enough to place a Sandbox between the third and tenth interval on a busy machine.
 ALPHA_PERCENT, OVERCOMMIT_PERCENT = 100, 400
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _short_interval(bed: KindBed) -> Iterator[None]:
-    """Have the reporters report often, and as often as before when the module is through."""
+    """Shorten the report interval for this module, and restore it afterwards."""
     try:
         _set_interval(bed, f"{INTERVAL_SECONDS}s", "100%")
         yield
@@ -43,7 +43,8 @@ def _short_interval(bed: KindBed) -> Iterator[None]:
 
 def _set_interval(bed: KindBed, interval: str | None, at_once: str) -> None:
     variable = {"name": "SANDBERTH_INTERVAL"} | ({"$patch": "delete"} if interval is None else {"value": interval})
-    alive = {"failureThreshold": 3 if interval is None else 100}  # a paused reporter is not to be started anew
+    # The liveness probe must not restart a reporter that the test has paused.
+    alive = {"failureThreshold": 3 if interval is None else 100}
     template = {"spec": {"containers": [{"name": "reporter", "env": [variable], "livenessProbe": alive}]}}
     update = {"updateStrategy": {"rollingUpdate": {"maxUnavailable": at_once}}}
     for spec in ({"template": template}, update) if interval is None else (update, {"template": template}):
@@ -57,7 +58,7 @@ def _set_interval(bed: KindBed, interval: str | None, at_once: str) -> None:
 
 @pytest.fixture
 def worker(bed: KindBed) -> Iterator[str]:
-    """A worker on which no operator runs, and which reports and is Ready again when the test is over."""
+    """A worker without an operator Pod. After the test, it is Ready and reporting again."""
     worker = min(bed.workers, key=lambda each: each in operator_nodes(bed))
     yield worker
     bed.wait(lambda: is_ready(_node(bed, worker)) and is_ready(reporter_on(bed, worker)), f"{worker} is back", 180)
@@ -79,7 +80,7 @@ def place(bed: KindBed, namespace: str, **fields: object) -> Object:
 
 
 def usage_in_the_score(bed: KindBed, placement: Object, node: str) -> float | None:
-    """Return the millicores that a decision counted as used on a node, None where it did not compare that node.
+    """Return the usage in millicores that a placement counted for a node, or None if the node was not compared.
 
     score = (asked + accounted + alpha x used) / (R x allocatable), see docs/placement.md
     """
@@ -92,7 +93,7 @@ def usage_in_the_score(bed: KindBed, placement: Object, node: str) -> float | No
 
 
 @pytest.mark.soak
-def test_a_paused_reporter_costs_its_node_first_the_usage_then_the_first_choice(
+def test_node_with_a_paused_reporter_has_its_usage_ignored_then_becomes_a_last_resort(
     bed: KindBed, namespace: str, flags: FlagsMap, worker: str
 ) -> None:
     (other,) = set(bed.workers) - {worker}
@@ -105,7 +106,7 @@ def test_a_paused_reporter_costs_its_node_first_the_usage_then_the_first_choice(
         }
     )
     place(bed, namespace, cpu="500m", command=BURNING, placement={"preferredNode": worker})
-    # So much there that the score would choose the other one at any usage.
+    # Load the other node so heavily that the first one wins whatever its measured usage.
     place(bed, namespace, cpu="6", placement={"preferredNode": other})
     burning = lambda: (used := report_of(bed, worker).used) is not None and cpu_millicores(used.cpu) >= 200  # noqa: E731
     bed.wait(burning, "a report of the burner", 120)
@@ -113,7 +114,7 @@ def test_a_paused_reporter_costs_its_node_first_the_usage_then_the_first_choice(
     fresh = place(bed, namespace)
     signal_processes(bed, reporter_on(bed, worker), "STOP")
     try:
-        # By the operator's clock, which the decision tells: the usage counts for three intervals.
+        # Usage counts for three intervals. The report's age is taken from the operator's recorded decision.
         silent = place_when_the_age_is(bed, namespace, worker, 3 * INTERVAL_SECONDS + 1, 10 * INTERVAL_SECONDS - 1)
         paused_at = report_of(bed, worker).version
         bed.wait(lambda: condition(bed, worker, "Fresh") == ("False", "Stale"), "a stale report", 120)
@@ -146,7 +147,7 @@ def test_a_paused_reporter_costs_its_node_first_the_usage_then_the_first_choice(
 
 
 def place_when_the_age_is(bed: KindBed, namespace: str, node: str, least: int, most: int) -> Object:
-    """Return the placement of a Sandbox that was decided when the node's report was that old, in seconds."""
+    """Return the placement of a Sandbox that was placed while the node's report was `least` to `most` seconds old."""
 
     def decided() -> Object | None:
         placement: Object = place(bed, namespace)["placement"]
@@ -169,7 +170,7 @@ def kill_process(bed: KindBed, pod: Object) -> None:
 
 
 @pytest.mark.parametrize("kill", [delete_pod, kill_process])
-def test_a_killed_reporter_comes_back_in_a_new_epoch_and_the_ledger_stays_right(
+def test_killed_reporter_restarts_with_a_new_epoch_and_node_totals_stay_correct(
     bed: KindBed, namespace: str, worker: str, kill: Callable[[KindBed, Object], None]
 ) -> None:
     boxes = [f"box-{number}" for number in range(4)]
@@ -189,7 +190,7 @@ def test_a_killed_reporter_comes_back_in_a_new_epoch_and_the_ledger_stays_right(
 
 @pytest.fixture
 def boxes(bed: KindBed, namespace: str, worker: str) -> Iterator[dict[str, str]]:
-    """Sandboxes on a worker that is to stop, and one elsewhere, all ready: name -> UID of the Pod."""
+    """Ready Sandboxes on the worker that will be stopped, and one elsewhere. Maps their names to Pod UIDs."""
     (other,) = set(bed.workers) - {worker}
     there: dict[str, Any] = {"placement": {"preferredNode": worker}}
     bed.apply(
@@ -214,7 +215,7 @@ def all_run_again(bed: KindBed, namespace: str, worker: str, boxes: dict[str, st
     after, status = uids(bed, namespace), {box: bed.wait_for_phase(box, namespace=namespace)["status"] for box in boxes}
     assert {box for box in boxes if after[box] == boxes[box]} == {"restarted", "elsewhere"}
     assert {box: each["placement"]["attempt"] for box, each in status.items()} == {
-        "made-again": 2,  # its containers are not to be started twice, so the kubelet calls the Pod failed
+        "made-again": 2,  # With restartPolicy Never, the kubelet marks the Pod as failed, so it is replaced.
         "restarted": 1,
         "elsewhere": 1,
     }
@@ -227,7 +228,7 @@ def all_run_again(bed: KindBed, namespace: str, worker: str, boxes: dict[str, st
     wait_for_true_views(bed)
 
 
-def test_a_worker_that_is_restarted_ends_no_sandbox_and_doubles_none(
+def test_node_restart_neither_ends_nor_duplicates_sandboxes(
     bed: KindBed, namespace: str, worker: str, boxes: dict[str, str]
 ) -> None:
     bed.docker.run("restart", worker)
@@ -239,7 +240,7 @@ def test_a_worker_that_is_restarted_ends_no_sandbox_and_doubles_none(
 @pytest.mark.soak  # Kubernetes takes most of a minute to notice
 @pytest.mark.timeout(600)
 @pytest.mark.soak
-def test_a_worker_that_is_stopped_for_long_is_told_ends_no_sandbox_and_gets_none(
+def test_stopped_node_keeps_its_sandboxes_and_gets_no_new_ones(
     bed: KindBed, namespace: str, worker: str, boxes: dict[str, str]
 ) -> None:
     (other,) = set(bed.workers) - {worker}
@@ -261,7 +262,7 @@ def test_a_worker_that_is_stopped_for_long_is_told_ends_no_sandbox_and_gets_none
 
 
 def a_restarting_sandbox(name: str, **fields: object) -> Object:
-    """Return a Sandbox whose containers the kubelet starts again when they ended."""
+    """Return a Sandbox whose containers the kubelet restarts when they exit."""
     size = {"cpu": "20m", "memory": "32Mi"}
     container = {"name": "main", "image": IMAGE, "command": list(SLEEPING), "resources": {"limits": size}}
     spec = {"podTemplate": {"spec": {"restartPolicy": "Always", "containers": [container]}}, **fields}

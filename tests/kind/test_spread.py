@@ -1,4 +1,4 @@
-"""Bursts between two reports over two real workers, with and without accounting for what is not reported yet."""
+"""How a burst between two node reports spreads over two workers, with and without counting unreported Sandboxes."""
 
 from collections import Counter
 
@@ -35,21 +35,25 @@ def spread(bed: KindBed, sandboxes: list[Object]) -> list[int]:
         ("sandbox-placement-id-reconciliation", "reconciled"),
     ],
 )
-def test_a_burst_between_two_reports_goes_to_whichever_worker_holds_less(
+def test_burst_between_two_reports_is_spread_evenly_with_accounting(
     bed: KindBed, namespace: str, flags: FlagsMap, flag: str, view: str
 ) -> None:
-    flags.set({flag: "true", "best-of-k-alpha": "0"})  # 0: what else this machine does is left out
+    # An alpha of 0 ignores measured usage, which depends on the machine.
+    flags.set({flag: "true", "best-of-k-alpha": "0"})
 
     sandboxes = burst(bed, namespace)
 
     assert {each["status"]["placement"]["view"] for each in sandboxes} == {view}
     first, second = (held_on(bed, worker)[1].cpu_millicores for worker in bed.workers)
-    slack = 2 if view == "optimistic" else 1  # a report in between takes one back that it does not list yet
+    # In optimistic mode, a report during the burst can drop a Sandbox that it does not list yet.
+    slack = 2 if view == "optimistic" else 1
     assert abs(first - second) <= slack * SIZE_MILLICORES, spread(bed, sandboxes)
     wait_for_true_views(bed)
 
 
-def test_without_the_flags_a_burst_is_placed_by_the_last_report(bed: KindBed, namespace: str, flags: FlagsMap) -> None:
+def test_burst_is_placed_by_the_last_report_alone_if_accounting_is_off(
+    bed: KindBed, namespace: str, flags: FlagsMap
+) -> None:
     off = {"sandbox-placement-optimistic-resource-accounting": "false", "sandbox-placement-id-reconciliation": "false"}
     flags.set({**off, "best-of-k-alpha": "0"})
 
@@ -58,7 +62,7 @@ def test_without_the_flags_a_burst_is_placed_by_the_last_report(bed: KindBed, na
     placements = [each["status"]["placement"] for each in sandboxes]
     assert {placement["view"] for placement in placements} == {"metrics"}
     believed = {(each["node"], each["accounted"]) for placement in placements for each in placement["candidates"]}
-    # One sum a worker, or two where a report came in between; a sum that knew of each placement would have a dozen.
+    # Each worker has one total, or two if a report arrived during the burst. With accounting there would be a dozen.
     assert len(believed) <= 2 * len(bed.workers), believed
     print(f"spread of {COUNT} without the flags:", *spread(bed, sandboxes))
     wait_for_true_views(bed)

@@ -32,7 +32,7 @@ def static_pod(bed: KindBed, namespace: str, own_node: str) -> Iterator[str]:
     bed.wait(lambda: bed.get("Pod", name, namespace) is None, f"{name} is gone", 120)
 
 
-def test_a_static_pod_counts_once_in_the_report_and_in_the_fit(
+def test_static_pod_counts_once_in_the_report_and_in_the_fit_check(
     bed: KindBed, namespace: str, own_node: str, static_pod: str
 ) -> None:
     node = own_node

@@ -1,6 +1,6 @@
-"""Sandberth removed as documented, on a cluster where it works; the chart in its place; a new installation.
+"""Uninstalling Sandberth as documented, installing the Helm chart, and installing again from the manual.
 
-Each test goes on with the cluster as the one above left it, and runs alone as well.
+Each test continues with the cluster that the previous one left, but also runs on its own.
 """
 
 import os
@@ -41,7 +41,7 @@ ACCOUNTING = "sandbox-placement-optimistic-resource-accounting"
 
 
 def documented_commands(heading: str) -> list[list[str]]:
-    """Return the commands under a heading of docs/install.md, for the overlay of kind in the place of the reader's."""
+    """Return the commands under a heading of docs/install.md, with the kind overlay in place of the reader's."""
     text = (ROOT / "docs/install.md").read_text()
     _, _, section = text.partition(f"\n## {heading}\n")
     lines = re.findall(r"^    (kubectl .*)$", section.partition("\n## ")[0], re.MULTILINE)
@@ -50,9 +50,9 @@ def documented_commands(heading: str) -> list[list[str]]:
 
 
 def objects(bed: KindBed, *options: str) -> list[str] | None:
-    """Return kind and name of every object of the cluster but for Events and what is named after a node.
+    """Return the kind and name of every object, except Events and objects that are named after a node.
 
-    None where kubectl complains: of a kind that was there a moment ago.
+    Returns None if kubectl fails, which happens when a resource type has just been removed.
     """
     known = bed.kubectl("api-resources", "--verbs=list", "--output=name", check=False)
     listed = ",".join(kind for kind in known.stdout.split() if not kind.startswith("events"))
@@ -63,7 +63,7 @@ def objects(bed: KindBed, *options: str) -> list[str] | None:
 
 
 def left(bed: KindBed) -> list[str]:
-    """Return what there still is of Sandberth, by its name or its label."""
+    """Return the remaining objects that have Sandberth's name or label."""
     everything, marked = objects(bed), objects(bed, "--selector=app.kubernetes.io/part-of=sandberth")
     if everything is None or marked is None:
         return ["unknown"]
@@ -71,7 +71,7 @@ def left(bed: KindBed) -> list[str]:
 
 
 def aggregated(bed: KindBed, role: str) -> list[Object]:
-    """Return the rules about our kinds that were added to a role of Kubernetes' own."""
+    """Return the rules for Sandberth's resources that were aggregated into a built-in ClusterRole."""
     with bed.api() as api:
         rules: list[Object] = api.get(f"/apis/rbac.authorization.k8s.io/v1/clusterroles/{role}")["rules"]
     return [rule for rule in rules if names.GROUP in rule.get("apiGroups", ())]
@@ -100,7 +100,7 @@ def run(bed: KindBed, namespace: str, *boxes: str) -> None:
         bed.wait_for_phase(box, namespace=namespace, seconds=120)
 
 
-def test_nothing_is_left_of_what_is_removed_as_documented(bed: KindBed, removed: str) -> None:
+def test_documented_uninstall_removes_everything(bed: KindBed, removed: str) -> None:
     bed.wait(lambda: bed.get("Namespace", names.NAMESPACE) is None, "the namespace is gone", SECONDS)
     bed.wait(lambda: not left(bed), "nothing of it is left")
     assert bed.kubectl("api-resources", f"--api-group={names.GROUP}", "--output=name").stdout == ""
@@ -109,7 +109,7 @@ def test_nothing_is_left_of_what_is_removed_as_documented(bed: KindBed, removed:
         bed.wait(lambda role=role: not aggregated(bed, role), f"{role} is as it was")
 
 
-def test_a_release_places_survives_an_upgrade_and_leaves_nothing(
+def test_helm_release_places_sandboxes_survives_an_upgrade_and_uninstalls_cleanly(
     bed: KindBed, namespace: str, removed: str, tmp_path: Path
 ) -> None:
     helm = Helm(tmp_path, bed.cluster.kubeconfig)
@@ -142,7 +142,7 @@ def test_a_release_places_survives_an_upgrade_and_leaves_nothing(
 
 @pytest.fixture
 def clone(bed: KindBed, tmp_path: Path) -> Iterator[Path]:
-    """A clean copy of the checkout. Afterwards the image's tag names the image that the other tests use again."""
+    """A clean copy of the checkout. Afterwards the image tag is restored for the other tests."""
     copy_checkout(tmp_path / "clone")
     saved = f"{IMAGE}-saved"
     bed.docker.run("tag", IMAGE, saved)
@@ -167,7 +167,7 @@ def output_of(argv: list[str], folder: Path, environment: dict[str, str]) -> str
 
 
 @pytest.mark.timeout(900)  # The build downloads and installs every dependency.
-def test_the_manuals_three_commands_lead_to_running_sandboxes_and_a_patch_toggles_a_flag(
+def test_documented_install_commands_run_sandboxes_and_a_patch_toggles_a_flag(
     bed: KindBed, removed: str, clone: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     build, load, apply = commands_for_your_own_cluster(bed.cluster.cluster)

@@ -1,4 +1,4 @@
-"""The next version of the manifests, applied while Sandboxes run; every program of ours rolls out."""
+"""Upgrading the manifests while Sandboxes run, with a rollout of every Sandberth program."""
 
 import os
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-alpha": "35"}
 
 @dataclass(frozen=True)
 class Upgrade:
-    """Where Sandboxes ran during the upgrade, and what there was before it."""
+    """The namespace of the Sandboxes that ran during the upgrade, and the state before it."""
 
     namespace: str
     traces: dict[str, Any]
@@ -41,7 +41,7 @@ class Upgrade:
 
 
 def traces(bed: KindBed, namespace: str) -> dict[str, Any]:
-    """Return what would be different of a Sandbox that somebody touched."""
+    """Return the values that would change if a Sandbox were modified or restarted."""
     pods = {pod["metadata"]["name"]: pod for pod in bed.list("Pod", namespace)}
     return {
         each["metadata"]["name"]: (
@@ -69,7 +69,7 @@ def run(bed: KindBed, namespace: str) -> dict[str, Any]:
 
 
 def next_version(folder: Path) -> Path:
-    """Return a user's own overlay, which differs by an annotation, so that every program rolls out."""
+    """Return a kustomize overlay that adds a Pod annotation, so that every program rolls out."""
     release = [{"op": "add", "path": "/spec/template/metadata/annotations", "value": {"example.com/release": "next"}}]
     kustomization = {
         "resources": [os.path.relpath(OVERLAY, folder.resolve())],
@@ -84,7 +84,7 @@ def next_version(folder: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def upgrade(bed: KindBed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgrade]:
-    """The next version in force. It stays: what differs is an annotation, which the next session takes away."""
+    """Apply the upgrade. It is not undone: it only adds an annotation, which the next test run removes."""
     flags, nodes = FlagsMap(bed), (bed.control_plane, *bed.workers)
     with new_namespace(bed) as namespace:
         flags.set(FLAGS)
@@ -99,7 +99,7 @@ def upgrade(bed: KindBed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         flags.restore()
 
 
-def test_the_next_version_touches_no_sandbox_and_loses_none(bed: KindBed, upgrade: Upgrade) -> None:
+def test_upgrade_leaves_running_sandboxes_unchanged(bed: KindBed, upgrade: Upgrade) -> None:
     assert not upgrade.operators & {pod["metadata"]["uid"] for pod in pods_of(bed, OPERATOR)}
 
     bed.wait_for_phase("meanwhile", namespace=upgrade.namespace, seconds=120)
@@ -108,7 +108,7 @@ def test_the_next_version_touches_no_sandbox_and_loses_none(bed: KindBed, upgrad
     wait_for_true_views(bed)
 
 
-def test_the_next_version_keeps_the_flags(bed: KindBed, upgrade: Upgrade) -> None:
+def test_upgrade_keeps_the_feature_flags(bed: KindBed, upgrade: Upgrade) -> None:
     assert FlagsMap(bed).data.items() >= FLAGS.items()
     in_force = {key: {value} for key, value in FLAGS.items()}
     bed.wait(lambda: in_force.items() <= flags_in_force(bed).items(), "every operator has them")
@@ -119,10 +119,10 @@ def test_the_next_version_keeps_the_flags(bed: KindBed, upgrade: Upgrade) -> Non
     assert (placement["view"], placement["flags"]["alpha"]) == ("reconciled", 35)
 
 
-def test_the_operator_is_ready_within_seconds(bed: KindBed, upgrade: Upgrade) -> None:
+def test_upgraded_operator_is_ready_within_90_seconds(bed: KindBed, upgrade: Upgrade) -> None:
     for pod in filter(is_ready, pods_of(bed, OPERATOR)):
         started = pod["status"]["containerStatuses"][0]["state"]["running"]["startedAt"]
         ready = next(each for each in pod["status"]["conditions"] if each["type"] == "Ready")["lastTransitionTime"]
         seconds = (datetime.fromisoformat(ready) - datetime.fromisoformat(started)).total_seconds()
         print(f"the operator was ready {seconds:.0f} s after its start")
-        assert seconds <= 90  # 5 on a machine that does nothing else
+        assert seconds <= 90  # It takes about 5 s on an idle machine.

@@ -41,7 +41,7 @@ def test_an_image_runs_as_root_for_package_managers_and_as_non_root_in_a_restric
 
 
 @pytest.mark.parametrize("program", [OPERATOR, REPORTER])
-def test_a_token_is_valid_for_an_hour(bed, program):
+def test_service_account_tokens_of_operator_and_reporter_last_one_hour(bed, program):
     pod = pods_of(bed, program)[0]["metadata"]["name"]
 
     assert (

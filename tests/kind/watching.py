@@ -1,4 +1,4 @@
-"""Every version of some objects, as the API server tells a watch: for what is there only for a moment."""
+"""Records every version of watched objects, so that tests can check short-lived states."""
 
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -10,7 +10,7 @@ from tests.watching import watched
 
 
 class Recording:
-    """All versions of one namespace's objects of a kind, from `with` to its end, in their order; none is missing."""
+    """Records all versions of one kind's objects in a namespace, in order, during a `with` block."""
 
     def __init__(self, bed: KindBed, kind: str, namespace: str) -> None:
         self._bed = bed
@@ -26,7 +26,7 @@ class Recording:
         cluster = self._bed.cluster
         bound = ["--kubeconfig", str(cluster.kubeconfig), "--context", self._bed.context]
         get = [str(cluster.kubectl), *bound, "get", "--raw"]
-        # From this version on, so it does not matter how long the watch takes to begin.
+        # The watch starts at the list's resourceVersion, so a slow start misses nothing.
         self._watch.enter_context(watched(get, self._path, listed["metadata"]["resourceVersion"], self._tell))
         return self
 
@@ -41,7 +41,7 @@ class Recording:
         return list(self._versions)
 
     def wait(self, claim: Callable[[Object], bool], what: str, seconds: float = 60) -> Object:
-        """Return the first version of which the claim is true."""
+        """Return the first version for which the predicate `claim` is true."""
         return self._bed.wait(lambda: next(filter(claim, self.versions), None), what, seconds, self._namespace) or {}
 
     def _tell(self, event: dict[str, Any]) -> None:

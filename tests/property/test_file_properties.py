@@ -29,7 +29,7 @@ PIECES = [
 @example(b"&a [*a]")
 @example(b"a: " + b"[" * 100_000)
 @example(b"!plain [a]")
-def test_any_file_gives_json_values_or_a_value_error(content):
+def test_reading_any_file_returns_json_values_or_raises_value_error(content):
     with suppress(ValueError):
         json.dumps(read_documents(text_of(content)))
 
@@ -42,6 +42,6 @@ def test_any_file_gives_json_values_or_a_value_error(content):
         ("a: b\nc:\u00a0d\ne: f", "no-break space in line 2"),
     ],
 )
-def test_what_a_chat_program_put_in_is_named(text, hint):
+def test_parse_error_names_characters_pasted_from_a_chat_program(text, hint):
     with pytest.raises(ValueError, match=hint):
         read_documents(text)

@@ -23,7 +23,7 @@ FLAGS = GOOD_MAPS.map(lambda data: read(data, Flags()).flags)
 
 
 @given(ANY_MAPS, FLAGS)
-def test_every_map_gives_flags_that_read_back_as_they_are(data: dict[str, str], last_good: Flags) -> None:
+def test_flags_read_from_any_configmap_survive_a_round_trip(data: dict[str, str], last_good: Flags) -> None:
     reading = read(data, last_good)
 
     assert read(reading.flags.by_key(), Flags()).flags == reading.flags
@@ -33,7 +33,9 @@ def test_every_map_gives_flags_that_read_back_as_they_are(data: dict[str, str], 
 
 
 @given(GOOD_MAPS, st.dictionaries(st.sampled_from(sorted(GOOD)), BAD), FLAGS)
-def test_each_key_is_read_as_if_it_stood_alone(good: dict[str, str], bad: dict[str, str], last_good: Flags) -> None:
+def test_invalid_flag_keeps_its_last_value_and_does_not_affect_other_flags(
+    good: dict[str, str], bad: dict[str, str], last_good: Flags
+) -> None:
     reading = read(good | bad, last_good)
 
     in_force, kept = reading.flags.by_key(), last_good.by_key()
@@ -47,7 +49,7 @@ def test_each_key_is_read_as_if_it_stood_alone(good: dict[str, str], bad: dict[s
 
 
 @given(GOOD_MAPS, FLAGS)
-def test_exactly_the_keys_that_changed_by_their_absence_are_told(data: dict[str, str], last_good: Flags) -> None:
+def test_removed_flag_is_reported_only_if_its_value_changed(data: dict[str, str], last_good: Flags) -> None:
     reading = read(data, last_good)
 
     before, after = last_good.by_key(), reading.flags.by_key()

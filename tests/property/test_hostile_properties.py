@@ -1,4 +1,4 @@
-"""Whatever an object holds, reading it ends in a value or in the one error that its caller turns into words."""
+"""Parsing any malformed object returns a value or raises the one error type that the caller handles."""
 
 from contextlib import suppress
 from typing import Any
@@ -34,7 +34,7 @@ METADATA = {"name": "one", "namespace": "team", "uid": "uid", "resourceVersion":
 
 
 def some_of(**fields: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
-    """Return objects with any of these fields, each as it should be or as anything else."""
+    """Return objects with any subset of these fields, each with a valid or an arbitrary value."""
     return st.fixed_dictionaries({}, optional={name: field | anything for name, field in fields.items()})
 
 
@@ -58,7 +58,7 @@ capacities = some_of(
 
 
 @given(capacities)
-def test_a_nodecapacity_is_read_as_far_as_it_goes_and_the_rest_is_named(fields: dict[str, Any]) -> None:
+def test_malformed_nodecapacity_is_parsed_partly_and_the_invalid_part_is_named(fields: dict[str, Any]) -> None:
     body = {"metadata": METADATA, **fields}
 
     capacity, problem = readable(body)
@@ -78,7 +78,7 @@ def test_a_nodecapacity_is_read_as_far_as_it_goes_and_the_rest_is_named(fields: 
 
 
 @given(st.text(max_size=40) | st.from_regex(r"[a-z.0-9]{1,9} -?[0-9]{1,30} [0-9.]{1,30}", fullmatch=True))
-def test_a_line_of_a_report_is_an_entry_within_64_bits_or_a_value_error(line: str) -> None:
+def test_any_report_line_parses_to_64_bit_amounts_or_raises_value_error(line: str) -> None:
     try:
         entry = parse_line(line)
     except ValueError as error:
@@ -99,7 +99,7 @@ statuses = some_of(
 
 
 @given(some_of(spec=anything, status=statuses))
-def test_a_stored_sandbox_is_a_model_or_a_validation_error(fields: dict[str, Any]) -> None:
+def test_any_stored_sandbox_parses_or_raises_validation_error(fields: dict[str, Any]) -> None:
     seen = cached_sandbox({"metadata": METADATA, **fields})
 
     with suppress(ValidationError):
@@ -149,7 +149,9 @@ templates = st.builds(
 
 
 @given(templates, some_of(nodeSelector=st.just({"a": "b"})))
-def test_any_template_is_built_or_refused_in_words(template: dict[str, Any], placement: dict[str, Any]) -> None:
+def test_any_pod_template_builds_a_pod_or_is_rejected_with_a_message(
+    template: dict[str, Any], placement: dict[str, Any]
+) -> None:
     body = {"metadata": METADATA, "spec": {"podTemplate": {"spec": template}, "placement": placement}}
     try:
         sandbox = Sandbox.from_object(body)
@@ -182,7 +184,9 @@ OWNER = {"apiVersion": "sandberth.dev/v1alpha1", "kind": "Sandbox", "name": "one
 
 
 @given(st.dictionaries(marks, odd_texts | st.text(max_size=70), max_size=6), st.booleans())
-def test_any_marks_of_ours_on_a_pod_leave_it_readable_and_its_room_sane(texts: dict[str, str], owned: bool) -> None:
+def test_pod_with_arbitrary_sandberth_labels_and_annotations_parses_to_a_bounded_size(
+    texts: dict[str, str], owned: bool
+) -> None:
     ours = {f"sandberth.dev/{key}": text for key, text in texts.items()}
     metadata = {**METADATA, "labels": ours, "annotations": ours, "ownerReferences": [OWNER] if owned else []}
     amounts_asked = {"cpu": "500m", "memory": "1Gi"}
@@ -199,10 +203,10 @@ def test_any_marks_of_ours_on_a_pod_leave_it_readable_and_its_room_sane(texts: d
 @given(
     st.dictionaries(st.sampled_from(["cpu", "memory", "pods", "ephemeral-storage", "a.b/c"]), odd_texts | odd_numbers)
 )
-def test_any_allocatable_of_a_node_is_an_amount_that_is_not_negative(allocatable: dict[str, Any]) -> None:
+def test_parsed_node_allocatable_is_never_negative(allocatable: dict[str, Any]) -> None:
     try:
         facts = node_facts({"metadata": METADATA, "status": {"allocatable": allocatable}})
-    except ValueError:  # msgspec's, of what is no Node: a boolean, say
+    except ValueError:  # msgspec rejects values that no Node can have, such as a boolean.
         return
 
     found = facts.allocatable

@@ -1,4 +1,4 @@
-"""Quantities against the official client's parser, and back and forth."""
+"""Quantity parsing is compared with the official client's parser, and formatting must round-trip."""
 
 from decimal import ROUND_UP, Decimal, localcontext
 
@@ -29,13 +29,13 @@ def oracle(text: str, factor: int) -> int:
 
 
 @given(quantities)
-def test_every_quantity_means_what_the_official_client_reads(text: str) -> None:
+def test_quantities_parse_to_the_same_value_as_in_the_official_client(text: str) -> None:
     assert whole_bytes(text) == oracle(text, 1)
     assert cpu_millicores(text) == oracle(text, 1000)
 
 
 @given(st.text(max_size=80))
-def test_any_text_is_a_number_or_a_quantity_error(text: str) -> None:
+def test_any_text_parses_to_an_integer_or_raises_quantity_error(text: str) -> None:
     try:
         parsed: object = whole_bytes(text)
     except QuantityError as error:
@@ -45,17 +45,17 @@ def test_any_text_is_a_number_or_a_quantity_error(text: str) -> None:
 
 
 @given(st.integers(-(2**80), 2**80))
-def test_writing_and_reading_cpu_gives_it_back(millicores: int) -> None:
+def test_cpu_quantity_survives_formatting_and_parsing(millicores: int) -> None:
     assert cpu_millicores(format_cpu(millicores)) == millicores
 
 
 @given(st.integers(-(2**80), 2**80))
-def test_writing_and_reading_bytes_gives_them_back(size: int) -> None:
+def test_byte_quantity_survives_formatting_and_parsing(size: int) -> None:
     assert whole_bytes(format_bytes(size)) == size
 
 
 @given(st.decimals(allow_nan=False, allow_infinity=False, min_value=0, max_value=10**12, places=6))
-def test_rounding_never_loses_anything(amount: Decimal) -> None:
+def test_cpu_is_rounded_up_by_less_than_one_millicore(amount: Decimal) -> None:
     parsed = cpu_millicores(str(amount))
 
     assert 0 <= parsed - amount * 1000 < 1

@@ -1,4 +1,4 @@
-"""The store under reordered, repeated and stale inputs ends where the true history ends."""
+"""The store reaches the server's final state even if its inputs are reordered, repeated or stale."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,15 +23,15 @@ class Thing:
     namespace: str = ""
 
 
-Snapshot = dict[str, Thing]  # uid -> state
+Snapshot = dict[str, Thing]  # Maps each UID to the object's state.
 
 
 class History:
     """A server's true history: at each version one object is made, changed or deleted."""
 
     def __init__(self, choices: list[tuple[str, bool]]) -> None:
-        self.events: list[tuple[Thing, bool]] = []  # (state, deleted)
-        self.snapshots: list[Snapshot] = [{}]  # index = resourceVersion
+        self.events: list[tuple[Thing, bool]] = []  # Each event is (object, whether it was deleted).
+        self.snapshots: list[Snapshot] = [{}]  # The list is indexed by resourceVersion.
         for version, (name, deletes) in enumerate(choices, start=1):
             present = dict(self.snapshots[-1])
             holder = next((thing for thing in present.values() if thing.name == name), None)
@@ -49,7 +49,7 @@ histories = st.lists(st.tuples(st.sampled_from(NAMES), st.booleans()), min_size=
 
 
 class Replica:
-    """The sum of what a listener was told; it fails where the telling makes no sense."""
+    """Rebuilds the state from a listener's notifications, and fails if they are inconsistent."""
 
     def __init__(self, store: Store[Thing]) -> None:
         self.things: Snapshot = {}
@@ -84,7 +84,7 @@ def shuffled_inputs(store: Store[Thing], history: History, rng: Random) -> list[
 
 
 @given(history=histories, seed=st.integers())
-def test_any_order_of_events_and_lists_ends_in_the_last_list(history: History, seed: int) -> None:
+def test_store_matches_the_last_list_after_events_and_lists_in_any_order(history: History, seed: int) -> None:
     store: Store[Thing] = Store()
     replica = Replica(store)
     last = len(history.snapshots) - 1
@@ -102,7 +102,7 @@ def test_any_order_of_events_and_lists_ends_in_the_last_list(history: History, s
 
 
 @given(history=histories, seed=st.integers())
-def test_any_order_of_all_events_ends_where_the_history_ends(history: History, seed: int) -> None:
+def test_store_reaches_the_final_state_after_duplicate_events_in_any_order(history: History, seed: int) -> None:
     store: Store[Thing] = Store()
     replica = Replica(store)
     events = history.events * 2
@@ -117,7 +117,7 @@ def test_any_order_of_all_events_ends_where_the_history_ends(history: History, s
 
 
 @given(history=histories, data=st.data())
-def test_a_stream_that_skips_a_gap_and_lists_again_tells_every_end(history: History, data: st.DataObject) -> None:
+def test_relist_after_a_watch_gap_notifies_listeners_of_every_deletion(history: History, data: st.DataObject) -> None:
     gap_from = data.draw(st.integers(0, len(history.events)))
     gap_to = data.draw(st.integers(gap_from, len(history.events)))
     store: Store[Thing] = Store()
