@@ -1,4 +1,4 @@
-"""Certificates that sign themselves, as a kubelet makes one for itself."""
+"""Self-signed certificates, like those that a kubelet creates for itself."""
 
 import datetime as dt
 import ipaddress
@@ -12,7 +12,7 @@ from cryptography.x509.oid import NameOID
 
 
 class Pair(NamedTuple):
-    """Two files in PEM."""
+    """A certificate and its key, as PEM files."""
 
     certificate: Path
     key: Path

@@ -1,4 +1,4 @@
-"""Profiles for hypothesis: `ci` draws the same examples at every run, `default` new ones. And Ctrl-C."""
+"""Restores Ctrl-C handling and defines hypothesis profiles: `ci` repeats its examples, `default` draws new ones."""
 
 import os
 import signal
@@ -11,6 +11,6 @@ settings.register_profile(
 )
 settings.load_profile("ci" if os.environ.get("CI") else "default")
 
-# A shell starts what it puts into the background with SIGINT ignored, and programs hand that on to those they start:
-# what is tested with Ctrl-C would not hear it.
+# A shell starts background jobs with SIGINT ignored, and child processes inherit that. Restore the handler, or the
+# programs under test would not react to Ctrl-C.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -14,15 +14,15 @@ FENCE = re.compile(
     r"^(?:<!-- not run: (?P<why>[^\n]+?) -->\n)?```(?P<language>\w*)\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL
 )
 NUMBER = re.compile(r"(?:\d+(?:\.\d+)?(?:e[-+]\d+)?(?:[KMGT]i|ms|[dhms%](?![a-z]))?)+")
-BAR = re.compile("#{2,}")  # of a histogram
+BAR = re.compile("#{2,}")  # Matches a bar of a text histogram.
 ANY_LINES = "..."
-PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")  # they start their own cluster
+PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")  # These pages start their own cluster.
 PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/sandboxes.md", "docs/pools.md")
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """One sh block: its text, the output that the page shows (None = none), and why it is not run (None = it is)."""
+    """One sh block: its text, the output that the page shows (if any), and the reason to skip it (if any)."""
 
     line: int
     text: str
@@ -47,7 +47,7 @@ def blocks(page: Path) -> list[Block]:
 
 
 def difference(shown: str, printed: str) -> str | None:
-    """Return how an output differs from what the page shows, numbers and white space aside; None = it does not."""
+    """Return how an output differs from the page, ignoring numbers and white space, or None if it matches."""
     wanted, present = _lines(shown), _lines(printed)
     return None if _match(wanted, present) else f"the page shows:\n{shown}\nand this was printed:\n{printed}"
 

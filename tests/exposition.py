@@ -1,4 +1,4 @@
-"""A scrape as a test reads it, with Prometheus' own parser."""
+"""Parses a metrics scrape for tests, with Prometheus' own parser."""
 
 import re
 
@@ -9,7 +9,7 @@ _HISTOGRAM = ("_bucket", "_sum", "_count")
 
 
 def labels_by_metric(text: str) -> dict[str, set[str]]:
-    """Return each metric's labels by its name, counters with their `_total`; buckets have no label of their own."""
+    """Return each metric's label names. Counter names end in `_total`, and the bucket label is left out."""
     return {
         family.name + ("_total" if family.type == "counter" else ""): {
             label for sample in family.samples for label in sample.labels

@@ -1,4 +1,4 @@
-"""Helm as a user runs it, with a home of its own; the chart's objects next to those of kustomize."""
+"""Runs Helm with a separate home folder, and compares the chart's objects with those of kustomize."""
 
 import os
 import subprocess
@@ -54,7 +54,7 @@ class Helm:
         return self(*command, "--values=-", *namespace, *options, text=yaml.safe_dump(dict(values)), check=check)
 
     def render(self, values: Mapping[str, Any], *options: str, chart: Path = CHART) -> list[Object]:
-        """Return the objects that the chart makes of these values; Helm is asked once for each question."""
+        """Return the objects that the chart renders with these values. Results are cached."""
         question = (yaml.safe_dump(dict(values)), options, chart)
         if question not in self._rendered:
             self._rendered[question] = self.with_values(("template", RELEASE, str(chart)), values, *options).stdout
@@ -69,7 +69,7 @@ def kustomize(folder: Path) -> list[Object]:
 
 
 def by_name(objects: Iterable[Object]) -> dict[str, Object]:
-    """Return objects by kind and name, without labels and what Helm alone writes. No two may have one name."""
+    """Return objects by kind and name, without labels and Helm-only fields. Names must be unique."""
     found: dict[str, Object] = {}
     for each in objects:
         metadata = {key: value for key, value in each["metadata"].items() if key != "labels"}

@@ -1,4 +1,4 @@
-"""A server on loopback, in threads of this process, for clients that block: answers by path, over TLS if wanted."""
+"""A threaded HTTP or HTTPS server on loopback with scripted responses by path, for blocking clients."""
 
 import json
 import ssl
@@ -24,13 +24,13 @@ class Request:
 
 @dataclass(frozen=True)
 class Reply:
-    """What to answer. `how`: hang until the server closes, drip a byte every 0.1 s, or cut the body in half."""
+    """A scripted response. `how` can make it hang, send a byte every 0.1 s, or cut the body in half."""
 
     body: Any = b""
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict)
     chunked: bool = False
-    close: bool = False  # the connection, after the answer and without saying so
+    close: bool = False  # Close the connection after the response, without a `Connection: close` header.
     how: str = ""
 
 
@@ -51,7 +51,7 @@ class HttpFake:
         if pair is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(*pair)
-            # The handshake is the first read's matter, in the thread of the connection.
+            # Defer the TLS handshake to the first read, which runs in the connection's own thread.
             self._server.socket = context.wrap_socket(
                 self._server.socket, server_side=True, do_handshake_on_connect=False
             )
@@ -101,7 +101,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         self.fake.connections += 1
-        with suppress(OSError):  # the client has left, or does not trust the certificate
+        with suppress(OSError):  # The client has disconnected, or does not trust the certificate.
             super().handle()
 
     def finish(self) -> None:
@@ -154,7 +154,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def http_fake(pair: Pair | None = None) -> Iterator[HttpFake]:
-    """Give a server that is listening, over TLS with a certificate and its key."""
+    """Yield a listening server. It uses TLS if a certificate and key are given."""
     fake = HttpFake(pair)
     thread = threading.Thread(target=fake.serve, daemon=True)
     thread.start()

@@ -73,7 +73,7 @@ class ScriptedServer:
 
 @asynccontextmanager
 async def scripted_server(context: ssl.SSLContext | None = None) -> AsyncIterator[ScriptedServer]:
-    """Give a server that is listening, over TLS with a context."""
+    """Yield a listening server. It uses TLS if a context is given."""
     script = ScriptedServer()
     app = web.Application(client_max_size=64 * 2**20)
     app.router.add_route("*", "/{path:.*}", script.handle)

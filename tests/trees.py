@@ -26,7 +26,7 @@ def make_tree(root):
 
 
 def describe(root):
-    """Return path -> what must not change."""
+    """Return, for each path, the properties that a copy must preserve."""
     found = {}
     for path in (root, *root.rglob("*")):
         info = path.lstat()

@@ -1,4 +1,4 @@
-"""A watch by kubectl that misses nothing: one that a busy API server ends is taken up where it ended."""
+"""A watch through kubectl that misses no event. If a busy API server closes it, it resumes where it stopped."""
 
 import json
 import subprocess
@@ -10,7 +10,7 @@ from typing import Any
 
 @contextmanager
 def watched(get: Sequence[str], path: str, version: str, tell: Callable[[dict[str, Any]], None]) -> Iterator[None]:
-    """Have each event since a resourceVersion told, from a thread of its own; `get` is `kubectl get --raw`."""
+    """Call `tell` from a thread for each event since a resourceVersion. `get` is the command `kubectl get --raw`."""
     over = Event()
     processes: list[subprocess.Popen[str]] = []
 
@@ -22,7 +22,7 @@ def watched(get: Sequence[str], path: str, version: str, tell: Callable[[dict[st
                 processes.append(process)
                 assert process.stdout is not None
                 for line in process.stdout:
-                    if not line.endswith("\n"):  # the end came in the middle of it
+                    if not line.endswith("\n"):  # The watch ended in the middle of this line.
                         break
                     event = json.loads(line)
                     if event["type"] == "ERROR":

@@ -6,7 +6,7 @@ NUMBERS = frozenset({"best-of-k-sample-size", "best-of-k-max-overcommit", "max-s
 SWITCHES = frozenset(key for key, value in Flags().by_key().items() if value in {"true", "false"})
 ALPHA = frozenset({"best-of-k-alpha"})
 
-# What is wrong -> how it is written, and the keys for which it is wrong.
+# Maps each kind of mistake to an example value and the flags for which that value is invalid.
 WRONG: dict[str, tuple[str, frozenset[str]]] = {
     "nothing": ("", KEYS),
     "blanks": ("  \n\t", KEYS),

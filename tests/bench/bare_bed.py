@@ -1,4 +1,4 @@
-"""A bed without Sandberth, on which requests are measured by themselves."""
+"""A local cluster without the Sandberth operator, for measuring API requests in isolation."""
 
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -15,7 +15,7 @@ from sandberth.cluster.local import LocalCluster
 def bare_bed(
     name: str, crds: Sequence[dict[str, Any]], *, nodes: int, scheduler: bool = False
 ) -> Iterator[LocalCluster]:
-    """Give a new bed that serves these CRDs, and take it down in the end. Raises ClusterError."""
+    """Yield a new local cluster with these CRDs, and remove it afterwards. Raises ClusterError."""
     bed = LocalCluster.up(name, nodes=nodes, scheduler=scheduler, audit=False, new=True, progress=display_for_stderr())
     try:
         kubectl = [str(bed.kubectl), "--kubeconfig", str(bed.kubeconfig)]

@@ -1,8 +1,8 @@
-"""What a request costs whoever sends it: `python -m tests.bench.client_cost`.
+"""Measures the client's CPU time per request: `python -m tests.bench.client_cost`.
 
-CPU time of this process for a request over our own connections and for the same one by aiohttp, in turns; a process of
-its own answers both with 2 kB, the size of a Sandbox. Shown are the lowest turn, which other work on the machine
-disturbed least, the median, and the ratio of the lowest.
+It alternates between Sandberth's own HTTP connections and aiohttp. A separate process responds to both with 2 kB, the
+size of a Sandbox. It prints the fastest round (the one least disturbed by other work), the median, and the ratio of the
+fastest rounds.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ ANSWER = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 
 
 
 class Server(asyncio.Protocol):
-    """Answers each request, which comes in one piece or two: head and body."""
+    """Responds to each request, whose headers and body may arrive together or separately."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
@@ -49,7 +49,7 @@ def serve(tell: Connection) -> None:
 
 
 async def microseconds(request: Callable[[], Awaitable[object]]) -> float:
-    """Return the CPU time of this process for one of many requests."""
+    """Return this process's average CPU time per request."""
     numbers = iter(range(REQUESTS))
 
     async def some() -> None:

@@ -28,7 +28,7 @@ def fill(folder, count):
 
 
 def round_trip(program, cluster, box, source):
-    """Return the seconds of the upload and of the download, with the start of the process."""
+    """Return the seconds that the upload and the download take, including process start-up."""
     remote, back = f"{box.name}:/tmp/copy", source.with_name("back")
     box.exec(["rm", "-rf", "/tmp/copy"], check=True)
     shutil.rmtree(back, ignore_errors=True)

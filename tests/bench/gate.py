@@ -1,7 +1,7 @@
-"""What may not get worse: ratios of Sandboxes to plain Pods in one run of `sandberth bench`, never an absolute time.
+"""Performance regression gate. It limits ratios of Sandboxes to plain Pods in one run of `sandberth bench`.
 
-Plain Pods through kube-scheduler are the calibration: what slows the machine down slows both. A limit stands well above
-what was measured (docs/performance.md), so that what crosses it is a change of the code and not the weather.
+Absolute times are never checked. Plain Pods through kube-scheduler are the baseline, because a slow machine slows both.
+Each limit is well above the measured value (docs/performance.md), so that noise alone does not exceed it.
 """
 
 import json
@@ -16,7 +16,7 @@ Medians = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """One figure beside its limit."""
+    """One measured value and its limit."""
 
     name: str
     figure: float
@@ -57,7 +57,7 @@ def _cpu_ms(run: Medians, process: str, period: str) -> float:
 
 
 def main() -> None:
-    """Print the verdicts on a bench.json, and exit with 1 where one does not hold."""
+    """Print the results for a bench.json, and exit with 1 if a limit is exceeded."""
     found = verdicts(json.loads(Path(sys.argv[1]).read_text())["medians"]["runs"])
     print(*found, sep="\n")
     sys.exit(0 if all(each.holds for each in found) else 1)

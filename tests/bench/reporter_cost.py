@@ -21,7 +21,7 @@ from tests.kubelet_documents import a_pod_document, a_pod_list, a_summary
 
 INTERVAL_SECONDS = 20.0
 CAPACITY = "/apis/sandberth.dev/v1alpha1/nodecapacities/node-1"
-WARM_UP = 5  # reports that are not counted
+WARM_UP = 5  # This many initial reports are not measured.
 
 
 def main() -> None:
@@ -34,7 +34,7 @@ def main() -> None:
 
 
 def measure(pods: int, reports: int, interval: str = "200ms") -> dict[str, float]:
-    """Return memory in MiB and CPU in milliseconds a report, and in millicores of one report in 20 s."""
+    """Return memory in MiB, CPU milliseconds per report, and millicores at one report every 20 s."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         pair = self_signed(folder, "node-1", "127.0.0.1")
@@ -94,7 +94,7 @@ def api_of(fake: HttpFake) -> list[Any]:
 
 
 def arguments(folder: Path, pair: Pair, kubelet: HttpFake, api: HttpFake) -> list[str]:
-    """Return how to call the command against both fakes."""
+    """Return the command-line arguments that point the reporter at both fakes."""
     document = {
         "current-context": "fake",
         "contexts": [{"name": "fake", "context": {"cluster": "fake", "user": "fake"}}],

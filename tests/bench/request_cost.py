@@ -1,9 +1,8 @@
-"""What single requests cost the API server: `python -m tests.bench.request_cost`.
+"""Measures what each kind of request costs the API server: `python -m tests.bench.request_cost`.
 
-On a bed without an operator, each kind of request alone, in turns of 150: CPU time of kube-apiserver over the requests,
-less what it uses when nobody asks. Ways to do the same thing take turns, so that what slows the machine slows all of
-them. Shown are the lowest turn, which other work on the machine disturbed least, and the median, and the memory that
-was allocated, which nothing disturbs: each byte is garbage to collect. The bed is taken down.
+It sends rounds of 150 requests to a temporary local cluster without an operator, and takes kube-apiserver's CPU time
+minus its idle use. Alternatives run in turn, so that a slow machine affects all alike. It prints the fastest round (the
+one least disturbed by other work), the median, and the memory allocated, which other work does not affect.
 """
 
 import argparse
@@ -51,7 +50,7 @@ def a_candidate(node: str) -> dict[str, Any]:
     return {"node": node, "score": 0.0625, "accounted": "12", "inProgress": 0, "reportAgeSeconds": 10}
 
 
-STATUS = {  # of a Sandbox that runs, as the operator writes it
+STATUS = {  # The status of a running Sandbox, as the operator writes it.
     "phase": "Running",
     "conditions": [
         a_condition("Placed", "Placed", "node-1 has the lowest load of 3 compared: score 0.0625, reconciled mode"),
@@ -79,7 +78,7 @@ STATUS = {  # of a Sandbox that runs, as the operator writes it
 
 
 def schema_of(value: Any) -> dict[str, Any]:
-    """Return a schema that checks each field of something like this."""
+    """Return a schema that validates every field of this example value."""
     if isinstance(value, dict):
         return {"type": "object", "properties": {key: schema_of(item) for key, item in value.items()}}
     if isinstance(value, list):
@@ -88,9 +87,10 @@ def schema_of(value: Any) -> dict[str, Any]:
 
 
 def crd_of(group: str, *, tracked: bool = False, checked: bool = False) -> dict[str, Any]:
-    """Return the CRD under another group.
+    """Return the Sandbox CRD under another API group.
 
-    `tracked` has the API server know the owner of each field of a status, `checked` look at each of a decision.
+    With `tracked`, the API server tracks the owner of each status field. With `checked`, it validates each field of the
+    placement decision.
     """
     crd: dict[str, Any] = yaml.safe_load(CRD.read_text())
     crd["metadata"]["name"] = f"sandboxes.{group}"
@@ -164,13 +164,13 @@ class Meter:
 
 
 async def allocated_kb(client: Client) -> float:
-    """Return what the API server has allocated since its start, with this question."""
+    """Return the kB that the API server has allocated since it started, including for this request."""
     found = re.search(rb"^go_memstats_alloc_bytes_total (\S+)", await client.send("GET", "/metrics"), re.MULTILINE)
     return float(found[1]) / 1000 if found else 0.0
 
 
 async def measure(bed: LocalCluster, rounds: int, many: int) -> dict[str, list[tuple[float, float]]]:
-    """Return the milliseconds and the kB a request of every turn, by what was asked."""
+    """Return the milliseconds and kB per request of every round, by kind of request."""
     meter = Meter(bed.pids[SERVER])
     async with Client(cluster_access(bed.kubeconfig)) as client:
         await client.post(path_of("", "v1", "namespaces"), {"metadata": {"name": NAMESPACE}})

@@ -1,4 +1,4 @@
-"""A scrape of a large cluster: the event loop does nothing else meanwhile."""
+"""Benchmarks a metrics scrape of a large cluster, which blocks the event loop while it runs."""
 
 import asyncio
 import ssl

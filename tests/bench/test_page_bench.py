@@ -1,4 +1,4 @@
-"""What a look at the page costs the operator: one snapshot, as bytes, of 1,000 nodes with 10,000 Sandboxes."""
+"""Benchmarks the operator's dashboard: one encoded snapshot of 1,000 nodes with 10,000 Sandboxes."""
 
 from collections.abc import Callable
 from typing import Any
@@ -70,8 +70,8 @@ def composer(fleet: Fleet, decisions: DecisionLog, rows: Rows) -> Callable[[], b
     return compose
 
 
-def test_bench_a_snapshot_where_little_has_changed(benchmark: Any, fleet: Fleet, decisions: DecisionLog) -> None:
-    """The usual one: somebody has looked a second ago."""
+def test_bench_dashboard_snapshot_after_a_recent_one(benchmark: Any, fleet: Fleet, decisions: DecisionLog) -> None:
+    """This is the usual case: the previous snapshot was taken a second ago."""
     compose = composer(fleet, decisions, Rows())
     compose()
 
@@ -80,8 +80,8 @@ def test_bench_a_snapshot_where_little_has_changed(benchmark: Any, fleet: Fleet,
     print(f"\n{len(message)} bytes")
 
 
-def test_bench_the_first_snapshot(benchmark: Any, fleet: Fleet, decisions: DecisionLog) -> None:
-    """Every node is added up: at the first look, or where every node has changed within the second."""
+def test_bench_first_dashboard_snapshot(benchmark: Any, fleet: Fleet, decisions: DecisionLog) -> None:
+    """All node totals are computed, as for the first viewer or after every node has changed."""
 
     def first() -> bytes:
         return composer(fleet, decisions, Rows())()
@@ -89,13 +89,13 @@ def test_bench_the_first_snapshot(benchmark: Any, fleet: Fleet, decisions: Decis
     benchmark(first)
 
 
-def test_bench_what_is_remembered_while_nobody_looks(benchmark: Any, fleet: Fleet) -> None:
-    """Once in five seconds, where the page is on."""
+def test_bench_dashboard_load_history_sample(benchmark: Any, fleet: Fleet) -> None:
+    """This runs every five seconds while the dashboard is enabled, even without viewers."""
     benchmark(lambda: spread_of(shares_of(fleet)))
 
 
-def test_bench_an_entry_of_the_journal(benchmark: Any) -> None:
-    """With every decision, also where the page is off."""
+def test_bench_adding_a_decision_to_the_dashboard_log(benchmark: Any) -> None:
+    """This runs for every placement decision, even if the dashboard is disabled."""
     decisions, decision = DecisionLog(), Decision()
 
     benchmark(lambda: decisions.add("team", "box", decision, ""))

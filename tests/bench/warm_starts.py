@@ -42,8 +42,8 @@ from tests.chaos.waiting import until
 from tests.kind.bed import GREETING, IMAGE, KindBed
 
 PARTS = ("singles", "burst", "steady")
-EXITING = ("echo", "hello")  # a finished Pod frees its place on the node, and its deletion stops nothing
-PODS_PER_NODE = 100  # of 110; the rest is for system Pods
+EXITING = ("echo", "hello")  # A finished Pod frees its slot on the node, and deleting it has nothing to stop.
+PODS_PER_NODE = 100  # The kubelet allows 110. The rest is left for system Pods.
 _CPU = "10m"
 _QUIET_SECONDS = 1.5
 _DELETES_AT_ONCE = 4
@@ -84,7 +84,7 @@ def summary(starts: Sequence[Start]) -> str:
 
 
 def a_target(command: Sequence[str], node: str = "") -> Target:
-    """Return Sandboxes with their pool."""
+    """Return a benchmark target for Sandboxes and their pool."""
 
     def make(cpu: str) -> Body:
         resources = {"requests": {"cpu": cpu, "memory": "16Mi"}}
@@ -235,7 +235,7 @@ async def run(kubeconfig: Path, node: str, given: argparse.Namespace) -> bool:
             async with Watches(client, namespace, targets) as watches:
                 return await measure(Starts(client, watches, namespace, given.deadline), node, given)
         finally:
-            with suppress(SandberthError):  # the namespace takes the rest with it
+            with suppress(SandberthError):  # Deleting the namespace removes whatever is left.
                 await empty(client, namespace, targets, _DELETES_AT_ONCE)
             await remove(client, namespace)
 

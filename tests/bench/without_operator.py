@@ -1,8 +1,8 @@
-"""What a burst costs without any operator: `python -m tests.bench.without_operator`.
+"""Measures what a burst costs without any operator: `python -m tests.bench.without_operator`.
 
-On a bed without one, this process sends the requests that an operator must send for each Sandbox, its Pod, bound, and
-its status once it runs, and decides nothing. Beside plain Pods through kube-scheduler this tells how near to them an
-operator can come on this machine at best. The ways take turns; shown are medians. The bed is taken down.
+On a temporary local cluster, this process sends only the requests that any operator must send for a Sandbox: one to
+create a bound Pod, and one to write the status once it runs. Comparing that with plain Pods through kube-scheduler
+shows the best that an operator could achieve on this machine. The variants run in turn, and medians are printed.
 """
 
 import argparse
@@ -27,7 +27,7 @@ from tests.bench.bare_bed import bare_bed
 from tests.bench.request_cost import SERVER, SPEC, STATUS, Meter, crd_of
 
 NODES = 100
-PLACEMENTS, STATUSES = 48, 24  # under way at once, as the operator has them
+PLACEMENTS, STATUSES = 48, 24  # The same limits on concurrent Pod creates and status writes as in the operator.
 REQUESTS = {"requests": {"cpu": "1", "memory": "1Gi"}}
 POD = {"containers": [{"name": "main", "image": "registry.k8s.io/pause:3.10", "resources": REQUESTS}]}
 LONGEST_SECONDS = 300
@@ -36,7 +36,7 @@ UNCHECKED = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 @dataclass(frozen=True)
 class Way:
-    """How to get a Pod: through a custom resource of `group`, or None, a plain one through kube-scheduler."""
+    """How to get a Pod: through a custom resource of `group`, or with None as a plain Pod through kube-scheduler."""
 
     name: str
     group: str | None
@@ -52,10 +52,10 @@ WAYS = (
 
 @dataclass(frozen=True)
 class Figures:
-    """Of one burst: Pods bound a second until the last, and CPU of the API server until all had run and were told.
+    """The results of one burst: Pods bound per second, and API server CPU until all run and have their status.
 
-    The times are those of which 99 of 100 are no longer: from the answer to a create until the Pod is seen bound, and
-    from the sight of a Running Pod until its Sandbox's status is stored.
+    The latencies are 99th percentiles: from a create's response until the Pod is seen bound, and from seeing a Running
+    Pod until its Sandbox's status is stored.
     """
 
     bound_a_second: float
@@ -80,7 +80,7 @@ class Burst:
         self._way = way
         self._namespace = namespace
         self._count = count
-        self._made: dict[str, Mapping[str, Any]] = {}  # name -> metadata of the custom resource
+        self._made: dict[str, Mapping[str, Any]] = {}  # The metadata of each custom resource, by name.
         self._to_create: asyncio.Queue[str] = asyncio.Queue()
         self._to_place: asyncio.Queue[str] = asyncio.Queue()
         self._to_tell: asyncio.Queue[str] = asyncio.Queue()
@@ -180,11 +180,11 @@ async def _work(queue: asyncio.Queue[str], step: Callable[[str], Awaitable[None]
 
 
 async def measure(bed: LocalCluster, repeats: int, count: int, at_once: int) -> dict[str, list[Figures]]:
-    """Return the figures of every burst, by way."""
+    """Return the results of every burst, by variant."""
     found: dict[str, list[Figures]] = {way.name: [] for way in WAYS}
     async with Client(cluster_access(bed.kubeconfig), connections=200) as client:
         meter = Meter(bed.pids[SERVER])
-        for number, way in enumerate(WAYS):  # the first bursts of a new API server are slower
+        for number, way in enumerate(WAYS):  # Warm up, because the first bursts on a new API server are slower.
             await Burst(client, way, f"warm-up-{number}", count // 4, at_once).run(meter)
         for repeat in range(repeats):
             for number, way in enumerate(WAYS if repeat % 2 else WAYS[::-1]):

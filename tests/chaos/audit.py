@@ -1,7 +1,7 @@
-"""What must hold once the faults have ended and everything has come to rest.
+"""Checks the invariants that must hold after the faults have ended and the cluster has settled.
 
-The Sandboxes and Pods are read from the API server, their past from `History`. Each finding is one line; those about a
-Sandbox carry its UID, so that its timeline can be shown.
+Sandboxes and Pods are read from the API server, and their past from `History`. Each finding is one line. Findings about
+a Sandbox carry its UID, so that its timeline can be shown.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _AT_REST = (
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that does not hold; `uid` is the Sandbox's that it is about, and no rest heals what `is_past`."""
+    """One violated invariant. `uid` names the Sandbox concerned. If `is_past` is set, waiting cannot fix it."""
 
     text: str
     uid: str = ""
@@ -52,7 +52,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Inventory:
-    """What the API server holds, read in one go."""
+    """The objects that the API server currently holds."""
 
     sandboxes: list[Object]
     pods: list[Object]
@@ -68,7 +68,7 @@ class Inventory:
 
 
 async def audit(stage: Stage, *, most_requests_each: float | None = None) -> list[Finding]:
-    """Return what does not hold now that everything should be at rest."""
+    """Return the invariants that are violated now that the cluster should have settled."""
     before = await Inventory.read(stage)
     findings = [
         *_one_pod_each(stage, before),
@@ -92,7 +92,7 @@ async def audit(stage: Stage, *, most_requests_each: float | None = None) -> lis
 
 
 async def settled(stage: Stage, seconds: float, **bounds: float) -> list[Finding]:
-    """Audit until nothing is found, for at most so long; return what is found in the end."""
+    """Repeat the audit until it finds nothing or `seconds` have passed, and return the last findings."""
     deadline = asyncio.get_running_loop().time() + seconds
     while True:
         findings = await audit(stage, **bounds)
@@ -102,7 +102,7 @@ async def settled(stage: Stage, seconds: float, **bounds: float) -> list[Finding
 
 
 def report(stage: Stage, findings: Iterable[Finding]) -> str:
-    """Return the findings, and the timeline of each Sandbox that one is about (the first few), among what was done."""
+    """Return the findings as text, with the timelines of the first few affected Sandboxes and the injected faults."""
     lines, told = [], set[str]()
     logs = stage.folder / "bed"
     shutil.copytree(stage.bed.directory / "logs", logs, dirs_exist_ok=True)
@@ -244,20 +244,22 @@ def _past_claims(history: History) -> Iterable[Finding]:
             named = life.claims.get(pod.attempt)
             if named != pod.uid and (named is not None or (pod.warm and not history.gaps)):
                 text = f"{life.name}: attempt {pod.attempt} got Pod {pod.uid}, and its status named {named}"
-                yield Finding(text, life.uid, named is not None)  # else the status may still be in the other watch
+                # If the status named no Pod, its update may not have arrived on the Sandbox watch yet.
+                yield Finding(text, life.uid, named is not None)
 
 
 def _only_kwok_removed(pod: PodLife, deletions: Sequence[Deletion]) -> bool:
-    """Return whether the bed's kubelet took a Pod for its predecessor of the same name: it deletes without a UID."""
+    """Return whether kwok deleted a Pod in place of an earlier one of the same name. It deletes without a UID."""
     assert pod.ended_at is not None
     began, ended = pod.began_at - _CLOCKS_DIFFER_SECONDS, pod.ended_at + _CLOCKS_DIFFER_SECONDS
-    of_pods = (each for each in deletions if each.resource == "pods")  # a Sandbox deleted soon afterwards is no matter
+    # Ignore a Sandbox of the same name that was deleted soon afterwards.
+    of_pods = (each for each in deletions if each.resource == "pods")
     users = {each.user for each in of_pods if each.until >= began and each.at <= ended}
     return users == {_KWOK}
 
 
 def repeated_attempts(stage: Stage) -> int:
-    """Return how many attempts had a second Pod: the first went while its create was being repeated."""
+    """Return how many attempts had a second Pod, because the first was deleted while its create was retried."""
     lives = stage.history.sandboxes.values()
     return sum(sum(n - 1 for n in Counter(pod.attempt for pod in life.pods.values()).values()) for life in lives)
 
@@ -285,7 +287,7 @@ async def _gauges_of(stage: Stage, leader: Replica) -> list[Finding]:
 
 
 async def _quiet(stage: Stage) -> list[Finding]:
-    """Nothing changes, so nothing may be written about Sandboxes or Pods."""
+    """Check that the operators write nothing about Sandboxes or Pods while nothing changes."""
     before = stage.written()
     await asyncio.sleep(_QUIET_SECONDS)
     written = stage.written() - before

@@ -1,4 +1,4 @@
-"""What a request to an API server asks for, read off its method and URL."""
+"""Derives the verb and resource of an API request from its method and URL."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -8,7 +8,7 @@ WRITES = frozenset(_VERBS.values())
 
 
 class Call(NamedTuple):
-    """A request in the words of roles: verb and resource, with `/status` where that is what it is about."""
+    """A request's verb and resource as RBAC names them, including a `/status` subresource."""
 
     verb: str
     resource: str
@@ -21,7 +21,7 @@ class Call(NamedTuple):
 
 
 def call_of(method: str, path: str, query: Mapping[str, str]) -> Call:
-    """Return what is asked for; a path that is no resource (discovery, probes) has resource ""."""
+    """Return a request's verb and resource. The resource is "" for paths such as discovery and probes."""
     parts = path.strip("/").split("/")
     if parts[0] == "api":
         parts = parts[2:]

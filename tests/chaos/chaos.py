@@ -1,7 +1,7 @@
-"""Minutes of everything at once, from a seed: `python -m tests.chaos.chaos --seed 1 --minutes 3`.
+"""Injects random faults from a seed for some minutes: `python -m tests.chaos.chaos --seed 1 --minutes 3`.
 
 Sandboxes come and go while the network, the API server, etcd, the operators, the reporter and the nodes fail. Then the
-faults end, and the auditor looks at what is left. Exit code 0 where nothing was violated, 1 where something was.
+faults end and the invariants are checked. The exit code is 1 if one was violated, and otherwise 0.
 """
 
 import argparse
@@ -23,7 +23,7 @@ MOST_REQUESTS_EACH = 40.0
 
 
 async def live(made: Stage, rng: Random, seconds: float) -> None:
-    """Create and delete Sandboxes for so long: a few at a time, and now and then a burst."""
+    """Create and delete Sandboxes for `seconds`: a few at a time, with an occasional burst."""
     ends_at = time.monotonic() + seconds
     async with asyncio.TaskGroup() as group:
         while time.monotonic() < ends_at:

@@ -1,7 +1,7 @@
-"""Minutes of Sandboxes that come and go: does anything grow? `python -m tests.chaos.churn --minutes 10`.
+"""Checks for leaks while Sandboxes come and go: `python -m tests.chaos.churn --minutes 10`.
 
-After a warm-up of three minutes the memory of the operator and of the reporter, their open connections, and the
-operator's queue must stay flat. Exit code 1 where they do not, or where the auditor finds something in the end.
+After a warm-up of three minutes, the memory and open connections of the operator and the reporter, and the operator's
+queue, must not grow. The exit code is 1 if they do, or if an invariant is violated at the end.
 """
 
 import argparse
@@ -32,7 +32,7 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One look at a program."""
+    """One measurement of a program's resource use."""
 
     at: float
     resident: int
@@ -50,7 +50,7 @@ def open_connections(pid: int) -> int:
     for entry in Path(f"/proc/{pid}/fd").iterdir():
         try:
             links.append(str(entry.readlink()))
-        except OSError:  # it was closed meanwhile
+        except OSError:  # The descriptor was closed in the meantime.
             continue
     return sum(link.startswith("socket:") for link in links)
 
@@ -94,7 +94,7 @@ async def churn(made: Stage, per_second: float, seconds: float) -> None:
 
 
 async def sample(made: Stage, programs: Sequence[Supervised], into: dict[str, list[Sample]]) -> None:
-    """Look at the programs from time to time, for ever."""
+    """Measure the programs periodically until cancelled."""
     while True:
         await asyncio.sleep(SAMPLE_SECONDS)
         metrics = await made.active.metrics(made.session)
@@ -106,12 +106,12 @@ async def sample(made: Stage, programs: Sequence[Supervised], into: dict[str, li
 
 
 def waiting(metrics: Mapping[str, float]) -> float:
-    """Return how many objects wait for a worker, in all lanes."""
+    """Return the total length of the operator's work queues."""
     return sum(value for name, value in metrics.items() if name.startswith("sandberth_queue_length"))
 
 
 def judge(name: str, samples: Sequence[Sample]) -> list[str]:
-    """Return what grew."""
+    """Return a message for each resource that grew too much."""
     wrong = []
     if growth(samples) > MOST_GROWTH:
         wrong.append(f"the memory of {name} grew by {growth(samples):.1%}")

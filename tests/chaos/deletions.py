@@ -1,4 +1,4 @@
-"""Who deleted what, from a bed's audit log: an object that goes does not tell."""
+"""Reads from the cluster's audit log who deleted each object, which watch events do not show."""
 
 import json
 import time
@@ -10,7 +10,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Deletion:
-    """One DELETE that the server has carried out, somewhen from `at` to `until` on the clock of `time.monotonic`."""
+    """One DELETE that the API server executed between `at` and `until`, in `time.monotonic` seconds."""
 
     at: float
     until: float
@@ -23,14 +23,14 @@ class Deletion:
 
 
 def deletions_in(audit_log: Path) -> dict[str, list[Deletion]]:
-    """Return the deletions by name of what was deleted."""
+    """Return the deletions, by object name."""
     found: dict[str, list[Deletion]] = defaultdict(list)
     if not audit_log.exists():
         return found
     offset = time.time() - time.monotonic()
     for line in audit_log.read_text().splitlines():
         if not line.endswith("}"):
-            continue  # it is being written
+            continue  # The API server is still writing this line.
         event = json.loads(line)
         if event["verb"] == "delete" and event.get("responseStatus", {}).get("code") in {200, 202}:
             moment, what = event["requestReceivedTimestamp"], event["objectRef"]

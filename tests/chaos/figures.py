@@ -1,16 +1,16 @@
-"""Numbers for people: a table, and the middle and the end of a distribution."""
+"""Formats results for people: tables and percentiles."""
 
 from collections.abc import Iterable, Sequence
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """Return the smallest value that at least this share of the values does not exceed; 0 of none."""
+    """Return the smallest value that at least this share of the values does not exceed, or 0 if there are none."""
     ordered = sorted(values)
     return ordered[max(0, -(-int(share * 100) * len(ordered) // 100) - 1)] if ordered else 0.0
 
 
 def spread(values: Sequence[float], unit: str = "s") -> str:
-    """Return p50 and the largest."""
+    """Return the median and the maximum as text."""
     return f"p50 {percentile(values, 0.5):.2f} {unit}, max {max(values, default=0.0):.2f} {unit}"
 
 

@@ -1,6 +1,6 @@
-"""What became of every Sandbox and its Pods, event by event, from watches directly at the API server.
+"""Records the history of every Sandbox and its Pods, from watches that bypass the fault proxies.
 
-Nothing of the operator's is used to follow the streams: this is what the operator is judged by.
+It does not use the operator's own watch code, because the operator is checked against this record.
 """
 
 import asyncio
@@ -38,11 +38,11 @@ class PodLife:
     node: str
     node_uid: str
     began_at: float
-    ended_at: float | None = None  # terminal, or the object gone
+    ended_at: float | None = None  # When the Pod reached a terminal phase or was deleted.
     was_terminal: bool = False
-    end_was_seen: bool = True  # False: it went while a watch of the bench had lost its place
+    end_was_seen: bool = True  # False if the Pod disappeared during a gap in this test's watch.
     name: str = ""
-    warm: bool = False  # it came from a pool
+    warm: bool = False  # Whether the Pod came from a pool.
     needs_resync: bool = False
 
     @property
@@ -52,7 +52,7 @@ class PodLife:
 
 @dataclass(slots=True)
 class SandboxLife:
-    """One Sandbox, by UID; it is known by its Pods before its own first event, and after its last."""
+    """The history of one Sandbox. Its Pods' events may arrive before its own first event or after its last."""
 
     uid: str
     name: str = ""
@@ -62,12 +62,13 @@ class SandboxLife:
     phase: str = ""
     pods: dict[str, PodLife] = field(default_factory=dict)
     timeline: list[tuple[float, str]] = field(default_factory=list)
-    pod_name: str = ""  # in the status
-    claims: dict[int, str] = field(default_factory=dict)  # attempt -> UID of the warm Pod that the status named first
+    pod_name: str = ""  # The Pod name in the Sandbox's status.
+    # For each attempt, the UID of the warm Pod that the status named first.
+    claims: dict[int, str] = field(default_factory=dict)
 
     @property
     def has_started(self) -> bool:
-        """Whether it has succeeded, or runs on the Pod that its status names. A claim says Running before that."""
+        """Whether it has succeeded, or runs on the Pod in its status. A warm start shows Running before that."""
         owns_it = any(pod.live and pod.name == self.pod_name and not pod.needs_resync for pod in self.pods.values())
         return self.phase == "Succeeded" or (self.phase == "Running" and owns_it)
 
@@ -81,7 +82,7 @@ class SandboxLife:
             self.timeline.append((time.monotonic(), text))
 
     def told(self, journal: Iterable[tuple[float, str]] = ()) -> str:
-        """Return the timeline as text, with what was done meanwhile; seconds since the first entry."""
+        """Return the timeline as text, merged with the injected faults, in seconds since its first entry."""
         start = self.timeline[0][0] if self.timeline else 0.0
         end = self.timeline[-1][0] if self.timeline else 0.0
         deeds = [(moment, f"            {text}") for moment, text in journal if start <= moment <= end]
@@ -92,19 +93,19 @@ class SandboxLife:
 class History:
     """Follows the Sandboxes and Pods of one namespace.
 
-    An API server that starts anew has forgotten what it told before (410): such gaps are closed by a list, and counted.
+    A restarted API server cannot resume old watches (410 Gone). Such gaps are closed by a list, and counted.
     """
 
     def __init__(self, client: Client, namespace: str) -> None:
         self.sandboxes: dict[str, SandboxLife] = {}
-        self.doubled: dict[str, str] = {}  # UID of a Sandbox -> what was seen
-        self.reused: dict[str, str] = {}  # UID of a Sandbox -> who else got its Pod
+        self.doubled: dict[str, str] = {}  # Describes each Sandbox that had two live Pods at once, by its UID.
+        self.reused: dict[str, str] = {}  # Describes each Sandbox whose Pod also went to another Sandbox, by its UID.
         self.gaps = 0
         self._client = client
         self._namespace = namespace
-        self._owners: dict[str, str] = {}  # UID of a Pod -> UID of its Sandbox
+        self._owners: dict[str, str] = {}  # Maps a Pod's UID to the UID of its Sandbox.
         self._listed = {SANDBOX_KIND: asyncio.Event(), "Pod": asyncio.Event()}
-        self._versions: dict[str, int] = defaultdict(int)  # UID -> the newest that was taken in
+        self._versions: dict[str, int] = defaultdict(int)  # The newest resourceVersion processed for each UID.
 
     def note(self, uid: str, text: str) -> None:
         """Add something to a Sandbox's timeline."""
@@ -143,7 +144,7 @@ class History:
                         if event["type"] != "BOOKMARK":
                             take(event["object"], event["type"] == "DELETED")
             except (SandberthError, orjson.JSONDecodeError):
-                await asyncio.sleep(0.3)  # the server restarts; the watch goes on where it was
+                await asyncio.sleep(0.3)  # The API server is restarting. The watch resumes at the same position.
 
     def _close_gap(self, kind: str, present: set[str]) -> None:
         now = time.monotonic()

@@ -1,11 +1,11 @@
-"""SIGKILL of the active operator at seeded moments of a burst: `python -m tests.chaos.killtest --kills 30`.
+"""Kills the leading operator with SIGKILL during bursts: `python -m tests.chaos.killtest --kills 30`.
 
-Every second kill strikes at any moment, the others through the proxy where it hurts most: before a create is delivered,
-between the create and its answer, and after the answer before the status is written. After each, the burst must run
-and the users delete the one before. In the end the auditor looks at everything.
+Every second kill comes at a random moment. The proxy triggers the others at the riskiest points: before a Pod create is
+delivered, before its response arrives, and before the status is written. After each kill the burst must still run, and
+the previous burst is deleted. At the end the invariants are checked.
 
-With `--pool`, bursts are partly warm and partly cold, and kills also strike around each write of a claim and a refill.
-With `--two-leaders`, both replicas write at the same time.
+With `--pool`, bursts are partly warm and partly cold, and kills also occur around each write that claims a warm Pod or
+refills the pool. With `--two-leaders`, both replicas write at the same time.
 """
 
 import argparse
@@ -39,7 +39,7 @@ POOL_MOMENTS = (
     "after a refill's POST",
 )
 RESYNC = "before the second patch"
-TRAPS = {  # moment -> fault, verb, resource, text in the request
+TRAPS = {  # For each kill point: the fault, and the verb, resource and body text of the request that triggers it.
     "before a POST": (Fault.TRAP, "create", "pods", '"Sandbox"'),
     "between POST and answer": (Fault.TRAP_AFTER, "create", "pods", '"Sandbox"'),
     "before the status": (Fault.TRAP, "update", "sandboxes/status", ""),
@@ -53,7 +53,7 @@ TRAPS = {  # moment -> fault, verb, resource, text in the request
 
 @dataclass(slots=True)
 class Kill:
-    """One kill: when, of whom, and when something was written again."""
+    """One kill: its time, the killed replica, and when writes resumed."""
 
     moment: str
     at: float = 0.0
@@ -64,23 +64,23 @@ class Kill:
 
 
 def moments(setting: Setting) -> tuple[str, ...]:
-    """Return the moments of the kills, which repeat."""
+    """Return the kill points that the run cycles through."""
     if not setting.pool:
         return MOMENTS
     return (*POOL_MOMENTS, *([RESYNC] if setting.start == "OnClaim" else []), *MOMENTS)
 
 
 def strike(kill: Kill, victim: Replica) -> None:
-    """Kill, once, and note when and whom."""
+    """Kill the replica unless this kill has already happened, and record the time."""
     if kill.victim is not None:
         return
     kill.at, kill.victim, kill.pid = time.monotonic(), victim, victim.pid
     victim.signal(signal.SIGKILL)
-    victim.ready = False  # a second leader may finish the burst before the next probe
+    victim.ready = False  # Mark it now, because a second leader may finish the burst before the next readiness probe.
 
 
 def trap(kill: Kill, victim: Replica) -> Rule:
-    """Return the trap that kills the victim where the kill is due."""
+    """Return the proxy rule that kills the replica at this kill's point."""
     fault, verb, resource, text = TRAPS[kill.moment]
     return Rule(fault, [verb], [resource], containing=text.encode(), count=1, action=lambda: strike(kill, victim))
 
@@ -95,13 +95,13 @@ async def kill_once(made: Stage, moment: str, previous: list[str]) -> tuple[Kill
     if moment == "any moment":
         strike(kill, made.active)
     else:
-        for each in made.replicas:  # whoever leads by then
+        for each in made.replicas:  # Set the rule for every replica, because the leader may change.
             each.proxy.rules = [trap(kill, each)]
         deadline = time.monotonic() + RUN_SECONDS
         while kill.victim is None:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"no request reached the trap {moment!r}; logs: {made.folder}")
-            more += await made.load.create()  # the burst may have been served before the trap was set
+            more += await made.load.create()  # Add load, because the burst may have finished before the rule was set.
             await asyncio.sleep(0.2)
         for each in made.replicas:
             each.proxy.rules = ()
@@ -116,13 +116,13 @@ async def kill_once(made: Stage, moment: str, previous: list[str]) -> tuple[Kill
 
 
 async def _served(made: Stage, kill: Kill) -> None:
-    """Note when something is written about Sandboxes again, by whoever came after the victim."""
+    """Record when a replica writes about Sandboxes again after the kill."""
     before = {each.name: each.written() for each in made.replicas}
 
     def is_served() -> bool:
         for each in made.replicas:
             if each is kill.victim and each.pid in {None, kill.pid}:
-                before[each.name] = each.written()  # what the victim had sent may still be answered
+                before[each.name] = each.written()  # Do not count late responses to the killed process's requests.
             elif each.written() > before[each.name]:
                 return True
         return False

@@ -1,4 +1,4 @@
-"""Users: they create Sandboxes and delete them, at the API server directly, and do not give up."""
+"""Simulates users who create and delete Sandboxes. They bypass the fault proxies and retry until they succeed."""
 
 import asyncio
 import time
@@ -21,18 +21,19 @@ _POOLED_FRACTION = 0.75
 
 
 class Load:
-    """The Sandboxes of one namespace, as those who made them know them."""
+    """Creates and deletes the Sandboxes of one namespace, and tracks which should exist."""
 
     def __init__(self, client: Client, namespace: str, rng: Random, *, exiting: float = 0.0) -> None:
-        self.present: dict[str, str] = {}  # name -> UID, of what was created and not deleted
-        self.ended: dict[str, float] = {}  # UID -> when its deletion was asked for, time.monotonic()
-        self.asked: Callable[[str, str], None] = lambda _uid, _what: None  # hears of each deletion, by UID
+        self.present: dict[str, str] = {}  # The UIDs of the Sandboxes that were created and not deleted, by name.
+        self.ended: dict[str, float] = {}  # When each Sandbox's deletion was requested (time.monotonic), by UID.
+        # Called with the Sandbox's UID for each deletion.
+        self.asked: Callable[[str, str], None] = lambda _uid, _what: None
         self.created = 0
         self.deleted = 0
         self._client = client
         self._namespace = namespace
         self._rng = rng
-        self._exiting = exiting  # the share whose program ends by itself
+        self._exiting = exiting  # The fraction of Sandboxes whose program exits by itself.
         self._number = 0
         self._has_pool = False
 
@@ -55,7 +56,7 @@ class Load:
         return [task.result() for task in tasks]
 
     async def delete(self, *sandboxes: str) -> None:
-        """Delete Sandboxes; return once the server has taken it in."""
+        """Delete Sandboxes, and return once the API server has accepted the deletions."""
         async with asyncio.TaskGroup() as group:
             for name in sandboxes:
                 uid = self.present.pop(name, None)
@@ -65,7 +66,7 @@ class Load:
                 group.create_task(self._delete(name))
 
     def some(self, count: int) -> list[str]:
-        """Return the names of some that are there."""
+        """Return the names of up to `count` random existing Sandboxes."""
         known = sorted(self.present)
         return self._rng.sample(known, min(count, len(known)))
 
@@ -87,7 +88,7 @@ class Load:
                 answer = await self._client.post(sandbox_path(self._namespace), body)
                 break
             except ApiError as error:
-                if error.already_exists:  # an earlier try was stored
+                if error.already_exists:  # An earlier try succeeded, although its response was lost.
                     answer = await self._read(name)
                     break
             except SandberthError:

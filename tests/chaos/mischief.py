@@ -1,7 +1,7 @@
-"""What goes wrong during a chaos run, each as an action with a length, drawn from a seed.
+"""The faults of a chaos run. Each is an action with a duration, drawn from a seed.
 
-Two things that exclude each other (two ends of the control plane, two rounds of rules at one proxy) wait for each
-other; everything else may overlap.
+Faults that conflict, such as two control-plane outages or two rule sets on one proxy, run one after the other. All
+others may overlap.
 """
 
 import asyncio
@@ -33,7 +33,8 @@ _FLAGS = (
     ("best-of-k-projected-usage", ("true", "false")),
 )
 _READY = "kwok.sandberth.test/ready"
-_LEASE_IS_SPARED = 0.7  # else there would be no leader for most of a run, and little to go wrong
+# The chance that a fault spares Lease requests. Otherwise most of a run would have no leader to test.
+_LEASE_IS_SPARED = 0.7
 _WRITES = ("create", "patch", "update", "delete")
 _STATUS = ("update",), ("sandboxes/status",)
 _STREAMS = ("pods", "sandboxes", "nodes", "nodecapacities", "configmaps")
@@ -41,7 +42,7 @@ _STREAMS = ("pods", "sandboxes", "nodes", "nodecapacities", "configmaps")
 
 @dataclass(frozen=True, slots=True)
 class Deed:
-    """One action: its name in the figures, how likely it is, and what it does."""
+    """One fault: its name in the results, its likelihood, and its action."""
 
     name: str
     weight: float
@@ -49,7 +50,7 @@ class Deed:
 
 
 class Mischief:
-    """Draws deeds and does them; `done` counts them by name."""
+    """Injects random faults. `done` counts them by name."""
 
     def __init__(self, stage: Stage, rng: Random) -> None:
         self.done: Counter[str] = Counter()
@@ -81,7 +82,7 @@ class Mischief:
         )
 
     async def run(self, seconds: float) -> None:
-        """Do things for so long; return when all of them are over and mended."""
+        """Inject faults for `seconds`, and return when all of them have been undone."""
         ends_at = asyncio.get_running_loop().time() + seconds
         async with asyncio.TaskGroup() as group:
             while asyncio.get_running_loop().time() < ends_at:
@@ -93,13 +94,13 @@ class Mischief:
 
     async def _do(self, deed: Deed) -> None:
         self._stage.note(f"{deed.name} ...")
-        with suppress(SandberthError):  # a deed at a server that is away is no deed
+        with suppress(SandberthError):  # Skip the fault if the API server is unavailable.
             await deed.act()
             self.done[deed.name] += 1
         self._stage.note(f"... {deed.name}")
 
     def _replica(self) -> Replica:
-        """Return the one that matters, most of the time."""
+        """Return a replica to disturb, usually the active one."""
         if self._rng.random() < 0.7:
             return self._stage.active
         return self._rng.choice(self._stage.replicas)
@@ -241,7 +242,7 @@ class Mischief:
         node = await self._stage.until_success(lambda: self._stage.client.get(node_path(name)))
         self._stage.note(f"{name} is deleted, UID {node['metadata']['uid']}")
         self._stage.removed_nodes.add(node["metadata"]["uid"])
-        with suppress(ApiError):  # an earlier try may have been carried out
+        with suppress(ApiError):  # An earlier try may already have deleted the Node.
             await self._stage.until_success(lambda: self._stage.client.delete(node_path(name)))
         await asyncio.sleep(self._rng.uniform(0.5, 8))
         with suppress(ApiError):
@@ -254,7 +255,7 @@ class Mischief:
         for sandbox in self._stage.load.some(1):
             life = self._stage.history.sandboxes.get(self._stage.load.present[sandbox])
             name = life.pod_name if life and life.pod_name else sandbox
-            with suppress(ApiError):  # it has no Pod yet
+            with suppress(ApiError):  # The Sandbox may have no Pod yet.
                 pod = await self._stage.client.get(pod_path(NAMESPACE, name))
                 self._stage.removed_pods.add(pod["metadata"]["uid"])
                 await self._stage.client.delete(pod_path(NAMESPACE, name), uid=pod["metadata"]["uid"])

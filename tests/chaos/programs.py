@@ -23,7 +23,7 @@ from tests.chaos.proxy import LOOPBACK, Proxy
 from tests.chaos.waiting import until
 from tests.integration.bed import OperatorProgram, Program, reporter_program
 
-RESTART_SECONDS = 1.0  # about what a kubelet takes to start an image that is there
+RESTART_SECONDS = 1.0  # About the time that a kubelet needs to restart a container from a cached image.
 _PROBE_SECONDS = 0.2
 
 
@@ -33,20 +33,20 @@ def elects_leaders() -> bool:
 
 
 def kubeconfig_through(path: Path, url: str) -> None:
-    """Point a kubeconfig at a proxy; whom it acts as stays."""
+    """Point a kubeconfig at a proxy, keeping its credentials."""
     config = yaml.safe_load(path.read_text())
     config["clusters"][0]["cluster"] = {"server": url, "insecure-skip-tls-verify": True}
     path.write_text(yaml.safe_dump(config))
 
 
 class Supervised:
-    """A program that is started again a second after it ended, unless it was told to stay down."""
+    """A program that is restarted a second after it exits, unless the test keeps it down."""
 
     def __init__(self, name: str, program: Program) -> None:
         self.name = name
         self.program = program
         self.kills = 0
-        self.exits: list[int] = []  # codes of ends that nobody here asked for
+        self.exits: list[int] = []  # The exit codes of exits that the test did not cause.
         self.frozen = False
         self._killed = False
 
@@ -101,7 +101,7 @@ class Replica(Supervised):
         self.ready = False
 
     def written(self) -> int:
-        """Return how many writes about Sandboxes and Pods the server has carried out for it."""
+        """Return how many Sandbox and Pod writes the API server has executed for this replica."""
         return sum(
             count
             for (verb, about, status), count in self.proxy.answered.items()
@@ -109,7 +109,7 @@ class Replica(Supervised):
         )
 
     async def probe(self, session: aiohttp.ClientSession) -> None:
-        """Note whether it is ready, for ever."""
+        """Poll the replica's readiness until cancelled."""
         while True:
             try:
                 async with session.get(f"http://{LOOPBACK}:{self.port}/readyz") as answer:
@@ -119,7 +119,7 @@ class Replica(Supervised):
             await asyncio.sleep(_PROBE_SECONDS)
 
     async def metrics(self, session: aiohttp.ClientSession) -> dict[str, float]:
-        """Return what it tells Prometheus, by name with labels."""
+        """Return the replica's Prometheus metrics, keyed by name and labels."""
         async with session.get(f"http://{LOOPBACK}:{self.port}/metrics") as answer:
             lines = (await answer.text()).splitlines()
         return {name: float(value) for name, _, value in (x.rpartition(" ") for x in lines if not x.startswith("#"))}

@@ -1,8 +1,8 @@
-"""A reverse proxy before an API server that does to requests what bad networks and busy servers do.
+"""A reverse proxy in front of the API server that injects network faults and server errors.
 
-The caller's own bearer token passes through. It listens with TLS if the server does, because the credentials of a
-kubeconfig are sent only over TLS. Watches are passed on line by line, so that they can be silenced without a FIN,
-reset, or told something in between.
+It passes on the caller's own bearer token. It uses TLS if the server does, because a kubeconfig's credentials are sent
+only over TLS. Watches are forwarded line by line, so that they can be stalled without a FIN, reset, or given extra
+events.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from tests.chaos.calls import Call, call_of
 from tests.chaos.rules import Fault, Rule, chosen
 
 _PASSED_ON = ("Authorization", "Accept", "Content-Type", "User-Agent")
-_RST = struct.pack("ii", 1, 0)  # SO_LINGER on, zero seconds
+_RST = struct.pack("ii", 1, 0)  # SO_LINGER with a timeout of 0 makes closing the socket send a TCP RST.
 _PIECES_PER_SECOND = 10
 LOOPBACK = "127.0.0.1"
 
@@ -44,7 +44,7 @@ class Watch:
         self._response = response
 
     async def send(self, line: bytes) -> None:
-        """Tell the client something the server did not say."""
+        """Send the client a line that did not come from the API server."""
         await self._response.write(line + b"\n")
 
     def reset(self) -> None:
@@ -57,10 +57,11 @@ class Proxy:
 
     def __init__(self, server: str, tls: ssl.SSLContext | None, rng: Random) -> None:
         self.rules: Sequence[Rule] = ()
-        self.asked: Counter[tuple[str, str]] = Counter()  # (verb, resource) -> requests that arrived
-        self.answered: Counter[tuple[str, str, int]] = Counter()  # and the server's own answers, by status
-        self.struck: Counter[str] = Counter()  # fault -> how often
-        self.wrote_at = 0.0  # when the server last carried out a write, time.monotonic()
+        self.asked: Counter[tuple[str, str]] = Counter()  # Counts incoming requests by (verb, resource).
+        # Counts the API server's responses by (verb, resource, status).
+        self.answered: Counter[tuple[str, str, int]] = Counter()
+        self.struck: Counter[str] = Counter()  # Counts how often each fault was injected.
+        self.wrote_at = 0.0  # When the API server last executed a write (time.monotonic).
         self.watches: set[Watch] = set()
         self.port = 0
         self._server = server
@@ -68,7 +69,8 @@ class Proxy:
         self._rng = rng
         self._session: aiohttp.ClientSession | None = None
         self._runner: web.AppRunner | None = None
-        self._holding: dict[int, web.Request] = {}  # by id(): requests have no hash
+        # Requests that are kept hanging, keyed by id() because they are not hashable.
+        self._holding: dict[int, web.Request] = {}
         self._deliveries: set[asyncio.Task[Any]] = set()
 
     @property
@@ -105,7 +107,7 @@ class Proxy:
     # --- faults beside the rules ---
 
     def silence(self, resources: Sequence[str] = ()) -> int:
-        """Make the running watches half-open: not a byte more, and no FIN. Return how many."""
+        """Make the open watches half-open, so that they get neither data nor a FIN. Return how many."""
         watches = self._open(resources)
         for watch in watches:
             watch.silent = True
@@ -121,7 +123,7 @@ class Proxy:
         return len(watches)
 
     async def tell_watches(self, event: dict[str, Any], resources: Sequence[str] = ()) -> int:
-        """Send an event that the server did not send into the running watches; return into how many."""
+        """Inject an event into the open watches, and return how many got it."""
         watches = self._open(resources)
         for watch in watches:
             await watch.send(orjson.dumps(event))
@@ -129,7 +131,7 @@ class Proxy:
         return len(watches)
 
     def heal(self) -> None:
-        """End all faults: no rules, and what hangs breaks off."""
+        """End all faults: remove the rules and abort hanging requests."""
         self.rules = ()
         for request in tuple(self._holding.values()):
             reset(request)
@@ -154,7 +156,7 @@ class Proxy:
                 return instead
         if call.verb == "watch":
             return await self._pass_watch(request, call, rule)
-        # What was sent is carried out, also for a client that does not live to see it.
+        # Deliver the request in its own task, so that it completes even if the client dies.
         delivery = asyncio.create_task(self._deliver(request, call, content))
         self._deliveries.add(delivery)
         delivery.add_done_callback(self._delivered)
@@ -169,7 +171,7 @@ class Proxy:
         return web.Response(status=answer.status, headers=_headers(answer), body=body)
 
     async def _before(self, rule: Rule, request: web.Request) -> web.StreamResponse | None:
-        """Do what happens before delivery; return what to end the request with, None to go on."""
+        """Apply a fault before delivery. Return the response that ends the request, or None to continue."""
         match rule.fault:
             case Fault.DELAY:
                 await asyncio.sleep(rule.seconds)
@@ -192,7 +194,7 @@ class Proxy:
     async def _after(
         self, rule: Rule, request: web.Request, answer: aiohttp.ClientResponse, body: bytes
     ) -> web.StreamResponse | None:
-        """Do what happens to the server's answer; return what to end the request with, None to pass it on."""
+        """Apply a fault to the server's response. Return a replacement, or None to forward the original."""
         match rule.fault:
             case Fault.CUT:
                 return _broken(request)
@@ -231,7 +233,7 @@ class Proxy:
     def _delivered(self, delivery: "asyncio.Task[Any]") -> None:
         self._deliveries.discard(delivery)
         if not delivery.cancelled():
-            delivery.exception()  # else asyncio complains where the client left before it
+            delivery.exception()  # Retrieve the exception, or asyncio logs it if the client has disconnected.
 
     async def _pass_watch(self, request: web.Request, call: Call, rule: Rule | None) -> web.StreamResponse:
         try:
@@ -262,7 +264,7 @@ class Proxy:
         except (aiohttp.ClientError, OSError):
             if not watch.silent:
                 raise
-        if watch.silent:  # a half-open connection does not tell of the server's end either
+        if watch.silent:  # On a half-open connection, the client does not learn that the server closed the watch.
             await self._hold(request)
         elif begun:
             await watch.send(begun)
@@ -301,7 +303,7 @@ def _broken(request: web.Request) -> web.StreamResponse:
     """Close a client's connection without an answer."""
     if request.transport is not None:
         request.transport.abort()
-    return web.Response(status=502)  # goes nowhere
+    return web.Response(status=502)  # The connection is closed, so this response is never sent.
 
 
 def _headers(answer: aiohttp.ClientResponse) -> dict[str, str]:
@@ -342,7 +344,7 @@ class ProxyThread:
 
     @contextmanager
     def striking(self, *rules: Rule) -> Iterator[None]:
-        """Apply rules for a while."""
+        """Apply these rules during a `with` block."""
         self.proxy.rules = rules
         try:
             yield

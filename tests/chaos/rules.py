@@ -23,16 +23,17 @@ REASONS = {
 class Fault(StrEnum):
     """What can happen to a request between a client and its server."""
 
-    DELAY = "delay"  # delivered late
-    DROP = "drop"  # the connection closes before the server has heard of it
-    RESET = "reset"  # the same, by RST
-    CUT = "cut"  # delivered, and the answer lost with the connection; of a watch: cut after `seconds`
-    STATUS = "status"  # not delivered, answered with a status
-    BLACKHOLE = "blackhole"  # neither delivered nor answered, and the connection stays open
-    UNHEARD = "unheard"  # delivered, not answered, and the connection stays open
-    THROTTLE = "throttle"  # answered, byte by byte
-    TRAP = "trap"  # `action` runs before it is delivered, and it is dropped
-    TRAP_AFTER = "trap-after"  # `action` runs when the server has answered, and the answer is lost
+    DELAY = "delay"  # The request is delivered late.
+    DROP = "drop"  # The connection closes before the request is delivered.
+    RESET = "reset"  # The connection gets a TCP RST before the request is delivered.
+    # The request is delivered, but the connection closes before the response. A watch is cut after `seconds`.
+    CUT = "cut"
+    STATUS = "status"  # The proxy responds with an error status and does not deliver the request.
+    BLACKHOLE = "blackhole"  # The request is neither delivered nor answered, and the connection stays open.
+    UNHEARD = "unheard"  # The request is delivered but not answered, and the connection stays open.
+    THROTTLE = "throttle"  # The response is sent very slowly.
+    TRAP = "trap"  # `action` runs, and the request is dropped before delivery.
+    TRAP_AFTER = "trap-after"  # `action` runs after the server has responded, and the response is dropped.
 
 
 @dataclass(slots=True, eq=False)
@@ -42,14 +43,14 @@ class Rule:
     fault: Fault
     verbs: Sequence[str] = ()
     resources: Sequence[str] = ()
-    spared: Sequence[str] = ()  # resources that are not struck
+    spared: Sequence[str] = ()  # Resources that this rule never applies to.
     namespace: str = ""
-    containing: bytes = b""  # in the request's body
+    containing: bytes = b""  # Match only requests whose body contains these bytes.
     probability: float = 1.0
     count: int | None = None
     seconds: float = 0.0
     status: int = 500
-    reason: str | None = None  # None: the usual one of the status
+    reason: str | None = None  # With None, the usual reason for the status code is used.
     message: str = "injected"
     retry_after_seconds: int | None = None
     bytes_per_second: int = 1000
@@ -57,7 +58,7 @@ class Rule:
     fired: int = 0
 
     def covers(self, call: Call) -> bool:
-        """Return whether the rule is about this request, whatever chance says."""
+        """Return whether the rule matches this request, regardless of its probability."""
         return (
             (self.count is None or self.fired < self.count)
             and (not self.verbs or call.verb in self.verbs)
@@ -85,9 +86,9 @@ class Rule:
 
 
 def chosen(rules: Sequence[Rule], call: Call, rng: Random, content: bytes = b"") -> Rule | None:
-    """Return the rule that strikes this request, if any.
+    """Return the rule that applies to this request, if any.
 
-    One draw for all: rules of 30 %, 10 % and 5 % strike 30, 10 and 5 of 100 requests, not 30, 7 and 3.
+    All rules share one random draw, so rules of 30 %, 10 % and 5 % hit 30, 10 and 5 of 100 requests, not 30, 7 and 3.
     """
     draw = rng.random()
     for rule in rules:

@@ -1,4 +1,4 @@
-"""A bed, operators behind proxies, a reporter, and somebody who writes down what happens."""
+"""The setup of a chaos run: a local cluster, operators behind fault proxies, a reporter, and a history recorder."""
 
 import asyncio
 import os
@@ -36,17 +36,17 @@ _READY_SECONDS = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What a run is made with."""
+    """The parameters of a run."""
 
     seed: int = 1
     nodes: int = 10
     size: NodeSize = field(default_factory=lambda: NodeSize("16", "32Gi", 100))
     replicas: int = field(default_factory=lambda: 2 if elects_leaders() else 1)
     lease_seconds: float = 5.0
-    exiting: float = 0.0  # the share of the Sandboxes whose program ends by itself
-    pool: int = 0  # the size of a SandboxPool; 0: there is none
-    start: str = "AtOnce"  # of that pool
-    all_lead: bool = False  # no election: the replicas write at the same time
+    exiting: float = 0.0  # The fraction of Sandboxes whose program exits by itself.
+    pool: int = 0  # The size of the SandboxPool, or 0 for none.
+    start: str = "AtOnce"  # The `start` mode of the SandboxPool.
+    all_lead: bool = False  # Disables leader election, so that the replicas write at the same time.
     report_seconds: float = 2.0
     name: str = field(default_factory=lambda: f"chaos-{os.getpid()}")
 
@@ -58,12 +58,12 @@ class Setting:
 
 @dataclass(slots=True)
 class Stage:
-    """Everything of one run."""
+    """The cluster, programs and records of one run."""
 
     setting: Setting
     rng: Random
     bed: LocalCluster
-    client: Client  # the administrator's, past all proxies
+    client: Client  # An administrator's client that bypasses the fault proxies.
     session: aiohttp.ClientSession
     replicas: list[Replica]
     reporter: Supervised
@@ -73,8 +73,9 @@ class Stage:
     folder: Path
     tasks: asyncio.TaskGroup
     removed_nodes: set[str] = field(default_factory=set)  # UIDs of Nodes that the run deleted
-    removed_pods: set[str] = field(default_factory=set)  # and of Pods
-    journal: list[tuple[float, str]] = field(default_factory=list)  # what was done, and when
+    removed_pods: set[str] = field(default_factory=set)  # UIDs of Pods that the run deleted
+    # The time and description of each action of the test.
+    journal: list[tuple[float, str]] = field(default_factory=list)
 
     @property
     def active(self) -> Replica:
@@ -95,11 +96,11 @@ class Stage:
         )
 
     def written(self) -> int:
-        """Return how many writes about Sandboxes and Pods the server has carried out for the operators."""
+        """Return how many Sandbox and Pod writes the API server has executed for the operators."""
         return sum(each.written() for each in self.replicas)
 
     def note(self, what: str) -> None:
-        """Write down what is done."""
+        """Add an action to the journal."""
         self.journal.append((time.monotonic(), what))
 
     async def ready(self, seconds: float = _READY_SECONDS) -> None:
@@ -108,7 +109,7 @@ class Stage:
             await until(lambda: all(each.ready for each in self.replicas), 0.1)
 
     async def all_ran(self, seconds: float) -> bool:
-        """Return whether all Sandboxes that were created, and not deleted, run (or have ended well) in time."""
+        """Return whether all Sandboxes that were not deleted are Running or Succeeded within `seconds`."""
         try:
             async with asyncio.timeout(seconds):
                 await until(self._all_run, 0.05)
@@ -134,7 +135,7 @@ class Stage:
 
 
 async def _bed(stack: AsyncExitStack, setting: Setting) -> LocalCluster:
-    """Return a bed that goes with the stack, also where an interrupt comes while it starts: a thread goes on."""
+    """Start a local cluster that `stack` removes, even if an interrupt arrives while its thread is starting it."""
     size = setting.size
     up = partial(LocalCluster.up, node_cpu=size.cpu, node_memory=size.memory, node_pods=size.pods)
     starting = asyncio.create_task(asyncio.to_thread(up, setting.name, nodes=setting.nodes))
@@ -149,7 +150,7 @@ async def _bed(stack: AsyncExitStack, setting: Setting) -> LocalCluster:
 
 @asynccontextmanager
 async def stage(setting: Setting) -> AsyncIterator[Stage]:
-    """Give a running stage, all of it ready, and take it down afterwards."""
+    """Yield a ready cluster with all programs running, and remove it afterwards."""
     rng = Random(setting.seed)
     async with AsyncExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix=f"sandberth-{setting.name}-"))
@@ -200,7 +201,8 @@ async def stage(setting: Setting) -> AsyncIterator[Stage]:
 
 
 async def _proxy(stack: AsyncExitStack, setting: Setting, bed: LocalCluster, number: int) -> Proxy:
-    tls = ssl.create_default_context(cafile=str(bed.ca_file))  # and no certificate: callers keep their own rights
+    # The proxy has no client certificate, so callers keep their own permissions.
+    tls = ssl.create_default_context(cafile=str(bed.ca_file))
     proxy = Proxy(bed.server, tls, Random(setting.seed * 100 + number))
     return await stack.enter_async_context(proxy)
 

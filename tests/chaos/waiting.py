@@ -5,6 +5,6 @@ from collections.abc import Callable
 
 
 async def until(claim: Callable[[], bool], poll_seconds: float = 0.02) -> None:
-    """Return once the claim is true; it is about other processes, so nothing could wake us."""
+    """Poll until the predicate is true. It depends on other processes, so there is no event to wait for."""
     while not claim():  # noqa: ASYNC110
         await asyncio.sleep(poll_seconds)

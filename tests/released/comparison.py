@@ -1,19 +1,20 @@
-"""What of a released surface a later one breaks.
+"""Finds the breaking changes between the released public interface and the current one.
 
 Both map lines to facts, such as "crd Sandbox spec.image" -> {"type": ["string"], "maxLength": 1024}. Lines and facts
-may be added. What users write may be taken more widely and never more narrowly; what they read may not change its type.
+may be added. Inputs may accept more values but never fewer, and outputs must keep their type.
 """
 
 import json
 from typing import NamedTuple
 
-# What each type is a part of: a parameter that took the first takes it still once it takes one of the others.
+# Maps each type to the wider types that still accept all of its values.
 WIDER = {"integer": {"number", "text"}, "number": {"text"}, "path": {"text"}}
-JUDGED_BY_PEOPLE = {"default", "format", "pattern", "rules"}  # no program can tell whether these became wider
+# Changes to these need human review, because no program can tell whether they accept more.
+JUDGED_BY_PEOPLE = {"default", "format", "pattern", "rules"}
 
 
 class Break(NamedTuple):
-    """One thing that users rely on and no longer have; some may be listed as corrections."""
+    """One breaking change. Some may be listed as intended corrections."""
 
     text: str
     may_be_corrected: bool
@@ -55,12 +56,12 @@ def _has_no_more(before, after):
 
 
 def _gives_no_more(before, after):
-    """None stands for a type that was not known."""
+    """Return whether an output has no new types. None means that the type is unknown."""
     return before is None or (after is not None and set(after) <= set(before))
 
 
 def _takes_all(before, after):
-    """None stands for anything."""
+    """Return whether an input still accepts every type that it did. None means any type."""
     if after is None:
         return True
     return before is not None and all(each in after or WIDER.get(each, set()) & set(after) for each in before)
@@ -87,7 +88,7 @@ RULES = {
     "enum": _takes_all,
     "required": _has_no_more,
     "positional": _begins_alike,
-    "gives": _gives_no_more,  # what users read, in contrast to `type`
+    "gives": _gives_no_more,  # "gives" is the type of an output, while "type" is that of an input.
     **dict.fromkeys(("labels", "names", "environment", "bases"), _has_all),
     **dict.fromkeys(("minimum", "minLength", "minItems", "minProperties"), _is_no_higher),
     **dict.fromkeys(("maximum", "maxLength", "maxItems", "maxProperties"), _is_no_lower),

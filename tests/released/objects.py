@@ -1,4 +1,7 @@
-"""Objects as a release stores them, in the folders beside this file, and how they come into another cluster.
+"""Records the objects that a release stores into the folders next to this file, and restores them into a cluster.
+
+Each release gets its own folder. Older folders stay, because an upgrade may skip versions. Run this at the released
+commit; it creates and removes a local cluster:
 
 When a version is released, its objects get a folder of their own, and the others stay: whoever upgrades may skip
 versions. From the commit that is released, on a local cluster that is made and taken down for it:
@@ -25,10 +28,10 @@ from tests.integration.berths import a_sized_template
 from tests.integration.boxes import PLAY, Boxes, plays
 from tests.integration.pools import SMALL, Pool, settled_pod
 
-NODE, OTHER_NODE = "node-0", "node-1"  # the first has all that is stored
+NODE, OTHER_NODE = "node-0", "node-1"  # All recorded Pods are on the first node.
 HOME = "released"
 OPERATORS_HOME = "sandberth-system"
-POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}  # namespace -> how its pool starts programs
+POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}  # Maps each namespace to the `start` mode of its pool.
 PHASES = ("pending", "starting", "running", "succeeded", "failed", "terminating")
 FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5"}
 ENVIRONMENT = [{"name": "A", "value": "b"}]
@@ -42,7 +45,7 @@ OF_THE_SERVER = (
 
 @contextmanager
 def cluster_of_two_nodes():
-    """Give a cluster with everything but the programs installed."""
+    """Yield a cluster with Sandberth's manifests installed but none of its programs running."""
     name = f"released-{os.getpid()}"
     try:
         cluster = LocalCluster.up(name, nodes=2)
@@ -53,7 +56,7 @@ def cluster_of_two_nodes():
 
 
 def a_home(objects, name):
-    """Make a namespace; return what is to be in it."""
+    """Create a namespace, and return the helper for its Sandboxes."""
     objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
     wait_for(lambda: objects.get("ServiceAccount", "default", name), what="the default service account")
     return Boxes(objects, name)
@@ -65,7 +68,7 @@ def on(node):
 
 
 def fill(boxes):
-    """Have the operator that runs bring a Sandbox into every phase, each named for its own."""
+    """Have the running operator bring one Sandbox into each phase. Each is named after its phase."""
     template = a_sized_template({"cpu": "100m", "memory": "64Mi"})
     boxes.apply("pending", placement=on("none"))
     boxes.apply("starting", placement=on(NODE), annotations=plays(pending="true"))
@@ -102,7 +105,7 @@ def add_pools_and_suspension(cluster, objects):
 
 
 def node_is_seen_as(objects, **view):
-    """Wait until the operator has written these figures of the node; it does so every ten seconds."""
+    """Wait until the NodeCapacity's `status.view` has these values. The operator writes it every ten seconds."""
     wait_for(lambda: view.items() <= _capacity(objects, "view").items(), 40, f"{NODE} is seen as {view}")
 
 
@@ -161,7 +164,7 @@ def restore(folder, objects):
     uids = {capacity["metadata"]["ownerReferences"][0]["uid"]: objects.get("Node", NODE)["metadata"]["uid"]}
     for body in bodies:
         uids[body["metadata"]["uid"]] = _create(_with_uids(body, uids), objects)
-    # A claim names its Pod by UID, so statuses and annotations can be completed only now.
+    # A Sandbox that claimed a warm Pod refers to it by UID, so statuses and annotations can be set only now.
     for body in bodies:
         _complete(_with_uids(body, uids), objects)
     for body in stored(folder, "configmaps"):

@@ -1,7 +1,7 @@
-"""What commands print with `--output json`, as lines of the public surface: one for each key, with the types it had.
+"""Describes the `--output json` of each command as lines of the public interface: one for each key, with its types.
 
-The commands themselves run, on an API server that holds a few objects. Only of a benchmark and of a bed, which take
-programs and minutes, the document is made by the function that the command prints the result of.
+The real commands run against a fake API server with a few objects. Benchmarks and local clusters would take minutes, so
+their documents come directly from the functions whose results the commands print.
 """
 
 import json
@@ -57,7 +57,8 @@ def output_lines():
         yield from _lines(
             "version", _printed("version", *cluster), _printed("version", "--namespace", "else", *cluster)
         )
-        yield from _lines("list", _printed("list", *cluster) | {"items": [{}]})  # these are the Sandboxes themselves
+        # The items are whole Sandboxes, which the CRD schema already covers.
+        yield from _lines("list", _printed("list", *cluster) | {"items": [{}]})
     short = ("simulate", "--duration", "1", "--nodes", "2")
     yield from _lines("simulate", _printed(*short), _printed(*short, "--measure-after", "0.5", "--sample-size", "all"))
     yield from _lines("bench", _benchmark(Parameters()), _benchmark(Parameters(rate=2.0)))
@@ -67,7 +68,7 @@ def output_lines():
 
 @contextmanager
 def _api_server(documents):
-    """Give the URL of a server that has these documents by path, and allows everybody everything."""
+    """Yield the URL of a server that serves these documents by path and allows every request."""
 
     class Answers(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -92,7 +93,7 @@ def _api_server(documents):
 
     class Server(ThreadingHTTPServer):
         daemon_threads = True
-        request_queue_size = 128  # the doctor asks for all rights at once
+        request_queue_size = 128  # `sandberth doctor` checks all permissions concurrently.
 
     with Server(("127.0.0.1", 0), Answers) as server:
         Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
@@ -101,7 +102,8 @@ def _api_server(documents):
 
 
 def _printed(*arguments):
-    ours = {name: None for name in os.environ if name.startswith("SANDBERTH_")}  # options of whoever runs this
+    # Unset the SANDBERTH_ variables of whoever runs the tests.
+    ours = {name: None for name in os.environ if name.startswith("SANDBERTH_")}
     answer = CliRunner(env=ours).invoke(app, [*arguments, "--output", "json"])
     assert answer.stdout.startswith("{"), answer.output or answer.exception
     return json.loads(answer.stdout)
@@ -232,7 +234,7 @@ def _benchmark(parameters):
 
 @contextmanager
 def _a_bed():
-    """Have a bed of which nothing runs but an API server with one node."""
+    """Fake a local cluster in which only an API server with one node runs."""
 
     class Api:
         def __enter__(self):

@@ -1,6 +1,6 @@
-"""What `import sandberth` offers, as lines of the public surface: classes, what they have, and what their methods take.
+"""Describes what `import sandberth` offers as lines of the public interface: classes, attributes and parameters.
 
-Left out is how the product makes its own objects: constructors apart from those of the two clients, and class methods.
+Class methods and constructors are left out, except those of the two clients, because only the product calls them.
 """
 
 import ast
@@ -14,7 +14,7 @@ from sandberth import client
 from sandberth.kube import sandbox
 from sandberth.kube.objects import Condition
 
-# Those that `Sandbox.status` consists of.
+# The classes that make up `Sandbox.status`.
 BESIDE = (
     sandbox.SandboxStatus,
     Condition,
@@ -67,7 +67,7 @@ def _class_lines(offered):
 
 
 def _attributes(classes):
-    """Return the public attributes of objects with their types, None where a constructor alone names them."""
+    """Return the classes' public attributes with their types, or None for one that only a constructor sets."""
     found = {}
     for each in classes:
         annotated = vars(each).get("__annotations__", {})
@@ -102,7 +102,7 @@ def _callable_lines(line, function):
 
 
 def _given(annotation):
-    """Return the types of what users get; of a literal only its type, because there may be new ones."""
+    """Return the types of a result. A literal counts only by its type, because new values may be added."""
     return _alternatives(annotation, lambda literal: type(literal).__name__)
 
 
@@ -121,6 +121,7 @@ def _text(annotation, spelt):
     if annotation is Ellipsis:
         return "..."
     name = getattr(get_origin(annotation) or annotation, "__name__", None) or str(annotation).removeprefix("typing.")
-    name = name.replace("AwareDatetime", "datetime")  # what pydantic calls one with a time zone
+    # AwareDatetime is pydantic's name for a datetime with a time zone.
+    name = name.replace("AwareDatetime", "datetime")
     inner = ", ".join(" | ".join(_alternatives(each, spelt)) for each in get_args(annotation))
     return f"{name}[{inner}]" if inner else name

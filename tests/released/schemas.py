@@ -35,7 +35,7 @@ def schema_lines(line, schema, definitions):
 
 
 def _resolved(schema, definitions):
-    """Return a schema with what it refers to; its own words win."""
+    """Return a schema with its references inlined. Its own keywords take precedence."""
     parts = [_resolved(part, definitions) for part in schema.get("allOf", ())]
     if "$ref" in schema:
         parts.append(_resolved(definitions[schema["$ref"].rpartition("/")[2]], definitions))

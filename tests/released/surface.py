@@ -128,7 +128,8 @@ def object_lines():
     for file in sorted((PRODUCT / "manifests/base").glob("*.yaml")):
         for body in yaml.safe_load_all(file.read_text()):
             if body and "metadata" in body:
-                selector = (body.get("spec") or {}).get("selector")  # one that changes cannot be applied
+                # Selectors are immutable, so changing one would break an upgrade.
+                selector = (body.get("spec") or {}).get("selector")
                 yield f"object {body['kind']} {body['metadata']['name']}", {"selector": selector} if selector else {}
 
 
@@ -149,7 +150,7 @@ def command_lines(line, command):
 
 def _option_facts(option):
     kind = option.type_descriptor.annotation
-    (kind,) = get_args(kind) or (kind,)  # what takes several is a list
+    (kind,) = get_args(kind) or (kind,)  # For an option that can be repeated, use the type of the list's items.
     facts = {"type": [OPTION_TYPES.get(kind, "text")], "default": option.default}
     if issubclass(kind, Enum):
         facts["enum"] = list(kind)
@@ -170,7 +171,7 @@ def environment():
     """Return the variables that the product reads beside those of its options."""
     sources = [file.read_text() for file in (PRODUCT / "operator").rglob("*.py")]
     found = {name for source in sources for pair in READ_VARIABLE.findall(source) for name in pair if name}
-    return sorted((found | {VARIABLE}) - {"PATH", "PYTHONPATH"})  # these every program has
+    return sorted((found | {VARIABLE}) - {"PATH", "PYTHONPATH"})  # PATH and PYTHONPATH are not specific to Sandberth.
 
 
 def flag_lines():
@@ -182,7 +183,7 @@ def flag_lines():
 
 
 async def _families():
-    """Return what the operator and the scores service collect, also at a scrape, each with its labels."""
+    """Return the metric families of the operator and the scheduler extender, each with its labels."""
     access = ClusterAccess("http://unused.invalid")
     async with Client(access) as client:
         operator = Operator(Settings(), access, client, leadership=Leadership(elected=False), lease_client=client)

@@ -1,7 +1,7 @@
-"""1,000 nodes and 10,000 Sandboxes on a bed: memory, a restart, a storm of reports. `python -m tests.scale.scale`.
+"""Measures 1,000 nodes and 10,000 Sandboxes on a local cluster: `python -m tests.scale.scale`.
 
-Prints the figures; nothing is judged, as they are times of one machine. kwok plays the kubelets, so what is measured is
-the control path. The bed is taken down in the end.
+It prints memory use, restart time, and latency while all nodes report. It checks no limits, because the results depend
+on the machine. kwok simulates the kubelets, so only the control path is measured. The cluster is removed at the end.
 """
 
 import argparse
@@ -29,7 +29,7 @@ from sandberth.kube.store import Store
 
 NAMESPACE = "scale"
 CREATES_AT_ONCE = 50
-REST_SECONDS = 75.0  # longer than the minute after which the operator gives back what it no longer needs
+REST_SECONDS = 75.0  # The operator returns freed memory once a minute, so wait longer than that.
 STORMS = 3
 SINGLES_A_STORM = 20
 PATIENCE_SECONDS = 600.0
@@ -37,7 +37,7 @@ MIB = 2**20
 
 
 class Cluster:
-    """The bed as a user sees it: what was created, and which Pods there are."""
+    """Creates Sandboxes as a user would, and watches their Pods."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
@@ -89,7 +89,7 @@ async def until(claim: Callable[[], bool]) -> None:
 
 
 async def peak(pid: int, into: list[int]) -> None:
-    """Note the memory of a process again and again, for ever."""
+    """Sample a process's memory until cancelled."""
     while True:
         into += resident_bytes({"it": pid}).values()
         await asyncio.sleep(0.5)
@@ -100,7 +100,7 @@ def tell(what: str, value: str) -> None:
 
 
 async def steady(bed: LocalCluster) -> None:
-    """Tell what the programs need while nothing happens but reports."""
+    """Print the programs' resource use while the only activity is node reports."""
     programs = programs_of_cluster(bed.server)
     used = cpu_seconds(programs)
     await asyncio.sleep(REST_SECONDS)
@@ -111,7 +111,7 @@ async def steady(bed: LocalCluster) -> None:
 
 
 async def restart(bed: LocalCluster, cluster: Cluster) -> None:
-    """Tell how long a new operator takes to its first placement."""
+    """Print how long a restarted operator takes to place its first Sandbox."""
     await asyncio.to_thread(services.stop, bed, services.OPERATOR)
     name = await cluster.create()
     began = time.monotonic()
@@ -122,7 +122,7 @@ async def restart(bed: LocalCluster, cluster: Cluster) -> None:
 
 
 async def storm(bed: LocalCluster, cluster: Cluster) -> None:
-    """Tell how long single Sandboxes take while all nodes report."""
+    """Print how long single Sandboxes take to be placed while all nodes report."""
     took = []
     for _ in range(STORMS):
         await asyncio.sleep(5)
@@ -161,7 +161,8 @@ async def measure(bed: LocalCluster, many: int) -> None:
         looking.cancel()
         began = time.monotonic()
         async with asyncio.timeout(PATIENCE_SECONDS):
-            while len(cluster.pods):  # the server ends a request after a minute, whatever is left of it
+            # Repeat the request, because the API server aborts it after a minute even if objects remain.
+            while len(cluster.pods):
                 with suppress(SandberthError):
                     await client.request("DELETE", sandbox_path(NAMESPACE), timeout_seconds=PATIENCE_SECONDS)
                 await asyncio.sleep(1)
