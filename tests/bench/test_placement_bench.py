@@ -1,4 +1,4 @@
-"""One decision with its reservation, and the release after it: flat in the number of nodes while most are eligible.
+"""Measures one decision with its reservation and release. The time should barely depend on the number of nodes.
 
 Compare only runs of one machine. Run with `make bench-decisions`.
 """

@@ -67,7 +67,7 @@ def fits_naively(
 
 
 @given(PODS, SIZES, REQUESTS, ALLOCATABLES, st.sampled_from([50, 100, 133, 400]))
-def test_fit_says_what_the_sums_over_all_pods_say(
+def test_fit_check_agrees_with_a_naive_sum_over_all_pods(
     pods: list[tuple[Resources, Requests]],
     nominal: Resources,
     requests: Requests,
@@ -86,7 +86,7 @@ def test_fit_says_what_the_sums_over_all_pods_say(
 
 
 @given(PODS, SIZES, ALLOCATABLES, st.integers(1, 1_000))
-def test_a_divided_request_is_the_one_that_is_checked(
+def test_fit_check_uses_the_cpu_request_divided_by_the_overcommit_ratio(
     pods: list[tuple[Resources, Requests]], nominal: Resources, allocatable: Allocatable, overcommit_percent: int
 ) -> None:
     fleet = a_fleet(a_node(allocatable=allocatable))
@@ -102,7 +102,7 @@ def test_a_divided_request_is_the_one_that_is_checked(
 
 
 @given(st.integers(1, 10**6), st.integers(1, 10_000))
-def test_a_divided_cpu_is_at_least_one_at_most_the_size_and_never_rounded_up(
+def test_divided_cpu_is_rounded_down_and_lies_between_one_and_the_nominal_size(
     nominal: int, overcommit_percent: int
 ) -> None:
     divided = divided_cpu(nominal, overcommit_percent)

@@ -1,9 +1,8 @@
-"""The ledger against a naive model: plain sets of who holds what, summed anew after every step.
+"""Compares the ledger with a naive model that recomputes every sum from plain sets after each step.
 
-The model knows the events alone. It keeps for each attempt what the rules of membership need, in the words of the
-rules: a reservation holds until its create is answered, whatever its Pods do meanwhile; a Pod holds from its answer
-or its first sight until it is seen to end, or the cache has passed its version without it; a listed ID holds where
-nothing else is known of it.
+The model sees only the events, and applies three rules. A reservation holds capacity until its create has a response,
+whatever its Pods do meanwhile. A Pod holds capacity from its response or first event until it is seen to end, or until
+the cache passes its version without showing it. A reported attempt counts if nothing else is known of it.
 """
 
 from collections import defaultdict
@@ -17,23 +16,24 @@ from sandberth.core.ledger import Ledger, PodAllocation
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.views import View
 from tests.builders import NOW_S, a_report
+from tests.prove.sums import verify_sums
 
 NAMES = ("a", "b", "c")
 NAME = st.sampled_from(NAMES)
 SIZES = st.builds(Resources, st.integers(1, 9), st.integers(1, 9))
-LISTED = Resources(1_000, 1_000)  # what a report says of any sandbox: easy to tell from our own sums
+LISTED = Resources(1_000, 1_000)  # Reports give every sandbox this size, which no allocation has.
 
 
 @dataclass
 class Attempt:
-    """One try of ours: its create is sent, then made or refused by the server; news of that come in any order."""
+    """Models one attempt. The server creates or rejects its Pod, and the resulting events arrive in any order."""
 
     attempt_id: str
     node_name: str
     asked: Resources
     pod_uid: str
     size: Resources
-    version: int = 0  # of the created Pod; 0 while the server has not made it
+    version: int = 0  # This is the Pod's resourceVersion, or 0 until the server has created it.
     refused: bool = False
     answered: bool = False
     seen: bool = False
@@ -42,13 +42,13 @@ class Attempt:
 
     @property
     def holds(self) -> bool:
-        """An open create holds room even after a Pod of it came and went: another try may make another Pod."""
+        """An open create holds capacity even after its Pod ended, because a repeated create may make another."""
         return not self.answered or not (self.ended or self.refused)
 
 
 @dataclass
 class Model:
-    """Who holds what by the rules, in plain dictionaries."""
+    """Records in plain dictionaries what should hold capacity on each node."""
 
     node_uids: dict[str, str] = field(default_factory=dict)
     attempts: dict[str, Attempt] = field(default_factory=dict)
@@ -56,7 +56,7 @@ class Model:
     totals: dict[str, Resources] = field(default_factory=dict)  # node name -> of the last report
     listed: dict[str, set[str]] = field(default_factory=dict)  # node name -> IDs that only the last list knows
     last_list: dict[str, list[str]] = field(default_factory=dict)  # node name -> the last complete list
-    listings: dict[str, dict[str, int]] = field(default_factory=lambda: defaultdict(dict))  # since the end
+    listings: dict[str, dict[str, int]] = field(default_factory=lambda: defaultdict(dict))  # Reports since a Pod ended.
     absences: dict[str, dict[str, int]] = field(default_factory=lambda: defaultdict(dict))
     shifts: dict[str, list[tuple[int, int]]] = field(default_factory=lambda: defaultdict(list))  # since the report
 
@@ -89,9 +89,9 @@ class LedgerMachine(RuleBasedStateMachine):
         self.ledger = Ledger()
         self.model = Model()
         self.counter = 0
-        self.version = 0  # of the server
-        self.passed = 0  # by the Pod cache
-        self.told = 0  # to the ledger, which hears of it with delay, and at the latest before an answer
+        self.version = 0  # The API server is at this resourceVersion.
+        self.passed = 0  # The Pod cache has reached this resourceVersion.
+        self.told = 0  # The ledger learns the cache's version late, but always before a create's response.
         self.sequences: dict[str, int] = defaultdict(int)
         for name in NAMES[:2]:
             self.node_appears(name)
@@ -104,7 +104,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     @rule(name=NAME)
     def node_appears(self, name: str) -> None:
-        """A Node comes, or takes the place of one of the same name before that one's end is told."""
+        """A Node is added, possibly before the deletion of an earlier Node of the same name is seen."""
         uid = f"node-{self.next()}"
         self.ledger.node_appeared(uid, name)
         self.ledger.node_appeared(uid, name)
@@ -201,7 +201,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     @rule(attempt_id=attempts)
     def pod_ends(self, attempt_id: str) -> None:
-        """The Pod is terminal or gone: told once or twice, and only of a Pod that the cache has shown."""
+        """A Pod that the cache has shown ends, and the ledger is told once or twice."""
         attempt = self.model.attempts[attempt_id]
         if attempt.seen:
             for _ in range(2):
@@ -210,12 +210,12 @@ class LedgerMachine(RuleBasedStateMachine):
                 self.model.add_tombstone(attempt_id, attempt.node_name)
             elif attempt.answered:
                 self.end(attempt, shifts=True)
-            else:  # the create is open: what is left is the reservation
+            else:  # The create is still open, so the reservation remains.
                 attempt.ended, attempt.removed, attempt.size = True, attempt.ended and attempt.removed, attempt.asked
 
     @rule(back=st.integers(0, 3))
     def cache_passes(self, back: int) -> None:
-        """The cache has everything up to a version, without showing what it has not shown so far."""
+        """The cache reaches a resourceVersion without showing any further Pod."""
         self.passed = max(self.passed, self.version - back)
         self.cache_is_at(self.version - back)
 
@@ -250,7 +250,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     @rule(name=NAME, listed=st.lists(st.one_of(attempts, st.sampled_from(["x.1", "y.1"])), unique=True, max_size=6))
     def complete_report(self, name: str, listed: list[str]) -> None:
-        """A node lists whatever it likes of its own: what runs, what is gone, what nobody knows."""
+        """A node reports any mix of running, ended and unknown attempts."""
         uid = self.model.node_uids.get(name)
         if uid is None:
             return
@@ -292,7 +292,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     @invariant()
     def the_ledger_holds_what_the_model_holds(self) -> None:
-        self.ledger.verify()
+        verify_sums(self.ledger)
         model = self.model
         assert {account.node_name: account.node_uid for account in self.ledger.accounts()} == model.node_uids
         for name, uid in model.node_uids.items():
@@ -354,7 +354,7 @@ class LedgerMachine(RuleBasedStateMachine):
             assert account.reconciled == Resources(0, 0)
         assert not self.ledger._attempts
         assert not self.ledger._pods
-        assert not self.ledger._unseen
+        assert not self.ledger._assumed
         assert not self.ledger._without_node
 
     # --- the model's own steps ---

@@ -1,6 +1,6 @@
-"""The ledger between an adversary and the truth: schedules of `tests/prove`, as a plain loop and by Hypothesis.
+"""Runs the random schedules of `tests/prove` against the ledger, both in a seeded loop and through Hypothesis.
 
-`make prove` runs far more of them. What breaks here is run again by `python -m tests.prove.prove --seed N`.
+`make prove` runs far more of them. `python -m tests.prove.prove --seed N` repeats a schedule that failed.
 """
 
 import os
@@ -24,11 +24,11 @@ from tests.prove.side import Side, facts_as_answers
 
 BATCH = 250
 FIRST = 1_000_000 if os.environ.get("CI") else Random().randrange(10**9)
-CLOCKS = {"block", "report_seen_at_s", "usage_counts_until_s", "report_counts_until_s"}
+CLOCKS = {"report_seen_at_s", "usage_counts_until_s", "report_counts_until_s"}
 
 
 @pytest.mark.parametrize("batch", range(8))
-def test_no_schedule_breaks_an_invariant(batch: int) -> None:
+def test_no_random_schedule_of_events_breaks_a_ledger_invariant(batch: int) -> None:
     first = FIRST + batch * BATCH
 
     _, _, seed, text = first_fault(range(first, first + BATCH))
@@ -37,12 +37,12 @@ def test_no_schedule_breaks_an_invariant(batch: int) -> None:
 
 
 @pytest.mark.parametrize("case", cases.CASES, ids=lambda case: case.__name__)
-def test_named_schedule(case: Callable[[type[Side]], None]) -> None:
+def test_scripted_schedule_of_events_keeps_the_ledger_invariants(case: Callable[[type[Side]], None]) -> None:
     cases.run_case(case)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_wrong_rule_fails_its_named_case(mutant: Mutant) -> None:
+def test_every_mutant_of_the_ledger_fails_one_of_its_tests(mutant: Mutant) -> None:
     assert mutant.killed_by_case()
 
 
@@ -74,15 +74,15 @@ class SkewedSide(Side):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_no_clock_changes_a_result(seed: int) -> None:
+def test_ledger_reaches_the_same_state_with_a_skewed_clock(seed: int) -> None:
     assert played(seed, SkewedSide) == played(seed, Side)
 
 
-def test_a_report_carries_no_time_of_the_node() -> None:
+def test_report_has_no_field_with_the_nodes_clock() -> None:
     assert not {field.name for field in fields(Report)} & {"reported_at", "reported_at_s", "boot_id", "now_s"}
 
 
-def test_a_seed_gives_the_same_schedule_twice() -> None:
+def test_same_seed_gives_the_same_schedule_of_events() -> None:
     with facts_as_answers():
         assert run(7) == run(7)
     assert played(7, Side) == played(7, Side)

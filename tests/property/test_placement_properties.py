@@ -1,4 +1,4 @@
-"""Any sequence of decisions and events leaves every node within its room and the pools in order."""
+"""Tests that no sequence of decisions and events overfills a node or leaves it in the wrong node set."""
 
 from collections import Counter
 from itertools import islice
@@ -17,6 +17,7 @@ from sandberth.core.resources import Requests, Resources
 from sandberth.core.sampling import MAX_CARDS_PER_NODE, Sampler
 from sandberth.core.views import View
 from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
+from tests.prove.sums import verify_sums
 
 UIDS = st.sampled_from([f"uid-{number}" for number in range(6)])
 NAMES = st.sampled_from(["n0", "n1", "n2", "n3"])
@@ -48,7 +49,7 @@ ASKS = st.builds(
 def test_no_setting_of_the_flags_overfills_a_node(
     nodes: list[tuple[int, int, int]], steps: list[tuple[Requirements, Parameters, bool]], seed: int
 ) -> None:
-    """Reports lie as they please: they may say that everything is empty, or full."""
+    """The reports are arbitrary, and may claim that every node is empty or full."""
     rng = Random(seed)
     fleet = a_fleet(
         *(
@@ -79,7 +80,7 @@ def test_no_setting_of_the_flags_overfills_a_node(
         assert sum(nominal.memory_bytes for nominal, _ in pods) <= allocatable.memory_bytes
         assert sum(nominal.cpu_millicores for nominal, _ in pods) * 100 <= largest * allocatable.cpu_millicores
         assert len(pods) <= allocatable.pods
-    fleet.ledger.verify()
+    verify_sums(fleet.ledger)
 
 
 @given(
@@ -134,23 +135,23 @@ def naive_score(node: Node, requirements: Requirements, parameters: Parameters) 
     st.integers(1, 4),
     st.integers(),
 )
-def test_a_hand_is_distinct_and_no_node_gets_more_cards_than_its_share(cpus: list[int], size: int, seed: int) -> None:
+def test_deck_sample_has_distinct_nodes_and_no_node_exceeds_its_share(cpus: list[int], size: int, seed: int) -> None:
     fleet = a_fleet(*(a_node(f"n{i}", allocatable=an_allocatable(cpu)) for i, cpu in enumerate(cpus)))
     unit = max(min(cpus), max(cpus) / MAX_CARDS_PER_NODE)
-    rng, decks, pool = Random(seed), 0, fleet.fresh
+    rng, decks, node_set = Random(seed), 0, fleet.fresh
     seen: Counter[str] = Counter()
 
     for _ in range(60):
-        before = pool._cards
-        hand = [node.facts.name for node in islice(pool.deal(rng), size)]
-        decks += pool._cards is not before
+        before = node_set._cards
+        hand = [node.facts.name for node in islice(node_set.deal(rng), size)]
+        decks += node_set._cards is not before
         seen.update(hand)
         assert len(set(hand)) == len(hand) == min(size, len(cpus))
 
     for number, cpu in enumerate(cpus):
         share = cpu / unit
         assert seen[f"n{number}"] <= decks * max(1, -(-share // 1))
-        if size == 1:  # with one at a time no card is passed over
+        if size == 1:  # A sample of one node never has to skip a card.
             assert seen[f"n{number}"] >= (decks - 1) * max(1, share // 1)
 
 
@@ -202,7 +203,7 @@ class Pools(RuleBasedStateMachine):
             uid
             for uid, node in self.fleet.nodes.items()
             if rejection(node, requirements, frozenset(), Parameters()) is None
-            and not node.account.figures.expired(self.now_s)
+            and not node.account.report_expired(self.now_s)
         }
 
         parameters = Parameters(sample_size=k, sampler=sampler)
@@ -219,13 +220,13 @@ class Pools(RuleBasedStateMachine):
 
     @rule()
     def demote_what_grew_old(self) -> None:
-        for node in [node for node in self.fleet.fresh.draw(self.rng) if node.account.figures.expired(self.now_s)]:
+        for node in [node for node in self.fleet.fresh.draw(self.rng) if node.account.report_expired(self.now_s)]:
             self.fleet.demote(node)
 
     @rule(number=st.integers(0, 10**9))
     def deal_all(self, number: int) -> None:
-        for pool in (self.fleet.fresh, self.fleet.fallback):
-            assert Counter(map(id, pool.deal(Random(number)))) == Counter(map(id, pool.draw(self.rng)))
+        for node_set in (self.fleet.fresh, self.fleet.fallback):
+            assert Counter(map(id, node_set.deal(Random(number)))) == Counter(map(id, node_set.draw(self.rng)))
 
     @invariant()
     def every_node_is_in_exactly_one_place(self) -> None:
@@ -238,9 +239,9 @@ class Pools(RuleBasedStateMachine):
             node.unschedulable_reason for node in unschedulable_reason if node.unschedulable_reason is not None
         )
         assert all(node.account.report is not None for node in fresh)
-        for pool in (fleet.fresh, fleet.fallback):
-            for position, node in enumerate(pool._nodes):
-                assert (node.pool, node.position) == (pool, position)
+        for node_set in (fleet.fresh, fleet.fallback):
+            for position, node in enumerate(node_set._nodes):
+                assert (node.node_set, node.position) == (node_set, position)
         assert {account.node_uid for account in fleet.ledger.accounts()} == set(fleet.nodes)
 
 

@@ -1,4 +1,4 @@
-"""Named schedules of a few moves: the rules of the operator that no ledger alone can break."""
+"""These short scripted schedules test the rules that the operator must keep when it calls the ledger."""
 
 from collections.abc import Callable
 
@@ -14,8 +14,8 @@ def _begun(side_type: type[Side]) -> Schedule:
     return schedule
 
 
-def a_create_that_times_out_keeps_its_room(side_type: type[Side]) -> None:
-    """The request is carried out only after nobody waits for it any more."""
+def create_that_times_out_keeps_its_reservation(side_type: type[Side]) -> None:
+    """The API server carries out the create only after the operator has stopped waiting for it."""
     schedule = _begun(side_type)
     request = schedule.boxes[0].request
     assert request is not None
@@ -26,8 +26,8 @@ def a_create_that_times_out_keeps_its_room(side_type: type[Side]) -> None:
     schedule.check()
 
 
-def no_attempt_begins_while_the_last_one_is_open(side_type: type[Side]) -> None:
-    """After a time-out the same attempt is under way, and it alone."""
+def no_new_attempt_begins_while_a_create_is_unanswered(side_type: type[Side]) -> None:
+    """After a timeout, the operator repeats the same attempt and starts no other."""
     schedule = _begun(side_type)
     attempt = schedule.boxes[0].attempt
     schedule.time_out()
@@ -37,7 +37,7 @@ def no_attempt_begins_while_the_last_one_is_open(side_type: type[Side]) -> None:
     schedule.check()
 
 
-def a_restart_finds_every_pod(side_type: type[Side]) -> None:
+def restarted_operator_counts_existing_pods(side_type: type[Side]) -> None:
     """The Pod of a create that was answered counts at once for the next operator."""
     schedule = _begun(side_type)
     schedule.execute()
@@ -48,8 +48,8 @@ def a_restart_finds_every_pod(side_type: type[Side]) -> None:
     schedule.check()
 
 
-def a_second_try_keeps_its_room_when_the_pod_of_the_first_ends(side_type: type[Side]) -> None:
-    """Both tries of a create are carried out, one after the end of the other's Pod."""
+def repeated_create_keeps_its_reservation_when_the_first_pod_ends(side_type: type[Side]) -> None:
+    """The API server carries out a create twice, the second time after the first Pod has ended."""
     schedule = _begun(side_type)
     schedule.execute()
     schedule.time_out()
@@ -64,10 +64,10 @@ def a_second_try_keeps_its_room_when_the_pod_of_the_first_ends(side_type: type[S
     schedule.check()
 
 
-def an_unbound_pod_keeps_its_room_over_a_restart(side_type: type[Side]) -> None:
-    """kube-scheduler has not come to it yet: it counts where it is pinned, and later where it is bound."""
+def unbound_pod_keeps_its_capacity_over_a_restart(side_type: type[Side]) -> None:
+    """A Pod counts on the node it is pinned to until kube-scheduler binds it, and then where it is bound."""
     schedule = Schedule(lambda _: 0, side_type=side_type)
-    schedule.below = lambda count: count - 1  # so the Pod of this attempt is one to be bound later
+    schedule.below = lambda count: count - 1  # This choice leaves the Pod for kube-scheduler to bind.
     schedule.start()
     schedule.execute()
     schedule.answer()
@@ -82,15 +82,15 @@ def an_unbound_pod_keeps_its_room_over_a_restart(side_type: type[Side]) -> None:
 
 
 CASES: tuple[Callable[[type[Side]], None], ...] = (
-    a_create_that_times_out_keeps_its_room,
-    no_attempt_begins_while_the_last_one_is_open,
-    a_restart_finds_every_pod,
-    a_second_try_keeps_its_room_when_the_pod_of_the_first_ends,
-    an_unbound_pod_keeps_its_room_over_a_restart,
+    create_that_times_out_keeps_its_reservation,
+    no_new_attempt_begins_while_a_create_is_unanswered,
+    restarted_operator_counts_existing_pods,
+    repeated_create_keeps_its_reservation_when_the_first_pod_ends,
+    unbound_pod_keeps_its_capacity_over_a_restart,
 )
 
 
 def run_case(case: Callable[[type[Side]], None], side_type: type[Side] = Side) -> None:
-    """Run one of them."""
+    """Run one scripted schedule against the given kind of operator."""
     with facts_as_answers():
         case(side_type)

@@ -1,7 +1,13 @@
-"""The invariants, held against the world and against what the operator can know.
+"""Checks the ledger's invariants against the true state of the cluster and against what the operator can know.
 
-I1 never under, I2 nothing counted twice, I3 nothing counted without a reason, I4 never negative, I7 rest,
-I10 one node for each attempt. I5, I6, I8 and I9 are steps of the schedule that check themselves.
+I1: The ledger never counts too little.
+I2: Nothing is counted twice.
+I3: Nothing is counted without a reason.
+I4: No sum is negative.
+I7: Once all events have arrived, the ledger equals the true state.
+I10: Each attempt has one node.
+
+I5, I6, I8 and I9 are checked by the moves of the schedule that they concern.
 """
 
 from collections.abc import Iterable
@@ -9,18 +15,16 @@ from dataclasses import fields
 from typing import Any
 
 from sandberth.core.account import Account
-from sandberth.core.errors import LedgerError
-from sandberth.core.ledger import Ledger
+from sandberth.core.ledger import PLACEHOLDER_KEY_PREFIX, Ledger
 from sandberth.core.resources import Resources
 from sandberth.core.views import View
 from tests.prove.knowledge import ZOMBIE_AT, Knowledge
 from tests.prove.side import Box, Side
+from tests.prove.sums import verify_sums
 from tests.prove.world import Pod, World, total
 
-BESIDE = "reservation of "
 
-
-class Broken(AssertionError):  # noqa: N818 - an invariant that is
+class Broken(AssertionError):  # noqa: N818 - The name describes the invariant.
     """An invariant does not hold. `invariant` is its name: I1 is an undercount."""
 
     def __init__(self, invariant: str, text: str) -> None:
@@ -29,7 +33,7 @@ class Broken(AssertionError):  # noqa: N818 - an invariant that is
 
 
 def check(world: World, side: Side, boxes: Iterable[Box]) -> None:
-    """Hold every account against what is true and against what can be known. Raises Broken."""
+    """Compare every account with the true state and with what the operator can know. Raises Broken."""
     known = side.knowledge
     if side.fault is not None:
         raise side.fault
@@ -51,15 +55,15 @@ def check(world: World, side: Side, boxes: Iterable[Box]) -> None:
 
 
 def _nothing_without_a_reason(side: Side, account: Account, pending: dict[str, Box], homes: dict[str, str]) -> None:
-    """Check that every holding stands for an open create or a Pod that may live, and that the sums are theirs."""
+    """Check that every allocation belongs to an open create or a Pod that may be alive, and that the sums match."""
     cpu = memory = 0
     name = account.node_name
     for key, allocation in account.allocations.items():
         if allocation.attempt_id is not None and homes.setdefault(allocation.attempt_id, name) != name:
             raise Broken("I10", f"{key} holds room on {name} and on {homes[allocation.attempt_id]}")
         if allocation.pod_uid is None:
-            box = pending.get(key.removeprefix(BESIDE))
-            asked = None if box is None or box.attempt is None else box.attempt.binding.body["pod"]
+            box = pending.get(key.removeprefix(PLACEHOLDER_KEY_PREFIX))
+            asked = None if box is None or box.attempt is None else box.attempt.body["pod"]
             if asked is None or asked.node_name != name:
                 raise Broken("I3", f"{key} holds room on {name} without an open create or a Pod")
             size = asked.size
@@ -77,19 +81,19 @@ def _nothing_without_a_reason(side: Side, account: Account, pending: dict[str, B
 
 
 def _never_under(world: World, side: Side, account: Account, pending: dict[str, Box]) -> None:
-    """Check that what is present, and what may still come, is a member."""
+    """Check that every existing Pod, and every Pod that may still be created, has an allocation."""
     known, name, keys = side.knowledge, account.node_name, account.allocations
     for pod in world.pods.values():
         if _where(pod, known) != name or pod.terminal or pod.uid in keys or pod.attempt_id in keys:
             continue
-        if f"{BESIDE}{pod.attempt_id}" in keys:
+        if f"{PLACEHOLDER_KEY_PREFIX}{pod.attempt_id}" in keys:
             continue
         if pod.expected or pod.uid in known.pods:
             raise Broken("I1", f"{pod.uid} of {pod.attempt_id} is on {name} and holds no room")
     for aimed, box in pending.items():
-        if box.attempt is None or box.attempt.binding.body["pod"].node_name != name:
+        if box.attempt is None or box.attempt.body["pod"].node_name != name:
             continue
-        if aimed not in keys and BESIDE + aimed not in keys:
+        if aimed not in keys and PLACEHOLDER_KEY_PREFIX + aimed not in keys:
             raise Broken("I1", f"the create of {aimed} may still succeed on {name} and holds no room")
     machine = world.machines[name]
     listed = known.lists.get(account.node_uid)
@@ -112,10 +116,10 @@ def _where(pod: Pod, known: Knowledge) -> str:
 
 
 def check_sums(side: Side) -> None:
-    """Have the ledger check its own sums; no view is ever negative."""
+    """Check that the running sums match the allocations, and that no accounting mode gives a negative sum."""
     try:
-        side.ledger.verify()
-    except LedgerError as error:
+        verify_sums(side.ledger)
+    except AssertionError as error:
         raise Broken("I2", str(error)) from error
     for account in side.ledger.accounts():
         for view in View:
@@ -125,7 +129,7 @@ def check_sums(side: Side) -> None:
 
 
 def check_rest(world: World, side: Side) -> None:
-    """Nothing is under way and every node has just reported: the ledger is the truth, in every view (I7)."""
+    """Check that every accounting mode gives the true load once all events and reports have arrived (I7)."""
     check_sums(side)
     ledger = side.ledger
     for account in ledger.accounts():
@@ -141,8 +145,8 @@ def check_rest(world: World, side: Side) -> None:
         for attempt_id, tombstone in account.tombstones.items():
             if attempt_id not in account.reported_only or tombstone.listed < ZOMBIE_AT:
                 raise Broken("I7", f"{machine.name}: the end of {attempt_id} is still remembered")
-    if ledger._unseen or any(name in side.knowledge.nodes for name in ledger._without_node):
-        raise Broken("I7", "room is held that belongs to nobody")
+    if ledger._assumed or any(name in side.knowledge.nodes for name in ledger._without_node):
+        raise Broken("I7", "capacity is held that belongs to no Pod")
     live = {uid for uid, pod in world.by_uid.items() if not pod.terminal}
     if set(ledger._pods) != live or any(allocation.pod_uid is None for allocation in ledger._attempts.values()):
         raise Broken("I7", f"the ledger knows {set(ledger._pods)}, there are {live}")
@@ -153,10 +157,12 @@ def picture(ledger: Ledger) -> Any:
     return {
         "accounts": {account.node_uid: _plain(account) for account in ledger.accounts()},
         "node_uids": dict(ledger._node_uids),
-        "homeless": {name: {key: _plain(h) for key, h in held.items()} for name, held in ledger._without_node.items()},
+        "without_node": {
+            name: {key: _plain(h) for key, h in held.items()} for name, held in ledger._without_node.items()
+        },
         "attempts": {key: id(allocation) for key, allocation in ledger._attempts.items()},
         "pods": {key: id(allocation) for key, allocation in ledger._pods.items()},
-        "unseen": set(ledger._unseen),
+        "assumed": set(ledger._assumed),
         "passed": ledger._pods_version,
     }
 

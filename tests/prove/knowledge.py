@@ -1,7 +1,7 @@
-"""What an operator can know at a moment, kept in plain dictionaries without any of the ledger's code.
+"""Models what an operator can know at any moment, in plain dictionaries and without any of the ledger's code.
 
-A Pod counts for the operator from the first answer, event or list that shows it until one shows its end. Of a report
-it keeps the list of the last complete one, and for each attempt that it saw end what reports have said since.
+A Pod counts from the first response, event or list that shows it, until one shows its end. The model also keeps each
+node's last complete report, and how often reports have listed or omitted each attempt since its Pod ended.
 """
 
 from collections.abc import Mapping
@@ -15,14 +15,14 @@ FORGOTTEN_AT = 2  # absences in a row after which the end of an attempt need not
 
 
 class Knowledge:
-    """The model of one operator's life, from its start to its end."""
+    """Models what one operator process has learnt since it started."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, str] = {}  # name -> UID
-        self.pods: dict[str, PodFacts] = {}  # what still exists for all we know; terminal ones included
+        self.pods: dict[str, PodFacts] = {}  # These Pods exist as far as the operator knows, terminal or not.
         self.names: dict[str, str] = {}  # Pod name -> UID of its holder
         self.gone: set[str] = set()
-        self.passed = 0  # the version that the stream has passed
+        self.passed = 0  # The Pod watch has reached this resourceVersion.
         self.ends: dict[str, dict[str, list[int]]] = {}  # Node UID -> attempt -> [listed, absent] since its end
         self.buried: set[tuple[str, str]] = (
             set()
@@ -30,7 +30,7 @@ class Knowledge:
         self.lists: dict[str, dict[str, Resources]] = {}  # Node UID -> the last complete list
         self.overruled: set[tuple[str, str]] = set()  # (Node UID, attempt): listed here, and held on another node since
         self.newest: dict[str, tuple[tuple[int, int, int], Report]] = {}  # Node UID -> the newest report taken
-        self.histories: set[str] = set()  # that a report was taken from
+        self.histories: set[str] = set()  # Reports of these NodeCapacity UIDs were accepted.
 
     # --- nodes ---
 
@@ -51,12 +51,12 @@ class Knowledge:
     # --- Pods ---
 
     def alive(self, uid: str) -> PodFacts | None:
-        """Return the Pod if it holds room for all the operator knows."""
+        """Return the Pod if, as far as the operator knows, it holds capacity."""
         pod = self.pods.get(uid)
         return None if pod is None or pod.terminal else pod
 
     def shown(self, pod: PodFacts) -> None:
-        """A state of a Pod came by event, list or answer."""
+        """Record a version of a Pod that arrived in an event, a list or a response."""
         if pod.uid in self.gone:
             return
         old = self.pods.get(pod.uid)
@@ -65,7 +65,7 @@ class Knowledge:
         holder = self.names.get(pod.name)
         if holder is not None and holder != pod.uid:
             if self.pods[holder].resource_version > pod.resource_version:
-                self.gone.add(pod.uid)  # the name has a younger holder: it was gone before we heard of it
+                self.gone.add(pod.uid)  # A newer Pod has the same name, so this one is already gone.
                 return
             self.ended(holder)
         self.names[pod.name] = pod.uid
@@ -77,7 +77,7 @@ class Knowledge:
             self.speaks_for(pod.attempt_id, pod.node_name)
 
     def answered_with(self, pod: PodFacts) -> None:
-        """The server answered a create (or a look by name) with a Pod: unless the stream is past it, it is there."""
+        """Record a Pod that a create or get returned. It exists unless the watch has already passed its version."""
         if pod.uid not in self.pods and pod.resource_version <= self.passed:
             self.gone.add(pod.uid)
             self._add_tombstone(pod)
@@ -85,7 +85,7 @@ class Knowledge:
             self.shown(pod)
 
     def ended(self, uid: str) -> None:
-        """A Pod's object is gone."""
+        """Record that a Pod was deleted."""
         pod = self.pods.pop(uid, None)
         self.gone.add(uid)
         if pod is None:
@@ -95,20 +95,20 @@ class Knowledge:
         self._add_tombstone(pod)
 
     def reserved(self, attempt_id: str, node_name: str) -> None:
-        """A create is open from here."""
+        """Record that a create was sent and has no response yet."""
         if attempt_id not in self.ends[self.nodes[node_name]]:
             self.buried.discard((attempt_id, node_name))
         self.speaks_for(attempt_id, node_name)
 
     def speaks_for(self, attempt_id: str, node_name: str) -> None:
-        """A reservation or a Pod stands for the attempt on this node from here."""
+        """Record that the attempt now has a reservation or a Pod on this node."""
         uid = self.nodes.get(node_name)
         if uid is not None:
             self.ends[uid].pop(attempt_id, None)
         self.overruled.update((other, attempt_id) for other in self.lists if other != uid)
 
     def settled(self, attempt_id: str, node_name: str) -> None:
-        """The create of an attempt is answered: what reports say of a Pod that ended before counts from here."""
+        """Record that a create has its response. From now on, reports count against an earlier Pod's end."""
         uid = self.nodes.get(node_name)
         if uid is None or (attempt_id, node_name) not in self.buried:
             return
@@ -138,7 +138,7 @@ class Knowledge:
         return newest is None or order > newest[0]
 
     def reported(self, order: tuple[int, int, int], report: Report, held: Mapping[str, str]) -> None:
-        """A report was taken in; `held` says on which node an attempt holds room just now."""
+        """Record an accepted report. `held` gives the node on which each attempt holds capacity now."""
         self.newest[report.node_uid] = (order, report)
         self.histories.add(report.history)
         if not report.complete:
@@ -160,7 +160,7 @@ class Knowledge:
                     del ends[attempt_id]
 
     def counts_by_report(self, node_uid: str, attempt_id: str) -> bool:
-        """Return whether the last complete list makes an attempt count that nothing else speaks for."""
+        """Return whether an attempt counts only because the node's last complete report lists it."""
         if attempt_id not in self.lists.get(node_uid, ()):
             return False
         end = self.ends[node_uid].get(attempt_id)

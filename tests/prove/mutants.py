@@ -1,7 +1,7 @@
-"""Nine wrong rules, and one of the way through kube-scheduler: `python -m tests.prove.mutants` shows what catches each.
+"""Applies ten deliberately wrong rules and shows which check catches each: `python -m tests.prove.mutants`.
 
-A wrong rule is a subclass; no file is changed. It counts as killed where a named case of `make test` fails because of
-it; beside that stands after how many schedules the adversary found it, and by which invariant.
+Each wrong rule, or mutant, is a subclass, so no file is changed. A mutant counts as killed if one of its listed tests
+fails. The output also says how many random schedules it took to find the mutant, and which invariant broke.
 """
 
 import sys
@@ -29,7 +29,7 @@ class AbsenceFrees(Ledger):
         if taken and report.complete:
             for allocation in list(self.account(report.node_uid).allocations.values()):
                 if allocation.attempt_id and allocation.pod_uid and allocation.attempt_id not in report.sandboxes:
-                    self._end(allocation)
+                    self._free_with_tombstone(allocation)
         return taken
 
 
@@ -70,7 +70,7 @@ class DeleteFrees(Ledger):
         super().delete_answered(attempt_id)
         allocation = self._attempts.get(attempt_id)
         if allocation is not None:
-            self._end(allocation)
+            self._free_with_tombstone(allocation)
 
 
 class TimeoutFrees(Side):
@@ -104,7 +104,7 @@ class UnboundIsFree(Side):
 
 @dataclass(frozen=True)
 class Mutant:
-    """A wrong rule, and the named cases that fail because of it."""
+    """Pairs a wrong rule with the tests that must fail because of it."""
 
     name: str
     wrong: type[Ledger] | type[Side]
@@ -139,57 +139,59 @@ LEDGER = (
     Mutant(
         "report absence frees an attempt whose Pod is present",
         AbsenceFrees,
-        (reports.test_case_1_a_report_from_before_the_create_does_not_lose_the_attempt,),
+        (reports.test_report_that_omits_a_new_pod_does_not_free_its_capacity,),
     ),
-    Mutant("room freed on a create timeout", TimeoutFrees, (cases.a_create_that_times_out_keeps_its_room,)),
+    Mutant("capacity freed on a create timeout", TimeoutFrees, (cases.create_that_times_out_keeps_its_reservation,)),
     Mutant(
         "a new attempt before the last outcome is known",
         TimeoutBeginsAnew,
-        (cases.no_attempt_begins_while_the_last_one_is_open,),
+        (cases.no_new_attempt_begins_while_a_create_is_unanswered,),
     ),
     Mutant(
         "no tombstones",
         NoTombstones,
-        (pods.test_a_terminal_pod_at_first_sight_holds_nothing_and_cannot_come_back_by_a_report,),
+        (pods.test_report_does_not_revive_a_pod_that_was_terminal_when_first_seen,),
     ),
     Mutant(
-        "tombstone dropped too early", HastyTombstones, (reports.test_a_tombstone_outlives_one_absence_and_not_two,)
+        "tombstone dropped too early",
+        HastyTombstones,
+        (reports.test_tombstone_is_dropped_only_after_two_reports_in_a_row_omit_the_attempt,),
     ),
     Mutant(
-        "re-add on a late answer",
+        "a late create response revives an ended Pod",
         LateAnswerAddsAgain,
         (
-            pods.test_an_answer_after_the_end_moves_no_sum_when_the_tombstone_has_gone,
-            pods.test_a_late_answer_repeated_after_the_end_does_not_add_again,
+            pods.test_late_create_response_does_not_revive_an_ended_pod_whose_tombstone_is_gone,
+            pods.test_repeated_create_response_does_not_revive_an_ended_pod,
         ),
     ),
     Mutant(
         "out-of-order or foreign-history reports accepted",
         AnyReport,
         (
-            partial(reports.test_a_report_that_is_not_newer_is_dropped, epoch=1, sequence=99),
-            reports.test_a_new_object_is_a_new_history_and_the_old_one_is_retired,
+            partial(reports.test_report_that_is_not_newer_than_the_last_is_dropped, epoch=1, sequence=99),
+            reports.test_reports_of_a_recreated_node_capacity_are_accepted_and_those_of_the_old_one_dropped,
         ),
     ),
     Mutant(
-        "room given back at the delete's answer",
+        "capacity freed by the response to a delete",
         DeleteFrees,
-        (reports.test_every_add_has_its_remove_without_a_report_in_between,),
+        (reports.test_optimistic_sum_rises_once_on_create_and_falls_once_on_delete,),
     ),
-    Mutant("restart without rebuild", NoRebuild, (cases.a_restart_finds_every_pod,)),
+    Mutant("restart without rebuild", NoRebuild, (cases.restarted_operator_counts_existing_pods,)),
 )
 SCHEDULER = (
     Mutant(
-        "a Pod that is not bound yet holds no room",
+        "a Pod that is not bound yet holds no capacity",
         UnboundIsFree,
-        (cases.an_unbound_pod_keeps_its_room_over_a_restart,),
+        (cases.unbound_pod_keeps_its_capacity_over_a_restart,),
     ),
 )
 MUTANTS = LEDGER + SCHEDULER
 
 
 def show(mutants: tuple[Mutant, ...]) -> int:
-    """Print what catches each; return how many nothing catches."""
+    """Print which check catches each mutant, and return how many survive."""
     killed = 0
     print(f"| wrong rule | named case of `make test` | found by schedules |\n|{'---|' * 3}")
     for mutant in mutants:

@@ -1,8 +1,8 @@
-"""Run schedules by their seeds: `python -m tests.prove.prove`, or one of them again with `--seed N`.
+"""Runs random schedules of events against the ledger: `python -m tests.prove.prove`. `--seed N` repeats one.
 
-Each schedule is a world of its own and 100 to 140 moves of the adversary, with every invariant held after each move.
-In one schedule of eight, each event is told twice and the second must change nothing (I5); the ledger adds its own sums
-up anew at every eighth move.
+Each schedule makes 100 to 140 random moves in a simulated cluster, and checks the invariants after each move. In one
+schedule of eight, the ledger gets each event twice, and the second must change nothing (I5). The running sums are
+recomputed at every eighth move.
 """
 
 import argparse

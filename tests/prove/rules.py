@@ -1,7 +1,7 @@
-"""The adversary's moves. Each one is a method without arguments; what it picks, `below` decides.
+"""Defines the moves of a random schedule. Each is a method without arguments that makes its choices through `below`.
 
-So one set of moves serves the plain loop (a seeded random number) and Hypothesis (a drawn and shrinkable one).
-A move that is not possible just now does nothing.
+This lets a seeded loop and Hypothesis, which can shrink its choices, share the same moves. A move that is not possible
+at the moment does nothing.
 """
 
 from sandberth.core.views import View
@@ -12,7 +12,7 @@ from tests.prove.world import REQUESTS, SIZES, Pod, Request
 
 
 class Schedule(Creating):
-    """All moves, and the invariants."""
+    """Makes moves in a simulated cluster, and checks the invariants."""
 
     # --- Pods ---
 
@@ -26,7 +26,7 @@ class Schedule(Creating):
             self.stray.append(Request("delete", pod.name, pod_uid=pod.uid, attempt_id=pod.attempt_id))
 
     def bind(self) -> None:
-        """kube-scheduler binds a Pod: where it was pinned, or (somebody overrules the pin) anywhere."""
+        """kube-scheduler binds a Pod to the node that it is pinned to, or somebody binds it to another."""
         pod = self.pick(self.world.unbound())
         if pod is not None:
             self.world.bind(pod, self._machine().name if self.chance(4) else pod.node_name)
@@ -56,7 +56,7 @@ class Schedule(Creating):
             self.world.remove(pod)
 
     def force_delete(self) -> None:
-        """An object goes, and what it stood for runs on."""
+        """A Pod is force-deleted, and its containers keep running."""
         pod = self._any_pod()
         if pod is not None:
             self.world.remove(pod)
@@ -83,7 +83,7 @@ class Schedule(Creating):
     # --- reports ---
 
     def snapshot(self) -> None:
-        """A node takes its snapshot; it arrives when it arrives."""
+        """A node takes the snapshot for a report, which a later move delivers."""
         machine = self._machine()
         if machine.present:
             self.world.mail.append(self.world.snapshot(machine, complete=not self.chance(6)))
@@ -98,7 +98,7 @@ class Schedule(Creating):
         known = self.side.knowledge
         newest = known.newest.get(letter.report.node_uid)
         if newest and letter.order[0] < newest[0][0] and letter.report.history not in known.histories:
-            return  # the store of NodeCapacities drops what comes of an object after its successor
+            return  # The operator's cache drops events of a NodeCapacity that was already replaced.
         if not self.side.report(letter, self.boxes):
             raise Broken("I5", f"{letter.report} was taken or dropped wrongly")
 
@@ -110,7 +110,7 @@ class Schedule(Creating):
         self.world.restart_reporter(self._machine())
 
     def new_capacity(self) -> None:
-        """A NodeCapacity is deleted and made anew."""
+        """A NodeCapacity is deleted and created again."""
         self.world.new_history(self._machine())
 
     # --- nodes ---
@@ -126,7 +126,7 @@ class Schedule(Creating):
             self.world.node_returns(machine, wiped=self.chance(2))
 
     def node_news(self) -> None:
-        """The operator hears of a Node; a removal may be overtaken by the return."""
+        """The operator receives a Node event. It may see a recreated Node before the old one's deletion."""
         news = self.world.node_news
         if news:
             name, uid = news.pop(0)
@@ -143,7 +143,7 @@ class Schedule(Creating):
     # --- the operator itself ---
 
     def restart(self) -> None:
-        """The operator starts anew (I9): from lists alone, nothing under way is remembered."""
+        """The operator restarts, forgets its open requests, and rebuilds the ledger from lists alone (I9)."""
         old, self.side = self.side, self.side_type()
         self.restarts += 1
         for box in self.boxes:
@@ -172,7 +172,7 @@ class Schedule(Creating):
             raise Broken("I8", "a view changed the ledger")
 
     def round_trip(self) -> None:
-        """An attempt comes and goes between two reports: no sum is left changed (I6)."""
+        """An attempt begins and ends between two reports, which must leave every sum unchanged (I6)."""
         side = self.side
         name = self.pick(list(side.knowledge.nodes))
         if name is None:
@@ -198,7 +198,7 @@ class Schedule(Creating):
         check_sums(self.side)
 
     def come_to_rest(self) -> None:
-        """Let everything under way arrive, end every zombie or have it told often enough, and look once more (I7)."""
+        """Deliver all pending events, let every zombie end or be detected, and check the final state (I7)."""
         self._finish_creates()
         self._finish_nodes()
         self.watch_on()

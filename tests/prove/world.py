@@ -1,6 +1,6 @@
-"""What is true: the API server's Pods, the machines that run them, and what is on its way between them.
+"""Simulates the true state of a cluster: the API server's Pods, the machines, and the messages between them.
 
-Nothing here knows the ledger. The operator learns of it by answers, by the Pod stream and by reports alone.
+Nothing here knows the ledger. The operator learns of this state only from responses, the Pod watch and reports.
 """
 
 from dataclasses import dataclass, field
@@ -18,10 +18,10 @@ NAMESPACE = "default"
 
 @dataclass(slots=True, eq=False)
 class Pod:
-    """One Pod object; `expected`: the operator of now asked for it, so it must count before anything shows it.
+    """Represents one Pod. An `expected` Pod was requested by the running operator, and must count from the start.
 
-    One that is not `bound` is for kube-scheduler to bind: to `node_name` or, if it likes, elsewhere. `aimed_at` stays
-    the node that it was made for.
+    A Pod that is not `bound` waits for kube-scheduler, which may bind it to `node_name` or to another node. `aimed_at`
+    always names the node that the Pod was created for.
     """
 
     uid: str
@@ -69,7 +69,7 @@ _THE_REST = ("", "", False, "", "", None, None, 0, "", "", False, None, "", "", 
 class Request:
     """One request of the operator on its way to the server, or its answer on the way back.
 
-    `ghost`: nobody waits for it any more, and the operator cannot know that it may still be carried out.
+    If it is a `ghost`, nobody waits for it any more, and the operator cannot know that it may still be carried out.
     """
 
     kind: str  # create, get or delete
@@ -84,7 +84,7 @@ class Request:
 
 @dataclass(slots=True, eq=False)
 class Machine:
-    """One true node: `running` is what its kubelet runs, by Pod UID, whatever the objects say."""
+    """Represents one machine. `running` holds, by Pod UID, what its kubelet really runs."""
 
     name: str
     uid: str
@@ -97,7 +97,7 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """A report on its way; `order` is the true order of one machine's snapshots."""
+    """Represents a report in transit. `order` is the true order of one machine's snapshots."""
 
     machine: str
     order: tuple[int, int, int]
@@ -129,7 +129,7 @@ class World:
     # --- the API server ---
 
     def execute(self, request: Request) -> None:
-        """Carry a request out now; its answer is on the way from here."""
+        """Carry out a request, and put its response in transit."""
         request.executed = True
         if request.kind == "create":
             request.answer = self._create(request)
@@ -200,7 +200,7 @@ class World:
             self.changed(pod)
 
     def remove(self, pod: Pod) -> None:
-        """Take the object away, whatever its kubelet does."""
+        """Remove a Pod object, even if its kubelet still runs it."""
         self.version += 1
         pod.version = self.version
         del self.pods[pod.name], self.by_uid[pod.uid]
@@ -225,11 +225,11 @@ class World:
                 self.changed(pod)
 
     def zombies(self, machine: Machine) -> list[str]:
-        """Return the UIDs of what runs without an object."""
+        """Return the UIDs of Pods that still run although their objects are gone."""
         return [uid for uid in machine.running if uid not in self.by_uid]
 
     def can_be_told(self, attempt_id: str | None) -> bool:
-        """Return whether what runs under this ID is the only one: an ID counts once, and no ID is somebody else's."""
+        """Return whether exactly one running Pod has this attempt ID."""
         running = [ours for machine in self.machines.values() for ours, _ in machine.running.values()]
         return attempt_id is not None and running.count(attempt_id) == 1
 
@@ -264,7 +264,7 @@ class World:
         machine.sequence = 0
 
     def new_history(self, machine: Machine) -> None:
-        """The NodeCapacity is made anew: another UID, and numbers that begin again."""
+        """Recreate a NodeCapacity, which gives it a new UID and restarts its sequence numbers."""
         machine.history, machine.epoch, machine.sequence = self.next(), 1, 0
 
     def node_goes(self, machine: Machine) -> None:
@@ -281,7 +281,7 @@ class World:
 
 
 def total(sizes: list[Resources]) -> Resources:
-    """Return the sum."""
+    """Return the sum of these sizes."""
     if not sizes:
         return ZERO
     return Resources(sum(size.cpu_millicores for size in sizes), sum(size.memory_bytes for size in sizes))

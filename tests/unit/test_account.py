@@ -1,8 +1,8 @@
-"""One account: its four sums, ports and small figures."""
+"""Tests one node's account: its sum in each accounting mode, its host ports and its counters."""
 
 import pytest
 
-from sandberth.core.account import MAX_TOMBSTONES, Account, Allocation
+from sandberth.core.account import MAX_TOMBSTONES, Account, Allocation, AllocationState
 from sandberth.core.ledger import Ledger
 from sandberth.core.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
@@ -28,7 +28,7 @@ def sums(account: Account, now_s: float = NOW_S) -> dict[View, int]:
     return {view: account.accounted(view, now_s).cpu_millicores for view in View}
 
 
-def test_each_view_adds_what_its_name_says(ledger: Ledger, account: Account) -> None:
+def test_each_accounting_mode_sums_its_own_parts_of_the_cpu(ledger: Ledger, account: Account) -> None:
     ledger.pod_observed(a_pod("old.1", pod_uid="old", nominal=a_size(100)))
     ledger.accept_report(a_report(NODE, allocated=a_size(700), sandboxes={"old.1": a_size(100)}), NOW_S)
     ledger.reserve("pending.1", NODE, a_size(20), some_requests(a_size(20)))
@@ -43,7 +43,7 @@ def test_each_view_adds_what_its_name_says(ledger: Ledger, account: Account) -> 
     }
 
 
-def test_memory_moves_with_cpu_in_every_view(ledger: Ledger, account: Account) -> None:
+def test_every_accounting_mode_counts_memory_like_cpu(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE, allocated=Resources(0, 7)), NOW_S)
     ledger.reserve("pending.1", NODE, Resources(0, 20), Requests())
 
@@ -52,14 +52,18 @@ def test_memory_moves_with_cpu_in_every_view(ledger: Ledger, account: Account) -
 
 
 @pytest.mark.parametrize("view", list(View))
-def test_without_a_report_every_view_is_the_reconciled_one(ledger: Ledger, account: Account, view: View) -> None:
+def test_every_accounting_mode_uses_the_reconciled_sum_without_a_report(
+    ledger: Ledger, account: Account, view: View
+) -> None:
     ledger.pod_observed(a_pod())
 
     assert account.accounted(view, NOW_S) == a_size()
 
 
 @pytest.mark.parametrize("view", list(View))
-def test_with_a_stale_report_every_view_is_the_reconciled_one(ledger: Ledger, account: Account, view: View) -> None:
+def test_every_accounting_mode_uses_the_reconciled_sum_if_the_report_is_stale(
+    ledger: Ledger, account: Account, view: View
+) -> None:
     ledger.accept_report(a_report(NODE, allocated=a_size(9_000)), NOW_S)
     ledger.pod_observed(a_pod())
 
@@ -67,7 +71,7 @@ def test_with_a_stale_report_every_view_is_the_reconciled_one(ledger: Ledger, ac
     assert (account.accounted(view, NOW_S + 200) == a_size()) == (view is View.RECONCILED)
 
 
-def test_reading_a_view_changes_nothing(ledger: Ledger, account: Account) -> None:
+def test_reading_the_accounted_sum_does_not_change_the_account(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE, sandboxes={"foreign.1": a_size()}), NOW_S)
     ledger.reserve("pending.1", NODE, a_size(), some_requests(a_size()))
     before = repr(account)
@@ -78,20 +82,22 @@ def test_reading_a_view_changes_nothing(ledger: Ledger, account: Account) -> Non
     assert repr(account) == before
 
 
-def test_usage_counts_while_the_report_is_fresh(ledger: Ledger, account: Account) -> None:
-    assert account.figures.projected_cpu(NOW_S) == 0
+def test_reported_usage_counts_only_while_the_report_is_fresh(ledger: Ledger, account: Account) -> None:
+    assert account.projected_cpu(NOW_S) == 0
     ledger.accept_report(a_report(NODE, used=a_size(800)), NOW_S)
 
-    assert [account.figures.projected_cpu(NOW_S + age) for age in (0, 60, 60.1)] == [800, 800, 0]
+    assert [account.projected_cpu(NOW_S + age) for age in (0, 60, 60.1)] == [800, 800, 0]
 
 
-def test_usage_that_was_not_reported_counts_as_none(ledger: Ledger, account: Account) -> None:
+def test_usage_is_zero_if_the_report_has_none(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE, used=None), NOW_S)
 
-    assert account.figures.projected_cpu(NOW_S) == 0
+    assert account.projected_cpu(NOW_S) == 0
 
 
-def test_age_and_freshness_go_by_our_own_clock_since_the_report_was_seen(ledger: Ledger, account: Account) -> None:
+def test_report_age_and_freshness_count_from_when_the_operator_first_saw_the_report(
+    ledger: Ledger, account: Account
+) -> None:
     assert (account.freshness(NOW_S), account.report_age_seconds(NOW_S)) == (Freshness.NO_REPORT, None)
 
     ledger.accept_report(a_report(NODE), NOW_S)
@@ -145,7 +151,9 @@ def test_a_host_port_is_free_when_its_last_pod_has_gone(ledger: Ledger, account:
     assert account.host_ports == {}
 
 
-def test_changes_grow_when_room_may_have_come_free_and_not_when_it_is_taken(ledger: Ledger, account: Account) -> None:
+def test_change_counter_grows_when_capacity_may_be_freed_but_not_when_it_is_taken(
+    ledger: Ledger, account: Account
+) -> None:
     ledger.pod_observed(a_pod())
     ledger.pod_observed(a_pod(starting=True))
     assert account.changes == 0
@@ -156,7 +164,7 @@ def test_changes_grow_when_room_may_have_come_free_and_not_when_it_is_taken(ledg
     assert account.changes == 2
 
 
-def test_the_oldest_tombstones_go_first() -> None:
+def test_oldest_tombstones_are_evicted_beyond_the_limit() -> None:
     account = Account(NODE, "node-a")
 
     for number in range(MAX_TOMBSTONES + 2):
@@ -167,10 +175,12 @@ def test_the_oldest_tombstones_go_first() -> None:
     assert "s.2" in account.tombstones
 
 
-def test_a_removed_holding_gives_back_every_resource() -> None:
+def test_removing_an_allocation_frees_every_resource() -> None:
     account = Account(NODE, "node-a")
     requests = Requests(5, 6, 7, (("vendor/gpu", 2),), (("0.0.0.0", "TCP", 80),))
-    allocation = Allocation("s.1", "s.1", "node-a", a_size(8, 9 * GIB), requests, starting=True, answered=False)
+    allocation = Allocation(
+        "s.1", "s.1", "node-a", a_size(8, 9 * GIB), requests, starting=True, state=AllocationState.RESERVED
+    )
     account.add(allocation)
     assert (account.requested_cpu, account.requested_memory, account.requested_ephemeral_storage) == (5, 6, 7)
     assert account.requested_extended["vendor/gpu"] == 2
@@ -182,3 +192,11 @@ def test_a_removed_holding_gives_back_every_resource() -> None:
     assert account.requested_extended["vendor/gpu"] == 0
     assert (account.in_progress_cpu, account.in_progress_memory, account.in_progress) == (0, 0, 0)
     assert (account.held, account.starting, account.sandboxes) == (ZERO, 0, 0)
+
+
+def test_new_account_has_no_report_and_no_usage() -> None:
+    account = Account(NODE, "node-a")
+
+    assert account.report_expired(-1e12)
+    assert account.report_age_seconds(NOW_S) is None
+    assert account.projected_cpu(NOW_S, 1.0) == 0

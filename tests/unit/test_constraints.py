@@ -29,7 +29,7 @@ GPU = Taint("vendor/gpu", "yes", "NoSchedule")
         (Toleration("vendor/gpu", "Gt", "yes"), False),
     ],
 )
-def test_a_toleration_covers_what_kubernetes_says(toleration: Toleration, tolerated: bool) -> None:
+def test_toleration_matches_taints_as_in_kubernetes(toleration: Toleration, tolerated: bool) -> None:
     assert toleration.tolerates(GPU) is tolerated
 
 
@@ -37,7 +37,9 @@ def test_a_toleration_covers_what_kubernetes_says(toleration: Toleration, tolera
     ("effect", "rejection"),
     [("NoSchedule", Rejection.TAINTED), ("NoExecute", Rejection.TAINTED), ("PreferNoSchedule", None)],
 )
-def test_hard_taints_reject_and_preferences_do_not(effect: str, rejection: Rejection | None) -> None:
+def test_hard_taints_reject_a_node_and_prefer_no_schedule_taints_do_not(
+    effect: str, rejection: Rejection | None
+) -> None:
     node = a_node(taints=(Taint("key", "", effect),))
 
     assert Constraints().rejection(node) is rejection
@@ -88,23 +90,23 @@ def test_every_taint_needs_a_toleration_of_its_own() -> None:
         (Requirement("zone", "Like", ("a",)), False),
     ],
 )
-def test_a_requirement_reads_labels_as_kubernetes_does(requirement: Requirement, holds: bool) -> None:
+def test_node_selector_requirement_matches_labels_as_in_kubernetes(requirement: Requirement, holds: bool) -> None:
     labels = {"zone": "a", "cores": "16", "below": "-2", "empty": "", "odd": "1_000", "huge": "9" * 5_000}
 
     assert requirement.holds(labels) is holds
 
 
-def test_a_term_without_requirements_matches_no_node() -> None:
+def test_affinity_term_without_requirements_matches_no_node() -> None:
     assert not Term().matches(a_node())
 
 
-def test_no_terms_at_all_match_no_node() -> None:
+def test_required_affinity_without_terms_matches_no_node() -> None:
     assert Constraints(affinity=()).rejection(a_node()) is Rejection.NODE_AFFINITY
     assert Constraints(affinity=(Term(),)).rejection(a_node()) is Rejection.NODE_AFFINITY
     assert Constraints(affinity=None).rejection(a_node()) is None
 
 
-def test_a_term_needs_all_of_its_requirements_and_affinity_one_of_its_terms() -> None:
+def test_affinity_matches_if_all_requirements_of_any_one_term_are_met() -> None:
     node = a_node(labels={"zone": "a", "disk": "ssd"})
     zone, disk = Requirement("zone", "In", ("a",)), Requirement("disk", "In", ("hdd",))
 
@@ -122,7 +124,7 @@ def test_a_term_needs_all_of_its_requirements_and_affinity_one_of_its_terms() ->
         (Requirement("zone", "In", ("a",)), False),
     ],
 )
-def test_match_fields_know_the_name_of_the_node(requirement: Requirement, matches: bool) -> None:
+def test_match_fields_select_a_node_by_its_name(requirement: Requirement, matches: bool) -> None:
     node = a_node("node-a", labels={"zone": "a", "metadata.name": "node-b"})
 
     assert Term(fields=(requirement,)).matches(node) is matches
@@ -143,7 +145,7 @@ def test_a_selector_needs_every_label_with_its_value() -> None:
     assert constraints.rejection(a_node(labels={"disk": "ssd", "zone": "a", "more": ""})) is None
 
 
-def test_an_architecture_is_a_label_of_the_node() -> None:
+def test_architecture_is_matched_against_the_nodes_label() -> None:
     constraints = Constraints(architecture="arm64")
 
     assert constraints.rejection(a_node()) is Rejection.ARCHITECTURE
@@ -151,8 +153,8 @@ def test_an_architecture_is_a_label_of_the_node() -> None:
     assert constraints.rejection(a_node(labels={"kubernetes.io/arch": "arm64"})) is None
 
 
-def test_every_demand_but_tolerations_makes_constraints_selective() -> None:
-    """What is not selective is not asked about nodes without taints."""
+def test_every_constraint_except_tolerations_counts_as_selective() -> None:
+    """Placement skips the check of constraints that are not selective on Linux nodes without taints."""
     demands = {
         "node_selector": (("disk", "ssd"),),
         "affinity": (),

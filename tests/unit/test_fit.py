@@ -1,4 +1,4 @@
-"""Whether a Sandbox fits: Sandberth's own sum and the kubelet's, never a report's."""
+"""Tests whether a Sandbox fits on a node, by its nominal size and by its requests."""
 
 import pytest
 
@@ -38,13 +38,13 @@ def node_with(
         (0, 400, 1),
     ],
 )
-def test_the_cpu_request_is_the_nominal_size_over_r_rounded_down(
+def test_cpu_request_is_the_nominal_size_divided_by_the_overcommit_ratio_rounded_down(
     nominal_millicores: int, overcommit_percent: int, request_millicores: int
 ) -> None:
     assert divided_cpu(nominal_millicores, overcommit_percent) == request_millicores
 
 
-def test_requests_stand_unless_the_ask_divides_its_cpu() -> None:
+def test_requests_are_unchanged_unless_the_sandbox_divides_its_cpu() -> None:
     requests = Requests(700, 5, 6, (("vendor/gpu", 1),))
 
     assert some_requirements(1_000, requests=requests).requests_at(400) == requests
@@ -53,7 +53,7 @@ def test_requests_stand_unless_the_ask_divides_its_cpu() -> None:
     )
 
 
-def test_four_times_its_cpu_fits_on_a_node_at_400_percent() -> None:
+def test_node_overcommitted_to_400_percent_fits_four_times_its_cpu() -> None:
     fleet = a_fleet(a_node(allocatable=an_allocatable(1_000)))
     node = fleet.nodes["uid-of-node-a"]
     requirements = some_requirements(100, 1, divides_cpu=True)
@@ -68,14 +68,14 @@ def test_four_times_its_cpu_fits_on_a_node_at_400_percent() -> None:
 
 
 @pytest.mark.parametrize(("overcommit_percent", "fits"), [(400, True), (399, False), (50, False)])
-def test_nominal_cpu_goes_up_to_r(overcommit_percent: int, fits: bool) -> None:
+def test_nominal_cpu_fits_up_to_the_overcommit_limit(overcommit_percent: int, fits: bool) -> None:
     node = node_with(an_allocatable(1_000), nominal=a_size(3_000, 1), requests=Requests(1), pods=1)
     requirements = some_requirements(1_000, 1, requests=Requests(1))
 
     assert (shortage(node, requirements, overcommit_percent) is None) is fits
 
 
-def test_cpu_requests_go_up_to_the_allocatable_cpu() -> None:
+def test_cpu_requests_fit_up_to_the_allocatable_cpu() -> None:
     node = node_with(an_allocatable(1_000), nominal=a_size(0, 0), requests=Requests(600), pods=1)
 
     assert shortage(node, some_requirements(1, 1, requests=Requests(400)), 400) is None
@@ -92,20 +92,20 @@ def test_memory_is_never_overcommitted(overcommit_percent: int) -> None:
         assert shortage(node, some_requirements(1, GIB + 1), overcommit_percent) is Rejection.MEMORY
 
 
-def test_the_nominal_memory_counts_where_the_request_is_smaller() -> None:
+def test_fit_check_counts_the_nominal_memory_if_the_request_is_smaller() -> None:
     node = node_with(an_allocatable(memory_bytes=4 * GIB))
 
     assert shortage(node, some_requirements(1, 5 * GIB, requests=Requests(1, GIB)), 400) is Rejection.MEMORY
     assert shortage(node, some_requirements(1, GIB, requests=Requests(1, 5 * GIB)), 400) is Rejection.MEMORY
 
 
-def test_every_pod_counts_towards_the_number_of_pods() -> None:
+def test_every_pod_counts_towards_the_nodes_pod_limit() -> None:
     assert shortage(node_with(an_allocatable(pods=3), pods=2), some_requirements(), 400) is None
     assert shortage(node_with(an_allocatable(pods=3), pods=3), some_requirements(), 400) is Rejection.PODS
     assert shortage(node_with(an_allocatable(pods=0)), some_requirements(), 400) is Rejection.PODS
 
 
-def test_ephemeral_storage_counts_where_it_is_asked_for() -> None:
+def test_ephemeral_storage_is_checked_only_if_the_sandbox_requests_it() -> None:
     node = node_with(an_allocatable(ephemeral_storage_bytes=10), requests=Requests(ephemeral_storage_bytes=8), pods=1)
 
     assert shortage(node, some_requirements(1, 1, requests=Requests(ephemeral_storage_bytes=2)), 400) is None
@@ -124,7 +124,7 @@ def test_an_extended_resource_that_the_node_lacks_does_not_fit() -> None:
     assert shortage(node_with(an_allocatable()), none_asked, 400) is None
 
 
-def test_extended_resources_are_shared_out_once() -> None:
+def test_extended_resources_are_never_overcommitted() -> None:
     one = Requests(extended=(("vendor/gpu", 1),))
     allocatable = an_allocatable(extended={"vendor/gpu": 2})
 
@@ -135,7 +135,7 @@ def test_extended_resources_are_shared_out_once() -> None:
     )
 
 
-def test_a_host_port_is_bound_once() -> None:
+def test_sandbox_does_not_fit_if_its_host_port_is_taken() -> None:
     port = Requests(host_ports=(("0.0.0.0", "TCP", 80),))
     loopback = Requests(host_ports=(("127.0.0.1", "TCP", 80), ("0.0.0.0", "TCP", 81)))
     node = node_with(ROOMY, requests=port, pods=1)
@@ -145,7 +145,7 @@ def test_a_host_port_is_bound_once() -> None:
     assert shortage(node_with(ROOMY), some_requirements(requests=port), 400) is None
 
 
-def test_a_report_changes_no_fit() -> None:
+def test_fit_check_ignores_reports() -> None:
     fleet = a_fleet(a_node(allocatable=an_allocatable(8_000)))
     node = fleet.nodes["uid-of-node-a"]
     full = a_size(10**9, 10**15)

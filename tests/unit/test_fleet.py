@@ -1,4 +1,4 @@
-"""The fleet: every node is in one pool or barred, and a draw is a uniformly random permutation."""
+"""Tests that every node is fresh, fallback or unschedulable, and that a draw is a uniformly random permutation."""
 
 from collections import Counter
 from itertools import permutations
@@ -10,7 +10,7 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.ledger import Ledger
 from sandberth.core.node import NodeFacts
-from sandberth.core.sampling import Pool
+from sandberth.core.sampling import NodeSet
 from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, settings_of
 
 NODE = "uid-of-node-a"
@@ -20,58 +20,58 @@ def where(fleet: Fleet, uid: str = NODE) -> str:
     node = fleet.nodes[uid]
     if node.unschedulable_reason is not None:
         return node.unschedulable_reason.value
-    return "fresh" if node.pool is fleet.fresh else "second choice"
+    return "fresh" if node.node_set is fleet.fresh else "fallback"
 
 
-def a_pool(count: int) -> Pool[Node]:
+def a_node_set(count: int) -> NodeSet[Node]:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(count)))
     return fleet.fresh
 
 
-def names(pool: Pool[Node], seed: int = 0) -> list[str]:
-    return [node.facts.name for node in pool.draw(Random(seed))]
+def names(node_set: NodeSet[Node], seed: int = 0) -> list[str]:
+    return [node.facts.name for node in node_set.draw(Random(seed))]
 
 
-# --- pools ---
+# --- node sets ---
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 17])
-def test_a_draw_yields_every_node_once(count: int) -> None:
-    pool = a_pool(count) if count else Pool()
+def test_uniform_draw_yields_every_node_once(count: int) -> None:
+    node_set = a_node_set(count) if count else NodeSet()
 
-    assert sorted(names(pool)) == sorted(f"n{number}" for number in range(count))
+    assert sorted(names(node_set)) == sorted(f"n{number}" for number in range(count))
 
 
-def test_a_draw_that_is_broken_off_loses_nothing() -> None:
-    pool = a_pool(9)
+def test_interrupted_draw_loses_no_node() -> None:
+    node_set = a_node_set(9)
     for seed in range(50):
-        drawn = pool.draw(Random(seed))
+        drawn = node_set.draw(Random(seed))
         next(drawn)
         next(drawn)
 
-    assert sorted(names(pool)) == sorted(f"n{number}" for number in range(9))
+    assert sorted(names(node_set)) == sorted(f"n{number}" for number in range(9))
 
 
-def test_every_order_of_a_draw_is_equally_likely() -> None:
-    """A chi-square test at 23 degrees of freedom; 49.7 is its 0.1 % bound."""
-    pool, rng = a_pool(4), Random(20260715)
+def test_every_order_of_nodes_is_equally_likely_in_a_uniform_draw() -> None:
+    """The limit 49.7 is the 0.1 % bound of a chi-square test with 23 degrees of freedom."""
+    node_set, rng = a_node_set(4), Random(20260715)
     rounds = 24_000
 
-    seen = Counter(tuple(node.facts.name for node in pool.draw(rng)) for _ in range(rounds))
+    seen = Counter(tuple(node.facts.name for node in node_set.draw(rng)) for _ in range(rounds))
 
     expected = rounds / 24
     assert set(seen) == set(permutations(["n0", "n1", "n2", "n3"]))
     assert sum((count - expected) ** 2 / expected for count in seen.values()) < 49.7
 
 
-def test_every_node_is_equally_likely_among_the_first_three() -> None:
-    """A chi-square test at 19 degrees of freedom; 43.8 is its 0.1 % bound (drawing without replacement lowers it)."""
-    pool, rng = a_pool(20), Random(7)
+def test_every_node_is_equally_likely_among_the_first_three_drawn() -> None:
+    """The limit 43.8 is the 0.1 % bound of a chi-square test with 19 degrees of freedom."""
+    node_set, rng = a_node_set(20), Random(7)
     rounds = 10_000
 
     seen: Counter[str] = Counter()
     for _ in range(rounds):
-        drawn = pool.draw(rng)
+        drawn = node_set.draw(rng)
         seen.update(next(drawn).facts.name for _ in range(3))
 
     expected = rounds * 3 / 20
@@ -79,24 +79,24 @@ def test_every_node_is_equally_likely_among_the_first_three() -> None:
 
 
 @pytest.mark.parametrize("gone", [0, 4, 8])
-def test_a_removed_node_is_drawn_no_more_and_the_others_keep_their_places(gone: int) -> None:
-    pool = a_pool(9)
-    nodes = {node.facts.name: node for node in pool.draw(Random(1))}
+def test_removed_node_is_no_longer_drawn_and_the_others_still_are(gone: int) -> None:
+    node_set = a_node_set(9)
+    nodes = {node.facts.name: node for node in node_set.draw(Random(1))}
 
-    pool.remove(nodes[f"n{gone}"])
-    assert len(pool) == 8
-    pool.remove(nodes["n1"])
+    node_set.remove(nodes[f"n{gone}"])
+    assert len(node_set) == 8
+    node_set.remove(nodes["n1"])
 
-    assert sorted(names(pool)) == sorted(set(nodes) - {f"n{gone}", "n1"})
-    assert nodes["n1"].pool is None
-
-
-# --- where a node stands ---
+    assert sorted(names(node_set)) == sorted(set(nodes) - {f"n{gone}", "n1"})
+    assert nodes["n1"].node_set is None
 
 
-def test_a_node_is_second_choice_until_it_reports() -> None:
+# --- fresh, fallback and unschedulable nodes ---
+
+
+def test_node_is_a_fallback_node_until_it_reports() -> None:
     fleet = a_fleet(reported=False)
-    assert where(fleet) == "second choice"
+    assert where(fleet) == "fallback"
 
     fleet.accept_report(a_report(), NOW_S)
 
@@ -114,7 +114,9 @@ def test_a_node_is_second_choice_until_it_reports() -> None:
         (a_node(ready=False, cordoned=True), Rejection.NODE_NOT_READY),
     ],
 )
-def test_what_cannot_be_chosen_is_in_no_pool_and_comes_back(facts: NodeFacts, unschedulable_reason: Rejection) -> None:
+def test_unschedulable_node_is_not_sampled_until_it_is_schedulable_again(
+    facts: NodeFacts, unschedulable_reason: Rejection
+) -> None:
     fleet = a_fleet()
 
     assert fleet.observe_node(facts)
@@ -127,7 +129,7 @@ def test_what_cannot_be_chosen_is_in_no_pool_and_comes_back(facts: NodeFacts, un
     assert not +fleet.unschedulable
 
 
-def test_a_report_does_not_bring_a_barred_node_into_a_pool() -> None:
+def test_report_does_not_make_a_cordoned_node_schedulable() -> None:
     fleet = a_fleet(a_node(cordoned=True), reported=False)
 
     fleet.accept_report(a_report(), NOW_S)
@@ -147,34 +149,34 @@ def test_settings_disable_a_node_and_enable_it_again() -> None:
     assert where(fleet) == "fresh"
 
 
-def test_settings_of_an_unknown_node_say_nothing() -> None:
+def test_settings_for_an_unknown_node_are_ignored() -> None:
     assert not a_fleet().set_settings("nobody", settings_of(unschedulable=True))
 
 
-def test_an_old_report_makes_a_node_second_choice_until_the_next() -> None:
+def test_node_with_an_expired_report_is_a_fallback_node_until_its_next_report() -> None:
     fleet = a_fleet()
     node = fleet.nodes[NODE]
-    assert not node.account.figures.expired(NOW_S + 200)
-    assert node.account.figures.expired(NOW_S + 201)
+    assert not node.account.report_expired(NOW_S + 200)
+    assert node.account.report_expired(NOW_S + 201)
 
     fleet.demote(node)
-    assert where(fleet) == "second choice"
+    assert where(fleet) == "fallback"
 
     fleet.accept_report(a_report(sequence=2), NOW_S + 300)
     assert where(fleet) == "fresh"
 
 
-def test_a_report_that_is_not_newer_leaves_a_node_where_it_is() -> None:
+def test_outdated_report_does_not_make_a_fallback_node_fresh() -> None:
     fleet = a_fleet()
     fleet.demote(fleet.nodes[NODE])
 
     assert not fleet.accept_report(a_report(sequence=1), NOW_S)
     assert not fleet.accept_report(a_report("nobody"), NOW_S)
 
-    assert where(fleet) == "second choice"
+    assert where(fleet) == "fallback"
 
 
-def test_a_forgotten_node_is_nowhere_and_its_pods_wait_for_its_return() -> None:
+def test_deleted_node_leaves_the_fleet_and_gets_its_pods_back_if_it_returns() -> None:
     fleet = a_fleet()
     fleet.ledger.pod_observed(a_pod())
 
@@ -188,7 +190,7 @@ def test_a_forgotten_node_is_nowhere_and_its_pods_wait_for_its_return() -> None:
     assert fleet.nodes["new-uid"].account.held == a_size()
 
 
-def test_case_14_a_node_of_the_same_name_replaces_the_old_one_at_once() -> None:
+def test_new_node_of_the_same_name_replaces_the_old_one_at_once() -> None:
     fleet = a_fleet()
 
     fleet.observe_node(a_node(uid="new-uid"))
@@ -198,10 +200,10 @@ def test_case_14_a_node_of_the_same_name_replaces_the_old_one_at_once() -> None:
     assert node is not None
     assert node.facts.uid == "new-uid"
     assert set(fleet.nodes) == {"new-uid"}
-    assert where(fleet, "new-uid") == "second choice"
+    assert where(fleet, "new-uid") == "fallback"
 
 
-def test_a_node_seen_unchanged_is_no_change() -> None:
+def test_observing_an_unchanged_node_reports_no_change() -> None:
     fleet = Fleet(Ledger())
 
     assert fleet.observe_node(a_node())
@@ -209,7 +211,7 @@ def test_a_node_seen_unchanged_is_no_change() -> None:
     assert fleet.nodes[NODE].changes == 0
 
 
-def test_changes_grow_with_the_node_its_settings_and_the_pods_that_leave() -> None:
+def test_change_counter_grows_when_a_node_or_its_settings_change_or_a_pod_leaves() -> None:
     fleet = a_fleet()
     node: Node = fleet.nodes[NODE]
     hold(fleet, node, pod_uid="p", nominal=a_size())
@@ -223,7 +225,7 @@ def test_changes_grow_with_the_node_its_settings_and_the_pods_that_leave() -> No
     assert node.changes == 3
 
 
-def test_the_administrators_overcommitment_replaces_the_flag() -> None:
+def test_overcommit_setting_of_a_node_overrides_the_flag() -> None:
     fleet = a_fleet()
     node = fleet.nodes[NODE]
     assert node.overcommit_percent(400) == 400

@@ -31,6 +31,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
+from tests.prove.sums import verify_sums
 
 PARAMETERS = Parameters(overcommit_percent=100)
 
@@ -63,7 +64,7 @@ def test_forecast_leaves_the_ledger_consistent() -> None:
     fleet = a_fleet()  # The only node has 8 CPUs.
 
     assert found(fleet, 5) == (5, 5)
-    fleet.ledger.verify()
+    verify_sums(fleet.ledger)
 
 
 def test_forecast_respects_per_node_limits_and_cordons() -> None:
@@ -82,7 +83,7 @@ def test_forecast_with_a_starting_cap_separates_immediate_from_later_starts() ->
     fit = found(fleet, 100, Parameters(overcommit_percent=100, starting_cap=2))
 
     assert fit == (7 + 8, 1 + 2)
-    fleet.ledger.verify()
+    verify_sums(fleet.ledger)
 
 
 def test_forecast_includes_nodes_without_a_report() -> None:

@@ -1,4 +1,4 @@
-"""Best-of-K: who is compared, who wins, and what is said about the others."""
+"""Tests best-of-K placement: which nodes are compared, which one wins, and why the others are rejected."""
 
 from collections import Counter
 from dataclasses import replace
@@ -27,6 +27,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
+from tests.prove.checks import picture
 
 ALL = Parameters(sample_size=None, view=View.RECONCILED)
 METRICS = Parameters(view=View.METRICS)
@@ -62,7 +63,7 @@ def chosen_name(decision: Decision) -> str | None:
 # --- the score ---
 
 
-def test_the_score_is_the_load_with_weighted_usage_over_the_overcommitted_cpu() -> None:
+def test_score_is_load_plus_weighted_usage_divided_by_overcommitted_cpu() -> None:
     assert score(1_000, 2_000, 1_000, 4_000, alpha_percent=50, overcommit_percent=400) == 3_500 / 16_000
     assert score(1_000, 0, 9_999, 4_000, alpha_percent=0, overcommit_percent=100) == 0.25
 
@@ -71,7 +72,7 @@ def test_the_score_is_the_load_with_weighted_usage_over_the_overcommitted_cpu() 
     ("view", "expected"),
     [(View.METRICS, "n0"), (View.IN_PROGRESS, "n1"), (View.OPTIMISTIC, "n1"), (View.RECONCILED, "n1")],
 )
-def test_a_reservation_weighs_in_every_view_but_metrics(view: View, expected: str) -> None:
+def test_reservation_raises_the_score_in_every_accounting_mode_except_metrics(view: View, expected: str) -> None:
     fleet = a_fleet(*nodes(2))
     fleet.accept_report(a_report("uid-of-n1", 2, allocated=a_size(100)), NOW_S)
     fleet.ledger.reserve("pending.1", "uid-of-n0", a_size(500), Requests(500))
@@ -79,7 +80,7 @@ def test_a_reservation_weighs_in_every_view_but_metrics(view: View, expected: st
     assert chosen_name(decide(fleet, parameters=Parameters(sample_size=None, view=view))) == expected
 
 
-def test_case_24_a_flip_of_the_view_changes_the_next_choice_and_nothing_in_the_ledger() -> None:
+def test_switching_the_accounting_mode_changes_the_next_choice_but_not_the_ledger() -> None:
     fleet = a_fleet(*nodes(2))
     fleet.accept_report(a_report("uid-of-n1", 2, allocated=a_size(100)), NOW_S)
     fleet.ledger.pod_observed(a_pod(node_name="n0"))
@@ -91,7 +92,7 @@ def test_case_24_a_flip_of_the_view_changes_the_next_choice_and_nothing_in_the_l
     assert [repr(node.account) for node in fleet.nodes.values()] == before
 
 
-def test_usage_decides_between_equal_sums_by_its_weight() -> None:
+def test_weighted_usage_decides_between_nodes_with_equal_allocations() -> None:
     fleet = a_fleet(*nodes(2))
     fleet.accept_report(a_report("uid-of-n0", 2, used=a_size(900)), NOW_S)
     fleet.accept_report(a_report("uid-of-n1", 2, used=a_size(100), allocated=a_size(200)), NOW_S)
@@ -100,7 +101,7 @@ def test_usage_decides_between_equal_sums_by_its_weight() -> None:
     assert chosen_name(decide(fleet, parameters=Parameters(None, alpha_percent=0))) == "n0"
 
 
-def test_unequal_nodes_are_compared_by_their_shares() -> None:
+def test_nodes_of_different_sizes_are_compared_by_their_allocated_share() -> None:
     fleet = a_fleet(a_node("small", allocatable=an_allocatable(4_000)), a_node("big"))
     hold(fleet, "small", pod_uid="p1", nominal=a_size(1_000))
     hold(fleet, "big", pod_uid="p2", nominal=a_size(1_800))
@@ -108,7 +109,7 @@ def test_unequal_nodes_are_compared_by_their_shares() -> None:
     assert chosen_name(decide(fleet)) == "big"
 
 
-def test_each_node_is_scored_by_its_own_overcommitment() -> None:
+def test_each_node_is_scored_with_its_own_overcommit_ratio() -> None:
     fleet = a_fleet(*nodes(2))
     hold(fleet, "n0", pod_uid="p", nominal=a_size(100))
     fleet.set_settings("uid-of-n1", settings_of(overcommit_percent=100))
@@ -119,7 +120,7 @@ def test_each_node_is_scored_by_its_own_overcommitment() -> None:
 # --- the sample ---
 
 
-def test_comparing_all_finds_the_least_loaded_node() -> None:
+def test_comparing_all_nodes_finds_the_least_loaded() -> None:
     fleet = a_fleet(*nodes(40))
     for number in range(40):
         hold(fleet, f"n{number}", pod_uid=f"p{number}", nominal=a_size(100 + (number * 7 + 11) % 40))
@@ -133,7 +134,7 @@ def test_comparing_all_finds_the_least_loaded_node() -> None:
 
 
 @pytest.mark.parametrize(("sample_size", "compared"), [(1, 1), (3, 3), (5, 5), (99, 5)])
-def test_k_different_nodes_are_compared_best_first(sample_size: int, compared: int) -> None:
+def test_decision_compares_k_distinct_nodes_and_lists_the_best_first(sample_size: int, compared: int) -> None:
     fleet = a_fleet(*nodes(5))
     for number in range(5):
         hold(fleet, f"n{number}", pod_uid=f"p{number}", nominal=a_size(100 * number))
@@ -154,8 +155,8 @@ def test_ineligible_nodes_do_not_use_up_the_sample() -> None:
         assert {candidate.node.facts.name for candidate in decision.candidates} == {"n0", "n1", "n2"}
 
 
-def test_case_29_equal_scores_are_decided_by_chance() -> None:
-    """A chi-square test at 4 degrees of freedom; 18.5 is its 0.1 % bound."""
+def test_tie_between_nodes_is_broken_uniformly_at_random() -> None:
+    """The limit 18.5 is the 0.1 % bound of a chi-square test with 4 degrees of freedom."""
     fleet, rng, rounds = a_fleet(*nodes(5)), Random(11), 5_000
 
     for parameters in (Parameters(3), Parameters(None)):
@@ -166,7 +167,7 @@ def test_case_29_equal_scores_are_decided_by_chance() -> None:
         assert sum((wins[f"n{number}"] - 1_000) ** 2 / 1_000 for number in range(5)) < 18.5
 
 
-def test_one_seed_gives_one_sequence_of_choices() -> None:
+def test_same_seed_chooses_the_same_sequence_of_nodes() -> None:
     def sequence() -> list[str | None]:
         fleet, rng = a_fleet(*nodes(10)), Random(5)
         return [
@@ -177,7 +178,7 @@ def test_one_seed_gives_one_sequence_of_choices() -> None:
     assert sequence() == sequence()
 
 
-def test_placing_with_all_nodes_compared_deals_evenly() -> None:
+def test_placement_is_perfectly_even_when_all_nodes_are_compared() -> None:
     fleet, rng = a_fleet(*nodes(10)), Random(0)
 
     for number in range(100):
@@ -189,7 +190,7 @@ def test_placing_with_all_nodes_compared_deals_evenly() -> None:
 # --- choose and reserve ---
 
 
-def test_place_reserves_what_the_node_will_count() -> None:
+def test_place_reserves_the_cpu_request_divided_by_the_nodes_overcommit_ratio() -> None:
     fleet = a_fleet()
     fleet.set_settings("uid-of-node-a", settings_of(overcommit_percent=200))
 
@@ -203,7 +204,7 @@ def test_place_reserves_what_the_node_will_count() -> None:
     assert (account.in_progress, account.starting) == (1, 1)
 
 
-def test_choosing_alone_reserves_nothing() -> None:
+def test_choose_does_not_reserve_capacity() -> None:
     fleet = a_fleet()
 
     decide(fleet)
@@ -211,7 +212,7 @@ def test_choosing_alone_reserves_nothing() -> None:
     assert fleet.nodes["uid-of-node-a"].account.sandboxes == 0
 
 
-def test_no_room_is_an_answer_and_reserves_nothing() -> None:
+def test_place_chooses_and_reserves_nothing_if_no_node_has_capacity() -> None:
     fleet = a_fleet(*nodes(2))
 
     decision = place(fleet, "s.1", some_requirements(10**9), parameters=Parameters(), rng=Random(0), now_s=NOW_S)
@@ -221,10 +222,10 @@ def test_no_room_is_an_answer_and_reserves_nothing() -> None:
     assert fleet.ledger.attempt("s.1") is None
 
 
-# --- who is out ---
+# --- rejected nodes ---
 
 
-def test_when_none_is_chosen_every_node_is_counted_once_by_reason() -> None:
+def test_failed_decision_counts_every_node_once_by_rejection_reason() -> None:
     fleet = a_fleet(
         a_node("not-ready", ready=False),
         a_node("cordoned", cordoned=True),
@@ -256,7 +257,7 @@ def test_when_none_is_chosen_every_node_is_counted_once_by_reason() -> None:
     }
 
 
-def test_expired_reports_do_not_count_a_node_twice() -> None:
+def test_rejected_node_with_an_expired_report_is_counted_once() -> None:
     fleet = a_fleet(*nodes(4))
 
     decision = decide(fleet, some_requirements(10**9), now_s=NOW_S + 10_000)
@@ -264,7 +265,7 @@ def test_expired_reports_do_not_count_a_node_twice() -> None:
     assert decision.rejected == {Rejection.OVERCOMMIT: 4}
 
 
-def test_tolerations_and_affinity_open_a_node() -> None:
+def test_sandbox_with_affinity_to_a_tainted_node_is_placed_only_with_a_toleration() -> None:
     fleet = a_fleet(a_node("n0"), a_node("gpu", taints=(Taint("gpu", "", "NoSchedule"),), labels={"gpu": "1"}))
     wanted = Term((Requirement("gpu", "Exists"),))
     tolerant = Constraints(affinity=(wanted,), tolerations=(Toleration("gpu", "Exists"),))
@@ -281,7 +282,7 @@ def test_an_excluded_node_is_never_chosen() -> None:
         assert chosen_name(decision) == "n1"
 
 
-def test_the_starting_cap_counts_starting_sandboxes_of_ours_alone() -> None:
+def test_starting_cap_counts_starting_sandboxes_but_not_foreign_pods() -> None:
     fleet = a_fleet()
     capped = replace(ALL, starting_cap=2)
     fleet.ledger.pod_observed(a_pod(None, pod_uid="foreign", starting=True))
@@ -298,7 +299,7 @@ def test_the_starting_cap_counts_starting_sandboxes_of_ours_alone() -> None:
 
 
 @pytest.mark.parametrize(("cap", "own", "fits"), [(1, 2, True), (5, 1, False), (None, 1, True), (2, None, True)])
-def test_a_nodes_own_starting_cap_replaces_the_number_where_the_cap_is_on(
+def test_max_starting_of_a_node_overrides_the_starting_cap_only_if_the_cap_is_on(
     cap: int | None, own: int | None, fits: bool
 ) -> None:
     fleet = a_fleet()
@@ -321,7 +322,7 @@ def test_a_node_takes_no_more_sandboxes_than_its_administrator_allows(limit: int
     assert fits or decision.rejected == {Rejection.MAX_SANDBOXES: 1}
 
 
-# --- second choice ---
+# --- fallback ---
 
 
 def test_a_node_without_a_report_is_chosen_only_when_no_fresh_one_is_eligible() -> None:
@@ -337,7 +338,7 @@ def test_a_node_without_a_report_is_chosen_only_when_no_fresh_one_is_eligible() 
     assert (chosen_name(decision), decision.fallback) == ("silent", True)
 
 
-def test_a_stale_node_is_second_choice_and_fresh_again_with_its_next_report() -> None:
+def test_stale_node_is_a_fallback_node_until_its_next_report() -> None:
     fleet = a_fleet(*nodes(2))
     later = NOW_S + 1_000
     fleet.accept_report(a_report("uid-of-n0", 2, allocated=a_size(30_000)), later)
@@ -350,7 +351,7 @@ def test_a_stale_node_is_second_choice_and_fresh_again_with_its_next_report() ->
     assert chosen_name(decide(fleet, parameters=Parameters(None), now_s=later)) == "n1"
 
 
-def test_second_choice_counts_the_reconciled_sum_in_the_metrics_view() -> None:
+def test_fallback_node_is_scored_by_the_reconciled_sum_in_metrics_mode() -> None:
     fleet = a_fleet(*nodes(2), reported=False)
     hold(fleet, "n0", pod_uid="p", nominal=a_size(500))
 
@@ -361,7 +362,7 @@ def test_second_choice_counts_the_reconciled_sum_in_the_metrics_view() -> None:
     assert decision.candidates[0].report_age_seconds is None
 
 
-def test_the_sample_is_filled_from_fresh_nodes_alone() -> None:
+def test_sample_is_not_topped_up_with_fallback_nodes() -> None:
     fleet = a_fleet(a_node("n0"))
     fleet.observe_node(a_node("silent"))
 
@@ -390,7 +391,7 @@ def test_the_preferred_node_is_taken_although_others_are_emptier() -> None:
         (a_node("wanted", taints=(Taint("k", "", "NoSchedule"),)), Rejection.TAINTED),
     ],
 )
-def test_a_preferred_node_that_is_not_eligible_says_why_and_another_is_taken(facts: NodeFacts, why: Rejection) -> None:
+def test_ineligible_preferred_node_is_skipped_and_the_decision_records_why(facts: NodeFacts, why: Rejection) -> None:
     fleet = a_fleet(facts, a_node("n0"))
 
     decision = decide(fleet, some_requirements(preferred_node="wanted"))
@@ -398,7 +399,7 @@ def test_a_preferred_node_that_is_not_eligible_says_why_and_another_is_taken(fac
     assert (chosen_name(decision), decision.preferred, decision.preferred_rejection) == ("n0", False, why)
 
 
-def test_a_preferred_node_that_does_not_exist_has_no_reason() -> None:
+def test_decision_gives_no_rejection_reason_for_a_preferred_node_that_does_not_exist() -> None:
     decision = decide(a_fleet(), some_requirements(preferred_node="nobody"))
 
     assert (chosen_name(decision), decision.preferred, decision.preferred_rejection) == ("node-a", False, None)
@@ -410,25 +411,25 @@ def test_a_preferred_node_that_is_excluded_is_not_taken() -> None:
     assert (chosen_name(decision), decision.preferred_rejection) == ("n1", Rejection.EXCLUDED)
 
 
-def test_a_preferred_node_is_named_also_when_nothing_is_eligible() -> None:
+def test_decision_records_why_the_preferred_node_was_rejected_even_if_no_node_fits() -> None:
     decision = decide(a_fleet(), some_requirements(10**9, preferred_node="node-a"))
 
     assert decision.chosen is None
     assert (decision.preferred, decision.preferred_rejection) == (False, Rejection.OVERCOMMIT)
 
 
-def test_without_a_preferred_node_nothing_is_said_of_one() -> None:
+def test_decision_leaves_preferred_unset_if_the_sandbox_has_no_preferred_node() -> None:
     assert decide(a_fleet()).preferred is None
 
 
-def test_from_a_deck_a_node_that_looks_empty_is_chosen_once_a_deck_and_no_more() -> None:
-    """Its report stands still: by chance alone it would be chosen whenever it is among the three."""
+def test_deck_sampler_chooses_a_seemingly_empty_node_only_once_per_deck() -> None:
+    """The node's report never changes, so a uniform sampler would choose it whenever it is drawn."""
     fleet = a_fleet(*nodes(30))
     for number in range(1, 30):
         fleet.accept_report(a_report(f"uid-of-n{number}", 2, allocated=a_size(5_000)), NOW_S)
     rng, chosen = Random(0), Counter[str]()
 
-    for _ in range(300):  # two new cards each: 20 decks
+    for _ in range(300):  # Each decision takes two new cards, so this uses up 20 decks.
         parameters = Parameters(3, view=View.METRICS, sampler=Sampler.DECK)
         decision = choose(fleet, some_requirements(), parameters=parameters, rng=rng, now_s=NOW_S)
         chosen.update([chosen_name(decision) or "none"])
@@ -436,7 +437,7 @@ def test_from_a_deck_a_node_that_looks_empty_is_chosen_once_a_deck_and_no_more()
     assert chosen["n0"] == pytest.approx(20, abs=1)
 
 
-def test_from_a_deck_the_runner_up_is_compared_again() -> None:
+def test_deck_sampler_compares_the_runner_up_again_in_the_next_decision() -> None:
     fleet, rng = a_fleet(*nodes(30)), Random(0)
     parameters = Parameters(3, sampler=Sampler.DECK)
     runner_up = None
@@ -446,3 +447,27 @@ def test_from_a_deck_the_runner_up_is_compared_again() -> None:
         if runner_up is not None:
             assert runner_up in [candidate.node for candidate in decision.candidates]
         runner_up = decision.candidates[1].node
+
+
+def test_pod_with_130_digit_requests_only_rules_out_its_node_and_is_freed_exactly() -> None:
+    """A quantity has up to 64 digits, and its exponent can add as many more."""
+    fleet = a_fleet(a_node("n0"), a_node("n1"))
+    before = picture(fleet.ledger)["accounts"]["uid-of-n0"]
+    hold(fleet, "n0", pod_uid="huge", nominal=a_size(10**130 + 1, 10**130 + 1))
+
+    decision = choose(fleet, some_requirements(), parameters=Parameters(None), rng=Random(0), now_s=NOW_S)
+
+    assert decision.chosen is not None
+    assert decision.chosen.node.facts.name == "n1"
+    fleet.ledger.pod_ended("huge", None, "n0")
+    assert picture(fleet.ledger)["accounts"]["uid-of-n0"] == before | {"changes": 1}
+
+
+@pytest.mark.parametrize("sampler", list(Sampler))
+def test_each_decision_counts_the_reservations_of_earlier_ones(sampler: Sampler) -> None:
+    fleet, parameters = a_fleet(a_node("n0"), a_node("n1")), Parameters(2, view=View.RECONCILED, sampler=sampler)
+
+    for number in range(6):
+        place(fleet, f"box-{number}.1", some_requirements(), parameters=parameters, rng=Random(number), now_s=NOW_S)
+
+    assert [len(account.allocations) for account in fleet.ledger.accounts()] == [3, 3]

@@ -15,6 +15,7 @@ from sandberth.kube import names
 from sandberth.kube.pods import convert_pod
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, some_requirements
 from tests.exposition import value_of
+from tests.prove.sums import verify_sums
 
 EXACT = Parameters(view=View.RECONCILED)
 
@@ -43,7 +44,7 @@ def test_a_claim_changes_no_sum_whichever_id_the_reports_list():
         fleet.accept_report(a_report("uid-of-a", sequence, allocated=a_size(), sandboxes={listed: a_size()}), NOW_S)
 
     assert (account.warm, account.sandboxes, account.zombies) == (0, 1, 0)
-    fleet.ledger.verify()
+    verify_sums(fleet.ledger)
 
 
 def test_warm_pods_are_no_load_for_a_cold_start():
@@ -135,7 +136,7 @@ def test_a_claim_raises_the_projected_usage_and_a_refill_does_not():
 
     for warm, used in ((True, 0), (False, 1_000)):
         fleet.ledger.set_warm("a.0", warm=warm)
-        assert fleet.by_name("a").account.figures.projected_cpu(NOW_S, 1.0) == used
+        assert fleet.by_name("a").account.projected_cpu(NOW_S, 1.0) == used
 
 
 def test_warm_pods_that_never_start_do_not_use_up_the_cap_on_starting_sandboxes():
@@ -143,7 +144,7 @@ def test_warm_pods_that_never_start_do_not_use_up_the_cap_on_starting_sandboxes(
     fleet.ledger.pod_observed(a_pod("a.0", pod_uid="a-0", node_name="a", starting=True))
 
     assert choose(fleet, some_requirements(), parameters=Parameters(starting_cap=1), rng=Random(1), now_s=NOW_S).chosen
-    fleet.ledger.verify()
+    verify_sums(fleet.ledger)
 
 
 def test_starting_warm_pods_do_not_change_the_number_of_starting_sandboxes():

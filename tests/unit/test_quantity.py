@@ -25,7 +25,7 @@ from sandberth.core.quantity import (
         ("12e-3", 12),
         ("+2", 2000),
         ("-1.5", -1500),
-        ("100u", 1),  # anything asked for is at least the unit
+        ("100u", 1),  # Any positive amount rounds up to one millicore.
         ("1n", 1),
         ("1e-50", 1),
         ("1000u", 1),
@@ -36,7 +36,7 @@ from sandberth.core.quantity import (
         (0.1, 100),
     ],
 )
-def test_cpu_is_counted_in_thousandths_rounded_up(text: str | float, millicores: int) -> None:
+def test_cpu_is_parsed_to_millicores_rounded_up(text: str | float, millicores: int) -> None:
     assert cpu_millicores(text) == millicores
 
 
@@ -50,14 +50,14 @@ def test_cpu_is_counted_in_thousandths_rounded_up(text: str | float, millicores:
         ("123Mi", 128974848),
         ("1.5Gi", 1610612736),
         ("0.1Ki", 103),
-        ("1E", 10**18),  # exa, not an exponent without digits
+        ("1E", 10**18),  # E is the suffix exa here, and not an exponent.
         ("1Ei", 2**60),
-        ("16Ei", 2**64),  # beyond 63 bits, where Kubernetes would cap
+        ("16Ei", 2**64),  # Kubernetes would cap this value at 63 bits.
         ("1m", 1),
         ("-1.5", -2),
     ],
 )
-def test_bytes_are_whole_and_as_large_as_they_say(text: str, size: int) -> None:
+def test_bytes_are_parsed_to_whole_numbers_without_an_upper_limit(text: str, size: int) -> None:
     assert whole_bytes(text) == size
 
 
@@ -68,7 +68,7 @@ def test_bytes_are_whole_and_as_large_as_they_say(text: str, size: int) -> None:
         *("1.2.3", "--1", "0x10", "\N{ARABIC-INDIC DIGIT ONE}", "1\n", "1e1e1", "1Kie3", "Ki"),
     ],
 )
-def test_what_kubernetes_refuses_is_refused_with_the_text(text: str) -> None:
+def test_invalid_quantity_raises_an_error_that_quotes_it(text: str) -> None:
     with pytest.raises(QuantityError) as raised:
         whole_bytes(text)
 
@@ -76,7 +76,7 @@ def test_what_kubernetes_refuses_is_refused_with_the_text(text: str) -> None:
 
 
 @pytest.mark.parametrize("value", [True, float("nan"), float("inf")])
-def test_values_that_are_no_amounts_are_refused(value: float) -> None:
+def test_values_that_are_not_quantities_raise_a_quantity_error(value: float) -> None:
     whole_bytes(1)
 
     with pytest.raises(QuantityError):
@@ -84,17 +84,17 @@ def test_values_that_are_no_amounts_are_refused(value: float) -> None:
 
 
 @pytest.mark.parametrize("value", ["1e999999999", "1e-999999999", "9" * 10_000, "1e" + "9" * 40])
-def test_absurd_numbers_are_refused_at_once(value: str) -> None:
+def test_quantity_with_too_many_digits_or_a_huge_exponent_is_rejected(value: str) -> None:
     with pytest.raises(QuantityError, match=r"exponent beyond|longer than"):
         cpu_millicores(value)
 
 
-def test_an_integer_that_python_will_not_print_is_refused() -> None:
+def test_integer_with_thousands_of_digits_raises_a_quantity_error() -> None:
     with pytest.raises(QuantityError, match="more than"):
         cpu_millicores(10**5000)
 
 
-def test_count_takes_whole_things() -> None:
+def test_count_parses_a_quantity_and_rounds_it_up() -> None:
     assert (count("110"), count("1k"), count("0.5")) == (110, 1000, 1)
 
 

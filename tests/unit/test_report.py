@@ -28,17 +28,17 @@ def test_usage_expires_after_three_intervals_and_the_report_after_ten(age_second
     assert freshness_after(age_seconds, 20.0) is freshness
 
 
-def test_each_report_is_aged_by_its_own_interval() -> None:
+def test_report_expiry_depends_on_the_reports_own_interval() -> None:
     assert freshness_after(11.0, 1.0) is Freshness.STALE
     assert freshness_after(11.0, 60.0) is Freshness.FRESH
 
 
 @pytest.mark.parametrize("interval_seconds", [0.0, -5.0])
-def test_an_interval_that_makes_no_sense_counts_as_one_second(interval_seconds: float) -> None:
+def test_report_interval_that_is_not_positive_counts_as_one_second(interval_seconds: float) -> None:
     assert freshness_after(3.0, interval_seconds) is Freshness.FRESH
     assert freshness_after(10.5, interval_seconds) is Freshness.STALE
 
 
-def test_the_epoch_goes_before_the_sequence() -> None:
+def test_reports_are_ordered_by_epoch_and_then_by_sequence() -> None:
     assert a_report(epoch=2, sequence=1).version > a_report(epoch=1, sequence=9).version
     assert a_report(epoch=1, sequence=10).version > a_report(epoch=1, sequence=9).version

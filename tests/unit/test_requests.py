@@ -25,11 +25,11 @@ def test_containers_run_together_so_their_requests_add_up() -> None:
     assert found.size == Resources(750, 192 * 2**20)
 
 
-def test_no_request_at_all_is_zero() -> None:
+def test_pod_without_requests_requests_zero() -> None:
     assert effective_requests(PodShape([Container()])).size == ZERO
 
 
-def test_a_limit_fills_only_the_request_that_is_absent() -> None:
+def test_limit_serves_as_the_request_only_if_the_request_is_absent() -> None:
     shape = PodShape([Container(requests={"cpu": "100m"}, limits=asks("1", "1Gi"))])
 
     assert effective_requests(shape).size == Resources(100, 2**30)
@@ -42,13 +42,13 @@ def test_init_containers_run_one_by_one_so_the_largest_counts() -> None:
     assert cpu_of(Container(asks("4")), init=init) == 4000
 
 
-def test_the_largest_is_taken_resource_by_resource() -> None:
+def test_largest_init_container_is_determined_separately_for_each_resource() -> None:
     shape = PodShape([Container(asks("2", "1Gi"))], init_containers=[Container(asks("1", "4Gi"))])
 
     assert effective_requests(shape).size == Resources(2000, 4 * 2**30)
 
 
-def test_a_sidecar_runs_beside_the_containers() -> None:
+def test_sidecar_requests_are_added_to_those_of_the_containers() -> None:
     sidecar = Container(asks("500m"), is_sidecar=True)
 
     assert cpu_of(Container(asks("1")), init=[sidecar]) == 1500
@@ -61,7 +61,7 @@ def test_a_sidecar_counts_for_the_init_containers_after_it_only() -> None:
     assert cpu_of(Container(asks("1")), init=[init, sidecar]) == 2000
 
 
-def test_sidecars_add_up_while_init_containers_wait_for_their_turn() -> None:
+def test_peak_request_adds_each_init_container_to_the_sidecars_started_before_it() -> None:
     init = [
         Container(asks("5")),  # alone: 5
         Container(asks("1"), is_sidecar=True),
@@ -86,13 +86,13 @@ def test_pod_level_requests_replace_the_sum_and_overhead_comes_on_top() -> None:
     assert effective_requests(shape).size == Resources(4000, 2**30)
 
 
-def test_pod_level_resources_do_not_touch_other_kinds() -> None:
+def test_pod_level_resources_do_not_override_other_kinds_of_resources() -> None:
     shape = PodShape([Container({"example.com/gpu": "1"})], requests={"example.com/gpu": "5", "cpu": "1"})
 
     assert effective_requests(shape).extended == (("example.com/gpu", 1),)
 
 
-def test_a_pod_level_limit_counts_only_where_no_container_asks() -> None:
+def test_pod_level_limit_counts_only_if_no_container_requests_the_resource() -> None:
     shape = PodShape([Container({"cpu": "1"})], limits=asks("4", "2Gi"))
 
     assert effective_requests(shape).size == Resources(1000, 2 * 2**30)
@@ -127,13 +127,13 @@ def test_an_infeasible_resize_is_not_counted() -> None:
     assert effective_requests(PodShape([container], resize_is_infeasible=True)).cpu_millicores == 2000
 
 
-def test_a_pod_level_resize_counts_the_largest_too() -> None:
+def test_pod_level_resize_counts_the_largest_of_wanted_allocated_and_actual() -> None:
     shape = PodShape([Container()], requests={"cpu": "1"}, allocated={"cpu": "2"}, actual={"cpu": "3"})
 
     assert effective_requests(shape).cpu_millicores == 3000
 
 
-def test_other_resources_are_listed_by_name_without_the_zeros() -> None:
+def test_extended_resources_are_sorted_by_name_and_omit_zero_amounts() -> None:
     shape = PodShape(
         [
             Container({"example.com/b": "1", "example.com/a": 2, "example.com/none": "0"}),
@@ -147,7 +147,7 @@ def test_other_resources_are_listed_by_name_without_the_zeros() -> None:
     assert found.ephemeral_storage_bytes == 2**30
 
 
-def test_host_ports_are_those_that_stay_bound() -> None:
+def test_host_ports_come_from_containers_and_sidecars_but_not_init_containers() -> None:
     shape = PodShape(
         [Container(ports=[Port(80, host_port=8080), Port(81)])],
         init_containers=[
@@ -171,6 +171,6 @@ def test_requests_can_be_compared_and_hashed() -> None:
     assert len({effective_requests(shape), effective_requests(shape)}) == 1
 
 
-def test_a_malformed_quantity_is_named() -> None:
+def test_malformed_request_raises_an_error_that_quotes_the_quantity() -> None:
     with pytest.raises(QuantityError, match="1GiB"):
         effective_requests(PodShape([Container({"memory": "1GiB"})]))

@@ -1,4 +1,4 @@
-"""The deck: every node comes up equally often, in proportion to its size, however nodes come and go."""
+"""Tests that the deck sampler yields nodes in proportion to their CPU, even while nodes come and go."""
 
 from collections import Counter
 from itertools import islice, permutations
@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from sandberth.core.fleet import Fleet, Node
-from sandberth.core.sampling import MAX_CARDS_PER_NODE, Pool, Sampler
+from sandberth.core.sampling import MAX_CARDS_PER_NODE, NodeSet, Sampler
 from tests.builders import a_fleet, a_node, an_allocatable
 
 
@@ -15,70 +15,70 @@ def a_fleet_of(*cpu_millicores: int) -> Fleet:
     return a_fleet(*(a_node(f"n{i}", allocatable=an_allocatable(cpu)) for i, cpu in enumerate(cpu_millicores)))
 
 
-def hand(pool: Pool[Node], size: int, rng: Random) -> list[str]:
-    return [node.facts.name for node in islice(pool.deal(rng), size)]
+def hand(node_set: NodeSet[Node], size: int, rng: Random) -> list[str]:
+    return [node.facts.name for node in islice(node_set.deal(rng), size)]
 
 
-def hands(pool: Pool[Node], count: int, size: int, rng: Random) -> Counter[str]:
-    return Counter(name for _ in range(count) for name in hand(pool, size, rng))
+def hands(node_set: NodeSet[Node], count: int, size: int, rng: Random) -> Counter[str]:
+    return Counter(name for _ in range(count) for name in hand(node_set, size, rng))
 
 
 @pytest.mark.parametrize("count", [1, 2, 17])
-def test_a_whole_deal_yields_every_node_once(count: int) -> None:
-    pool, rng = a_fleet_of(*range(1_000, 1_000 * (count + 1), 1_000)).fresh, Random(0)
+def test_deck_sampler_yields_every_node_once_if_read_to_the_end(count: int) -> None:
+    node_set, rng = a_fleet_of(*range(1_000, 1_000 * (count + 1), 1_000)).fresh, Random(0)
 
     for _ in range(20):
-        assert sorted(hand(pool, 99, rng)) == sorted(f"n{number}" for number in range(count))
+        assert sorted(hand(node_set, 99, rng)) == sorted(f"n{number}" for number in range(count))
 
 
-def test_an_empty_pool_deals_nothing() -> None:
-    assert hand(Pool(), 3, Random(0)) == []
+def test_deck_sampler_yields_nothing_from_an_empty_node_set() -> None:
+    assert hand(NodeSet(), 3, Random(0)) == []
 
 
 @pytest.mark.parametrize(("count", "size"), [(10, 3), (10, 1), (12, 3), (7, 5), (100, 3), (5, 4)])
-def test_equal_nodes_come_up_equally_often(count: int, size: int) -> None:
-    """After whole decks the counts are level; in between they differ by one, or two where a hand spans two decks."""
-    pool, rng, seen = a_fleet_of(*[8_000] * count).fresh, Random(1), Counter[str]()
+def test_deck_sampler_yields_equal_nodes_equally_often(count: int, size: int) -> None:
+    """The counts are equal after whole decks. In between they differ by one, or by two if a sample spans decks."""
+    node_set, rng, seen = a_fleet_of(*[8_000] * count).fresh, Random(1), Counter[str]()
 
     for _ in range(20):
         for _ in range(count):
-            seen.update(hand(pool, size, rng))
+            seen.update(hand(node_set, size, rng))
             assert max(seen.values()) - min(seen[f"n{number}"] for number in range(count)) <= 2
         assert set(seen.values()) == {sum(seen.values()) // count}
 
 
-def test_every_order_of_a_deck_is_equally_likely() -> None:
-    """A chi-square test at 23 degrees of freedom; 49.7 is its 0.1 % bound."""
-    pool, rng, rounds = a_fleet_of(*[8_000] * 4).fresh, Random(20260715), 24_000
+def test_every_order_of_nodes_is_equally_likely_with_the_deck_sampler() -> None:
+    """The limit 49.7 is the 0.1 % bound of a chi-square test with 23 degrees of freedom."""
+    node_set, rng, rounds = a_fleet_of(*[8_000] * 4).fresh, Random(20260715), 24_000
 
-    seen = Counter(tuple(hand(pool, 4, rng)) for _ in range(rounds))
+    seen = Counter(tuple(hand(node_set, 4, rng)) for _ in range(rounds))
 
     assert set(seen) == set(permutations(["n0", "n1", "n2", "n3"]))
     assert sum((count - rounds / 24) ** 2 / (rounds / 24) for count in seen.values()) < 49.7
 
 
-def test_larger_nodes_come_up_in_proportion_to_their_cpu() -> None:
-    pool, rng = a_fleet_of(*[48_000, 96_000, 192_000] * 10).fresh, Random(2)
+def test_deck_sampler_yields_nodes_in_proportion_to_their_cpu() -> None:
+    node_set, rng = a_fleet_of(*[48_000, 96_000, 192_000] * 10).fresh, Random(2)
 
-    seen = hands(pool, 7_000, 3, rng)  # 70 cards a deck: 300 decks
+    seen = hands(node_set, 7_000, 3, rng)  # A deck has 70 cards, so this uses up 300 decks.
 
     for number in range(30):
         assert seen[f"n{number}"] == pytest.approx(300 * (1, 2, 4)[number % 3], rel=0.02)
 
 
-def test_a_share_of_a_card_counts_over_many_decks() -> None:
-    pool, rng = a_fleet_of(*[48_000, 64_000] * 5).fresh, Random(3)
+def test_deck_sampler_honours_a_fractional_cpu_ratio_over_many_decks() -> None:
+    node_set, rng = a_fleet_of(*[48_000, 64_000] * 5).fresh, Random(3)
 
-    seen = hands(pool, 10_000, 1, rng)
+    seen = hands(node_set, 10_000, 1, rng)
 
     small, large = (sum(seen[f"n{number}"] for number in range(start, 10, 2)) for start in (0, 1))
     assert large / small == pytest.approx(64 / 48, rel=0.03)
 
 
-def test_a_dwarf_among_giants_makes_no_large_deck_and_keeps_the_others_in_proportion() -> None:
-    pool, rng = a_fleet_of(1, *[48_000, 96_000, 192_000] * 10).fresh, Random(4)
+def test_one_tiny_node_neither_inflates_the_deck_nor_skews_the_other_nodes() -> None:
+    node_set, rng = a_fleet_of(1, *[48_000, 96_000, 192_000] * 10).fresh, Random(4)
 
-    seen = hands(pool, 20_000, 1, rng)
+    seen = hands(node_set, 20_000, 1, rng)
 
     cards = 1 + 10 * (4 + 8 + 16)
     assert seen["n0"] == pytest.approx(20_000 / cards, rel=0.1)
@@ -86,24 +86,24 @@ def test_a_dwarf_among_giants_makes_no_large_deck_and_keeps_the_others_in_propor
     assert seen["n1"] == pytest.approx(20_000 * 4 / cards, rel=0.1)
 
 
-def test_a_second_card_of_a_node_waits_for_the_next_hand() -> None:
-    pool, rng = a_fleet_of(1_000, 1_000, 4_000).fresh, Random(5)
+def test_deck_sampler_never_repeats_a_large_node_in_one_sample_and_keeps_its_share() -> None:
+    node_set, rng = a_fleet_of(1_000, 1_000, 4_000).fresh, Random(5)
 
     for _ in range(500):
-        assert len(set(hand(pool, 2, rng))) == 2
-    assert hands(pool, 6_000, 1, rng)["n2"] == pytest.approx(4_000, abs=5)
+        assert len(set(hand(node_set, 2, rng))) == 2
+    assert hands(node_set, 6_000, 1, rng)["n2"] == pytest.approx(4_000, abs=5)
 
 
-def test_a_node_that_left_is_dealt_no_more_and_one_that_came_is_dealt_from_the_next_deck() -> None:
+def test_deck_sampler_skips_removed_nodes_and_includes_new_ones_in_the_next_deck() -> None:
     fleet, rng = a_fleet_of(*[8_000] * 10), Random(6)
     hand(fleet.fresh, 2, rng)
 
     fleet.observe_node(a_node("n3", cordoned=True))
     fleet.demote(fleet.nodes["uid-of-n4"])
     fleet.forget_node("uid-of-n5")
-    fleet.observe_node(a_node("n6", uid="another"))  # without a report: second choice
+    fleet.observe_node(a_node("n6", uid="another"))  # The new Node has no report, so it is a fallback node.
     came = a_fleet(a_node("came")).nodes["uid-of-came"]
-    came.pool = None
+    came.node_set = None
     fleet.fresh.add(came)
 
     seen = hands(fleet.fresh, 70, 1, rng)
@@ -111,7 +111,7 @@ def test_a_node_that_left_is_dealt_no_more_and_one_that_came_is_dealt_from_the_n
     assert max(seen.values()) - min(seen.values()) <= 2
 
 
-def test_a_node_that_returns_before_its_card_came_up_has_not_got_two() -> None:
+def test_node_that_leaves_and_returns_appears_only_once_in_the_current_deck() -> None:
     fleet, rng = a_fleet_of(*[8_000] * 10), Random(7)
     first = hand(fleet.fresh, 1, rng)
     for name in (f"n{number}" for number in range(10)):
@@ -123,12 +123,12 @@ def test_a_node_that_returns_before_its_card_came_up_has_not_got_two() -> None:
     assert sorted(first + rest) == sorted(f"n{number}" for number in range(10))
 
 
-def test_any_one_node_is_found_in_a_deal_and_no_node_is_looked_at_twice() -> None:
-    """Where the node that is wanted has no card left, the next deck has it."""
-    pool, rng = a_fleet_of(*[8_000, 24_000] * 25).fresh, Random(8)
+def test_deck_sampler_reaches_any_given_node_without_yielding_a_node_twice() -> None:
+    """If the wanted node has no card left, the sampler finds it in the next deck."""
+    node_set, rng = a_fleet_of(*[8_000, 24_000] * 25).fresh, Random(8)
     for _ in range(200):
         looked_at = []
-        for node in pool.deal(rng):
+        for node in node_set.deal(rng):
             looked_at.append(node.facts.name)
             if looked_at[-1] == "n7":
                 break
@@ -137,20 +137,20 @@ def test_any_one_node_is_found_in_a_deal_and_no_node_is_looked_at_twice() -> Non
         assert len(set(looked_at)) == len(looked_at)
 
 
-def test_one_seed_deals_one_sequence() -> None:
+def test_deck_sampler_yields_the_same_sequence_for_the_same_seed() -> None:
     def sequence(seed: int) -> list[list[str]]:
-        pool, rng = a_fleet_of(1_000, 2_000, 3_500, 500, 1_000).fresh, Random(seed)
-        return [hand(pool, 2, rng) for _ in range(50)]
+        node_set, rng = a_fleet_of(1_000, 2_000, 3_500, 500, 1_000).fresh, Random(seed)
+        return [hand(node_set, 2, rng) for _ in range(50)]
 
     assert sequence(9) == sequence(9)
     assert sequence(9) != sequence(10)
 
 
-def test_a_pool_is_sampled_as_the_sampler_says() -> None:
-    pool, rng = a_fleet_of(*[8_000] * 30).fresh, Random(11)
+def test_node_set_uses_the_requested_sampler() -> None:
+    node_set, rng = a_fleet_of(*[8_000] * 30).fresh, Random(11)
 
-    dealt = Counter(next(pool.sample(Sampler.DECK, rng)).facts.name for _ in range(30))
-    drawn = Counter(next(pool.sample(Sampler.UNIFORM, rng)).facts.name for _ in range(30))
+    dealt = Counter(next(node_set.sample(Sampler.DECK, rng)).facts.name for _ in range(30))
+    drawn = Counter(next(node_set.sample(Sampler.UNIFORM, rng)).facts.name for _ in range(30))
 
     assert set(dealt.values()) == {1}
     assert max(drawn.values()) > 1
@@ -159,7 +159,7 @@ def test_a_pool_is_sampled_as_the_sampler_says() -> None:
 # --- the remembered node ---
 
 
-def test_the_next_deal_begins_with_the_remembered_node_and_one_alone_does() -> None:
+def test_deck_sampler_yields_the_remembered_node_first_in_the_next_sample_only() -> None:
     fleet, rng = a_fleet_of(*[8_000] * 10), Random(9)
 
     fleet.fresh.remember(fleet.nodes["uid-of-n7"], 3)
@@ -171,7 +171,7 @@ def test_the_next_deal_begins_with_the_remembered_node_and_one_alone_does() -> N
 
 
 @pytest.mark.parametrize("size", [1, 2])
-def test_where_few_are_compared_all_are_new(size: int) -> None:
+def test_deck_sampler_remembers_no_node_if_fewer_than_three_are_compared(size: int) -> None:
     fleet = a_fleet_of(*[8_000] * 10)
 
     fleet.fresh.remember(fleet.nodes["uid-of-n7"], size)
@@ -179,7 +179,7 @@ def test_where_few_are_compared_all_are_new(size: int) -> None:
     assert hand(fleet.fresh, size, Random(0)) == hand(a_fleet_of(*[8_000] * 10).fresh, size, Random(0))
 
 
-def test_a_remembered_node_that_left_is_not_dealt() -> None:
+def test_deck_sampler_skips_a_remembered_node_that_was_removed() -> None:
     fleet, rng = a_fleet_of(*[8_000] * 4), Random(10)
     fleet.fresh.remember(fleet.nodes["uid-of-n1"], 3)
 
@@ -188,8 +188,8 @@ def test_a_remembered_node_that_left_is_not_dealt() -> None:
     assert sorted(hand(fleet.fresh, 4, rng)) == ["n0", "n2", "n3"]
 
 
-def test_a_remembered_node_costs_no_card() -> None:
-    """Each of twelve nodes is compared anew once a deck: six decisions of two new cards, and the runner-up beside."""
+def test_remembered_node_keeps_its_regular_turn_in_the_deck() -> None:
+    """A deck of twelve nodes lasts six decisions, each of which takes two new cards and the last runner-up."""
     fleet, rng = a_fleet_of(*[8_000] * 12), Random(11)
     new: Counter[str] = Counter()
 

@@ -10,6 +10,7 @@ from sandberth.kube.errors import ApiError
 from sandberth.kube.names import NODE_NAME_ANNOTATION, PlacedReason
 from sandberth.kube.paths import claim_path, volume_path
 from tests.builders import a_fleet, a_node
+from tests.prove.sums import verify_sums
 from tests.unit.fake_api import LOST_ANSWER, Bench, Object
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
@@ -34,7 +35,7 @@ def apply(bench: Bench, **fields: Any) -> str:
 def held(bench: Bench) -> dict[str, int]:
     """Return the CPU that each node holds, without those that hold none."""
     accounts = {account.node_name: account.held_cpu for account in bench.state.ledger.accounts()}
-    bench.state.ledger.verify()
+    verify_sums(bench.state.ledger)
     return {name: cpu for name, cpu in accounts.items() if cpu}
 
 

@@ -19,6 +19,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.node import Taint
 from sandberth.kube import names
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size
+from tests.prove.sums import verify_sums
 
 
 def a_pod(uid="pod", version=10, annotations=None, status=None, **spec):
@@ -53,7 +54,7 @@ class Cluster:
         self.state.streams.pods.observe(self.scorer.decode_pod(json.dumps(pod).encode()), **how)
 
     def counted(self):
-        self.state.ledger.verify()
+        verify_sums(self.state.ledger)
         return {each.node_name: each.held_cpu for each in self.state.ledger.accounts() if each.held_cpu}
 
 

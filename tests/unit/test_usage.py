@@ -1,4 +1,4 @@
-"""What usage is projected by, and what comes of it."""
+"""Tests how a node's usage is projected between reports, and how the usage fraction is learnt."""
 
 from random import Random
 
@@ -53,80 +53,82 @@ def hold(ledger: Ledger, *attempts: str) -> None:
 # --- projection ---
 
 
-def test_what_came_since_the_report_is_taken_to_use_its_share(ledger: Ledger, account: Account) -> None:
+def test_projected_usage_rises_for_sandboxes_added_since_the_report(ledger: Ledger, account: Account) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_listing(1_200, "a.1", "b.1"), NOW_S)
     ledger.reserve("c.1", NODE, a_size(1_000), some_requests(a_size(1_000)))
 
-    assert account.figures.projected_cpu(NOW_S) == 1_200
-    assert account.figures.projected_cpu(NOW_S, 0.5) == 1_200 + 500
-    assert account.figures.projected_cpu(NOW_S, 1.0) == 1_200 + 1_000
+    assert account.projected_cpu(NOW_S) == 1_200
+    assert account.projected_cpu(NOW_S, 0.5) == 1_200 + 500
+    assert account.projected_cpu(NOW_S, 1.0) == 1_200 + 1_000
 
 
-def test_what_went_since_the_report_no_longer_uses_its_share(ledger: Ledger, account: Account) -> None:
+def test_projected_usage_falls_for_sandboxes_ended_since_the_report(ledger: Ledger, account: Account) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_listing(1_200, "a.1", "b.1"), NOW_S)
     ledger.pod_ended("pod-of-a.1", "a.1", "node-a")
 
-    assert account.figures.projected_cpu(NOW_S, 0.5) == 700
+    assert account.projected_cpu(NOW_S, 0.5) == 700
 
 
-def test_a_projection_is_never_below_nothing(ledger: Ledger, account: Account) -> None:
+def test_projected_usage_is_never_negative(ledger: Ledger, account: Account) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_listing(100, "a.1", "b.1"), NOW_S)
     ledger.pod_ended("pod-of-a.1", "a.1", "node-a")
 
-    assert account.figures.projected_cpu(NOW_S, 1.0) == 0
+    assert account.projected_cpu(NOW_S, 1.0) == 0
 
 
-def test_with_nothing_changed_the_projection_is_the_reported_usage(ledger: Ledger, account: Account) -> None:
+def test_projected_usage_equals_the_reported_usage_if_nothing_changed(ledger: Ledger, account: Account) -> None:
     hold(ledger, "a.1")
     ledger.pod_observed(a_pod(None, pod_uid="foreign", nominal=a_size(3_000)))
 
     ledger.accept_report(a_listing(700, "a.1", "seen-by-the-node-alone.1", allocated=5_000), NOW_S)
 
-    assert account.figures.projected_cpu(NOW_S, 1.0) == 700
+    assert account.projected_cpu(NOW_S, 1.0) == 700
 
 
-def test_what_a_late_report_has_not_seen_is_projected(ledger: Ledger, account: Account) -> None:
-    """Created, and deleted, between the snapshot and its arrival."""
+def test_projected_usage_includes_changes_between_a_reports_snapshot_and_its_arrival(
+    ledger: Ledger, account: Account
+) -> None:
+    """Two Pods are created and one ends after the node takes its snapshot, but before the report arrives."""
     hold(ledger, "old.1", "young.1")
     ledger.pod_ended("pod-of-old.1", "old.1", "node-a")
     hold(ledger, "younger.1")
 
     ledger.accept_report(a_listing(900, "old.1"), NOW_S)
 
-    assert account.figures.projected_cpu(NOW_S, 0.5) == 900 - 500 + 500 + 500
+    assert account.projected_cpu(NOW_S, 0.5) == 900 - 500 + 500 + 500
 
 
-def test_a_report_that_lists_not_all_stands_for_its_arrival(ledger: Ledger, account: Account) -> None:
+def test_projection_from_an_incomplete_report_starts_at_its_arrival(ledger: Ledger, account: Account) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_report(NODE, used=a_size(900), complete=False), NOW_S)
-    assert account.figures.projected_cpu(NOW_S, 1.0) == 900
+    assert account.projected_cpu(NOW_S, 1.0) == 900
 
     hold(ledger, "c.1")
 
-    assert account.figures.projected_cpu(NOW_S, 1.0) == 1_900
+    assert account.projected_cpu(NOW_S, 1.0) == 1_900
 
 
 @pytest.mark.parametrize(("fraction", "used"), [(0.0, 0), (0.5, 1_000), (1.0, 2_000)])
-def test_after_three_intervals_the_report_counts_no_more_and_the_share_of_all_that_is_held_does(
+def test_projected_usage_is_a_fraction_of_all_held_cpu_once_the_reported_usage_expires(
     ledger: Ledger, account: Account, fraction: float, used: int
 ) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_listing(700, "a.1", "b.1"), NOW_S)
 
-    assert account.figures.projected_cpu(NOW_S + 60.1, fraction) == used
+    assert account.projected_cpu(NOW_S + 60.1, fraction) == used
 
 
-def test_nothing_is_projected_from_a_report_without_usage(ledger: Ledger, account: Account) -> None:
+def test_projected_usage_is_zero_if_the_report_has_no_usage(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE), NOW_S)
     hold(ledger, "a.1")
 
-    assert account.figures.projected_cpu(NOW_S, 1.0) == 0
+    assert account.projected_cpu(NOW_S, 1.0) == 0
 
 
-def test_the_flag_makes_the_score_count_the_projection() -> None:
+def test_score_uses_projected_usage_only_if_the_flag_is_set() -> None:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(2)))
     for number, used in enumerate((900, 1_000)):
         report = a_report(f"uid-of-n{number}", 2, used=a_size(used))
@@ -152,33 +154,33 @@ def learnt(*reports: Report) -> float:
     return fraction.value
 
 
-def test_a_sandbox_is_taken_to_use_all_of_its_size_until_a_report_lists_one() -> None:
+def test_usage_fraction_is_one_until_a_report_lists_a_sandbox_and_its_usage() -> None:
     assert learnt() == 1.0
     assert learnt(a_listing(0, allocated=3_000)) == 1.0
     assert learnt(a_report(allocated=a_size(1_000), sandboxes={"a.1": a_size()})) == 1.0
 
 
-def test_the_first_report_is_taken_at_its_word() -> None:
+def test_first_report_alone_sets_the_usage_fraction() -> None:
     assert learnt(a_listing(300, "a.1")) == pytest.approx(0.3)
 
 
 @pytest.mark.parametrize(("used", "fraction"), [(5_000, 1.0), (-5, 0.0), (0, 0.0)])
-def test_the_fraction_stays_between_nothing_and_all(used: int, fraction: float) -> None:
+def test_usage_fraction_stays_between_zero_and_one(used: int, fraction: float) -> None:
     assert learnt(a_listing(used, "a.1")) == fraction
 
 
-def test_a_listing_of_nothing_allocated_says_nothing() -> None:
+def test_report_without_allocated_cpu_does_not_change_the_usage_fraction() -> None:
     assert learnt(a_listing(10, "a.1", allocated=0)) == 1.0
 
 
-def test_full_nodes_say_more_than_nearly_empty_ones() -> None:
+def test_full_nodes_weigh_more_in_the_usage_fraction_than_nearly_empty_ones() -> None:
     full = a_listing(3_000, *(f"s{number}.1" for number in range(10)))
     empty = a_listing(1_000, "a.1")
 
     assert learnt(*[full, empty] * 200) == pytest.approx(4_000 / 11_000, rel=0.02)
 
 
-def test_the_fraction_follows_what_the_reports_say() -> None:
+def test_usage_fraction_converges_to_what_recent_reports_say() -> None:
     before, after = a_listing(200, "a.1"), a_listing(600, "a.1")
 
     values = [learnt(*[before] * 100, *[after] * count) for count in (0, 1, 20, 300)]
@@ -188,7 +190,7 @@ def test_the_fraction_follows_what_the_reports_say() -> None:
     assert values[-1] == pytest.approx(0.6)
 
 
-def test_absurd_reports_of_one_node_do_not_outweigh_the_others(ledger: Ledger) -> None:
+def test_absurd_report_has_no_lasting_effect_on_the_usage_fraction(ledger: Ledger) -> None:
     ledger.accept_report(a_listing(300, "a.1"), NOW_S)
 
     ledger.accept_report(a_listing(10**15, "a.1", sequence=2, allocated=10**15), NOW_S)
@@ -202,7 +204,7 @@ def test_absurd_reports_of_one_node_do_not_outweigh_the_others(ledger: Ledger) -
     assert ledger.usage_fraction == pytest.approx(0.3, abs=0.001)
 
 
-def test_the_ledger_learns_from_the_reports_that_it_takes(ledger: Ledger) -> None:
+def test_usage_fraction_ignores_reports_that_the_ledger_drops(ledger: Ledger) -> None:
     ledger.accept_report(a_listing(300, "a.1", sequence=5), NOW_S)
     ledger.accept_report(a_listing(900, "a.1", sequence=4), NOW_S)
 

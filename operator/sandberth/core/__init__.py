@@ -1,1 +1,1 @@
-"""Placement, accounting and sizes: pure functions and plain state, with time and randomness as arguments."""
+"""This package places Sandboxes and accounts for capacity. It does no I/O, and takes time and randomness as input."""

@@ -1,15 +1,16 @@
-"""Allocations on one node, with running totals.
+"""An account holds the allocations of one node, and running totals that take constant time to read.
 
-Reading a total takes constant time. Every change repacks the `Figures` for the next decision. Only
-`sandberth.core.ledger` changes an account.
+The ledger makes the changes, and its module has the table of an allocation's states. All CPU amounts are in millicores,
+all memory amounts in bytes, and all times in seconds of the operator's monotonic clock.
 """
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from math import inf
+from typing import NamedTuple
 
-from sandberth.core.figures import Figures, pack, unpack
 from sandberth.core.node import Allocatable
 from sandberth.core.report import Freshness, Report
 from sandberth.core.resources import ANY_ADDRESS, ZERO, Requests, Resources
@@ -20,36 +21,65 @@ LISTINGS_THAT_MAKE_A_ZOMBIE = 3
 NOTHING_ALLOCATABLE = Allocatable()
 
 
+class AllocationState(Enum):
+    """Says which evidence of a Pod has arrived: the response to its create, its event in the Pod cache, or both."""
+
+    RESERVED = auto()  # The create has no definite response yet, and the cache shows no Pod.
+    OBSERVED_EARLY = auto()  # The cache shows the Pod, but the create has no definite response yet.
+    ASSUMED = auto()  # The create returned a Pod that the cache does not show yet.
+    OBSERVED = auto()  # The cache shows the Pod, and no create is open.
+
+
+_CREATE_IS_OPEN = (AllocationState.RESERVED, AllocationState.OBSERVED_EARLY)
+
+
+class Reservation(NamedTuple):
+    """Records the node and the sizes that an open create asked for."""
+
+    node_name: str
+    nominal: Resources
+    requests: Requests
+
+
 @dataclass(slots=True, eq=False)
 class Allocation:
-    """Capacity held on one node, by one of our attempts or by another Pod."""
+    """Holds capacity on one node, for one of our attempts or for any other Pod."""
 
     key: str
-    attempt_id: str | None  # None: another Pod, or a reservation kept in `beside`
+    attempt_id: str | None  # Other Pods and placeholders have no attempt ID.
     node_name: str
     nominal: Resources
     requests: Requests
     starting: bool
-    answered: bool = True  # the create's outcome is known, or the Pod was found by a list
+    state: AllocationState = AllocationState.OBSERVED
     pod_uid: str | None = None
-    reservation: tuple[str, Resources, Requests] | None = None  # node and sizes as reserved, while the create is open
-    ended_pod_uid: str | None = None  # a Pod of this attempt that was seen to end
-    ended_elsewhere: bool = False  # that Pod was on another node than this one
-    beside: "Allocation | None" = None  # the reservation, if the attempt's Pod appeared on another node
-    pod_seen: bool = False  # by the Pod cache
-    created_version: int = 0  # resourceVersion in the create's response, until the cache shows the Pod
+    reservation: Reservation | None = None  # This is set only while the create is open.
+    placeholder: "Allocation | None" = None  # This holds the reserved capacity while the Pod is on another node.
+    ended_pod_uid: str | None = None  # This names an earlier Pod of the same attempt that was seen to end.
+    ended_on_other_node: bool = False  # If the earlier Pod ended on another node, its tombstone belongs there.
+    created_version: int = 0  # The Pod cache must show an assumed Pod by the time it reaches this resourceVersion.
     optimistically_removed: bool = False
-    warm: bool = False  # an unclaimed Pod of a pool
+    warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
+
+    @property
+    def create_is_open(self) -> bool:
+        """Return whether the request to create the Pod still lacks a definite response."""
+        return self.state in _CREATE_IS_OPEN
+
+    @property
+    def is_observed(self) -> bool:
+        """Return whether the Pod cache has shown the Pod."""
+        return self.state in (AllocationState.OBSERVED, AllocationState.OBSERVED_EARLY)
 
     @property
     def counts_optimistically(self) -> bool:
-        """Whether the optimistic sum includes this allocation: it was created and not removed since."""
-        return self.attempt_id is not None and self.answered and not self.optimistically_removed
+        """Return whether the optimistic sum includes this allocation, which it does from create to delete."""
+        return self.attempt_id is not None and not self.create_is_open and not self.optimistically_removed
 
 
 @dataclass(slots=True)
 class Tombstone:
-    """An ended attempt with its Pod, and how many reports have listed or omitted it since."""
+    """Remembers that an attempt's Pod ended, and how many reports have listed or omitted the attempt since."""
 
     pod_uid: str | None
     listed: int = 0
@@ -58,81 +88,53 @@ class Tombstone:
 
 @dataclass(slots=True, eq=False)
 class Account:
-    """One node's allocations with their running sums; keyed by the Node's UID."""
+    """Holds one node's allocations, their running sums, and the node's last report."""
 
     node_uid: str
     node_name: str
     allocatable: Allocatable = NOTHING_ALLOCATABLE
     allocations: dict[str, Allocation] = field(default_factory=dict)
     reported_only: dict[str, Resources] = field(default_factory=dict)
-    listed: Mapping[str, Resources] = field(default_factory=dict)  # by the last complete report
-    listed_alone: dict[str, int] = field(default_factory=dict)  # ID without Pod or tombstone -> reports in a row
+    listed: Mapping[str, Resources] = field(default_factory=dict)  # The last complete report lists these attempts.
+    listed_alone: dict[str, int] = field(default_factory=dict)  # This counts reports in a row of unknown attempts.
     tombstones: OrderedDict[str, Tombstone] = field(default_factory=OrderedDict)
     report: Report | None = None
     report_seen_at_s: float = 0.0
     reported_used_cpu: int | None = None
     usage_counts_until_s: float = -inf
     report_counts_until_s: float = -inf
-    accounted_at_report_cpu: int = 0  # the reconciled CPU at the time of the last report
+    accounted_at_report_cpu: int = 0  # This was the reconciled CPU when the node took its last report.
     retired_histories: set[str] = field(default_factory=set)
     sandboxes: int = 0
-    warm: int = 0  # unclaimed Pods of pools; they are not in `sandboxes` or `starting`
+    warm: int = 0  # Warm Pods are counted here, and not in `sandboxes` or `starting`.
     warm_cpu: int = 0
     warm_at_report_cpu: int = 0
     starting: int = 0
-    in_progress: int = 0  # creates without a response: the article's InProgress
-    changes: int = 0  # grows when an allocation ends or changes, so rejected Sandboxes can retry
+    in_progress: int = 0  # This counts the creates that have no definite response yet.
+    changes: int = 0  # This grows when an allocation ends or is resized, so that rejected Sandboxes can retry.
     held_cpu: int = 0
     held_memory: int = 0
     reported_only_cpu: int = 0
     reported_only_memory: int = 0
     in_progress_cpu: int = 0
     in_progress_memory: int = 0
-    delta_cpu: int = 0  # the optimistic adds - removes since the last report; may be negative
+    delta_cpu: int = 0  # This is the CPU created minus the CPU deleted since the last report, and may be negative.
     delta_memory: int = 0
     requested_cpu: int = 0
     requested_memory: int = 0
     requested_ephemeral_storage: int = 0
     requested_extended: Counter[str] = field(default_factory=Counter)
     host_ports: dict[tuple[str, int], Counter[str]] = field(default_factory=dict)
-    block: bytes = pack(*Figures())
 
-    # --- reading ---
-
-    def packed(self) -> bytes:
-        """Return the current figures, packed in the field order of `Figures`."""
-        allocatable, report = self.allocatable, self.report
-        return pack(
-            allocatable.cpu_millicores,
-            allocatable.memory_bytes,
-            allocatable.pods,
-            len(self.allocations),
-            self.held_cpu,
-            self.held_memory,
-            self.requested_cpu,
-            self.requested_memory,
-            self.held_cpu + self.reported_only_cpu,
-            0 if report is None else report.allocated.cpu_millicores,
-            self.in_progress_cpu,
-            self.delta_cpu,
-            -1 if self.reported_used_cpu is None else self.reported_used_cpu,
-            self.accounted_at_report_cpu + self.warm_cpu - self.warm_at_report_cpu,  # a claim adds usage, a refill none
-            self.in_progress,
-            self.report_seen_at_s,
-            self.usage_counts_until_s,
-            self.report_counts_until_s,
-        )
-
-    @property
-    def figures(self) -> Figures:
-        """The unpacked numbers that a decision reads."""
-        return unpack(self.block)
+    def report_expired(self, now_s: float) -> bool:
+        """Return whether the node has no report, or only one that is too old to trust."""
+        return now_s > self.report_counts_until_s
 
     def freshness(self, now_s: float) -> Freshness:
         """Return how far the last report can be trusted at `now_s` of our own monotonic clock."""
         if self.report is None:
             return Freshness.NO_REPORT
-        if now_s > self.report_counts_until_s:
+        if self.report_expired(now_s):
             return Freshness.STALE
         return Freshness.USAGE_EXPIRED if now_s > self.usage_counts_until_s else Freshness.FRESH
 
@@ -141,28 +143,32 @@ class Account:
         return None if self.report is None else now_s - self.report_seen_at_s
 
     def accounted(self, view: View, now_s: float) -> Resources:
-        """Return the node's exact sum in this accounting mode; never below 0."""
-        report = self.report
-        trusted = report is not None and now_s <= self.report_counts_until_s
-        reported = ZERO if report is None else report.allocated
-        return Resources(
-            view_sum(
-                view,
-                trusted=trusted,
-                reconciled=self.held_cpu + self.reported_only_cpu,
-                reported=reported.cpu_millicores,
-                in_progress=self.in_progress_cpu,
-                delta=self.delta_cpu,
-            ),
-            view_sum(
-                view,
-                trusted=trusted,
-                reconciled=self.held_memory + self.reported_only_memory,
-                reported=reported.memory_bytes,
-                in_progress=self.in_progress_memory,
-                delta=self.delta_memory,
-            ),
-        )
+        """Return the CPU and memory that an accounting mode counts. Without a usable report, all modes agree."""
+        if view is View.RECONCILED or self.report is None or self.report_expired(now_s):
+            return self.reconciled
+        memory = view_sum(view, self.report.allocated.memory_bytes, self.in_progress_memory, self.delta_memory)
+        return Resources(self.accounted_cpu(view, now_s), memory)
+
+    def accounted_cpu(self, view: View, now_s: float) -> int:
+        """Return the CPU that an accounting mode counts on this node."""
+        if view is View.RECONCILED or self.report is None or self.report_expired(now_s):
+            return self.held_cpu + self.reported_only_cpu
+        return view_sum(view, self.report.allocated.cpu_millicores, self.in_progress_cpu, self.delta_cpu)
+
+    def projected_cpu(self, now_s: float, usage_fraction: float = 0.0) -> float:
+        """Return the node's estimated CPU usage, or 0 if it reported none.
+
+        CPU added or removed since the report changes the usage by `usage_fraction` of its size. If the reported usage
+        has expired, that fraction of all held CPU counts, so that the node does not seem emptier than the others.
+        """
+        if self.reported_used_cpu is None or self.reported_used_cpu < 0:
+            return 0.0
+        reconciled = self.held_cpu + self.reported_only_cpu
+        if now_s > self.usage_counts_until_s:
+            return usage_fraction * reconciled
+        # Warm Pods are idle, so claiming one adds usage, and refilling the pool adds none.
+        added = (reconciled - self.warm_cpu) - (self.accounted_at_report_cpu - self.warm_at_report_cpu)
+        return max(0.0, self.reported_used_cpu + usage_fraction * added)
 
     def idle_cpu(self, view: View) -> int:
         """Return the part of the accounted CPU that warm Pods hold. It is not load."""
@@ -170,19 +176,19 @@ class Account:
 
     @property
     def held(self) -> Resources:
-        """The sum of Pods and reservations, without reports. The fit check uses it."""
+        """Return the nominal size of all Pods and reservations, which no report changes."""
         return Resources(self.held_cpu, self.held_memory)
 
     @property
     def reconciled(self) -> Resources:
-        """The sum of all allocations, plus sandboxes that only the last complete report lists."""
+        """Return the size of all allocations, plus the sandboxes that only the last complete report lists."""
         return Resources(self.held_cpu + self.reported_only_cpu, self.held_memory + self.reported_only_memory)
 
     @property
     def zombies(self) -> int:
-        """Return the number of orphaned sandboxes: still reported long after their Pods ended.
+        """Return the number of sandboxes that the node still reports long after their Pods ended.
 
-        A Pod that ended before this process started has no tombstone.
+        A Pod that ended before this process started has no tombstone, so repeated reports without a Pod count too.
         """
         return sum(
             attempt_id in self.tombstones or self.listed_alone.get(attempt_id, 0) >= LISTINGS_THAT_MAKE_A_ZOMBIE
@@ -206,7 +212,9 @@ class Account:
         return (
             allocation
             for allocation in self.allocations.values()
-            if allocation.attempt_id is not None and allocation.answered and allocation.attempt_id not in listed
+            if allocation.attempt_id is not None
+            and not allocation.create_is_open
+            and allocation.attempt_id not in listed
         )
 
     def host_port_taken(self, address: str, protocol: str, port: int) -> bool:
@@ -216,20 +224,16 @@ class Account:
             return False
         return address == ANY_ADDRESS or ANY_ADDRESS in taken or address in taken
 
-    # --- changing (by the ledger alone) ---
-
     def add(self, allocation: Allocation) -> None:
         """Add an allocation; its key must be new."""
         self.allocations[allocation.key] = allocation
         self._count(allocation, 1)
-        self._pack()
 
     def remove(self, allocation: Allocation) -> None:
         """Remove an allocation, freeing exactly what it held."""
         del self.allocations[allocation.key]
         self._count(allocation, -1)
         self.changes += 1
-        self._pack()
 
     def resize(self, allocation: Allocation, nominal: Resources, requests: Requests) -> None:
         """Replace the sizes of an allocation of this account."""
@@ -241,7 +245,6 @@ class Account:
         allocation.nominal, allocation.requests = nominal, requests
         self._count(allocation, 1)
         self.changes += 1
-        self._pack()
 
     def set_starting(self, allocation: Allocation, *, starting: bool) -> None:
         """Set whether the allocation counts towards the cap on starting sandboxes."""
@@ -254,7 +257,6 @@ class Account:
         self._count(allocation, -1)
         allocation.warm = warm
         self._count(allocation, 1)
-        self._pack()
 
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the last report; the optimistic sum starts again from it."""
@@ -264,40 +266,34 @@ class Account:
         self.usage_counts_until_s = now_s + report.usage_expires_after_seconds
         self.report_counts_until_s = now_s + report.expires_after_seconds
         self.delta_cpu = self.delta_memory = 0
-        self._pack()
 
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
         """Set the reconciled CPU at the time of the last report."""
         self.accounted_at_report_cpu, self.warm_at_report_cpu = cpu_millicores, self.warm_cpu
-        self._pack()
 
     def set_allocatable(self, allocatable: Allocatable) -> None:
         """Set the node's allocatable resources."""
         self.allocatable = allocatable
-        self._pack()
 
     def settle(self, allocation: Allocation) -> None:
         """Move an allocation from in progress to the optimistic sum, unless it is already deleted."""
         self._count_in_progress(allocation, -1)
         if allocation.counts_optimistically:
             self.optimistic_add(allocation.nominal)
-        self._pack()
 
     def set_reported_only(self, sandboxes: dict[str, Resources]) -> None:
         """Replace the sandboxes that only the last complete report lists."""
         self.reported_only = sandboxes
         self.reported_only_cpu = sum(size.cpu_millicores for size in sandboxes.values())
         self.reported_only_memory = sum(size.memory_bytes for size in sandboxes.values())
-        self._pack()
 
     def optimistic_add(self, size: Resources) -> None:
-        """Count a created sandbox until the next report: the article's OptimisticAdd."""
+        """Add a created sandbox to the optimistic sum, which the next report resets."""
         self.delta_cpu += size.cpu_millicores
         self.delta_memory += size.memory_bytes
-        self._pack()
 
     def optimistic_remove(self, size: Resources) -> None:
-        """Stop counting a deleted sandbox before the next report: the article's OptimisticRemove."""
+        """Subtract a deleted sandbox from the optimistic sum, which the next report resets."""
         self.optimistic_add(ZERO - size)
 
     def add_tombstone(self, attempt_id: str, pod_uid: str | None) -> None:
@@ -320,7 +316,6 @@ class Account:
         if size is not None:
             self.reported_only_cpu -= size.cpu_millicores
             self.reported_only_memory -= size.memory_bytes
-            self._pack()
 
     def _count(self, allocation: Allocation, sign: int) -> None:
         self.held_cpu += sign * allocation.nominal.cpu_millicores
@@ -345,14 +340,10 @@ class Account:
             else:
                 self.sandboxes += sign
                 self.starting += sign if allocation.starting else 0
-            if not allocation.answered:
+            if allocation.create_is_open:
                 self._count_in_progress(allocation, sign)
 
     def _count_in_progress(self, allocation: Allocation, sign: int) -> None:
         self.in_progress += sign
         self.in_progress_cpu += sign * allocation.nominal.cpu_millicores
         self.in_progress_memory += sign * allocation.nominal.memory_bytes
-
-    def _pack(self) -> None:
-        """Rebuild the block. Every change must call this last."""
-        self.block = self.packed()

@@ -1,4 +1,4 @@
-"""Node constraints of a Sandbox: selectors, required affinity, taints, architecture, operating system.
+"""Checks a node against a Sandbox's selector, required affinity, tolerations, architecture and operating system.
 
 Preferred affinity is ignored, and the operator reports that in the status.
 """
@@ -17,7 +17,7 @@ NAME_FIELD = "metadata.name"
 
 
 class Rejection(StrEnum):
-    """Why a node was not eligible; the keys of `status.placement.rejected`."""
+    """Says why a node was not eligible. The values are the keys of `status.placement.rejected`."""
 
     NODE_NOT_READY = "NodeNotReady"
     CORDONED = "Cordoned"
@@ -43,7 +43,7 @@ class Rejection(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Toleration:
-    """One toleration of a pod spec; empty fields mean what they mean to Kubernetes."""
+    """Describes one toleration of a Pod. Empty fields have the same meaning as in Kubernetes."""
 
     key: str = ""
     operator: str = "Equal"
@@ -61,14 +61,14 @@ class Toleration:
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """One match expression of a node selector term."""
+    """Describes one match expression of a node selector term."""
 
     key: str
     operator: str
     values: tuple[str, ...] = ()
 
     def holds(self, labels: Mapping[str, str]) -> bool:
-        """Return whether `labels` satisfy it; an unknown operator or a bad number never does."""
+        """Return whether `labels` satisfy the expression. An unknown operator or a malformed number never matches."""
         value = labels.get(self.key)
         match self.operator:
             case "In":
@@ -105,7 +105,7 @@ def _whole_number(text: str) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """Requirements that must all hold; a term without any matches no node, as in Kubernetes."""
+    """Holds requirements that must all be met. A term without any matches no node, as in Kubernetes."""
 
     expressions: tuple[Requirement, ...] = ()
     fields: tuple[Requirement, ...] = ()
@@ -121,24 +121,24 @@ class Term:
 
 @dataclass(frozen=True, slots=True)
 class Constraints:
-    """A Sandbox's requirements other than capacity."""
+    """Holds what a Sandbox requires of a node, apart from capacity."""
 
     node_selector: tuple[tuple[str, str], ...] = ()
-    affinity: tuple[Term, ...] | None = None  # required node affinity: one term must match; None: any node
+    affinity: tuple[Term, ...] | None = None  # One of the terms must match, and None allows any node.
     tolerations: tuple[Toleration, ...] = ()
     architecture: str | None = None
-    volumes: tuple[tuple[Term, ...], ...] = ()  # of each volume: where it can be mounted; one term must match
-    operating_system: str | None = LINUX  # None: the selector or the affinity says which
+    volumes: tuple[tuple[Term, ...], ...] = ()  # For each volume, one of its terms must match the node.
+    operating_system: str | None = LINUX  # This is None if the selector or the affinity names the system.
 
     @property
     def selective(self) -> bool:
-        """Whether it may reject a Linux node without taints."""
+        """Return whether these constraints can reject a Linux node without taints."""
         if self.affinity is not None or self.architecture is not None or self.operating_system != LINUX:
             return True
         return bool(self.node_selector or self.volumes)
 
     def avoided_taints(self, node: NodeFacts) -> list[Taint]:
-        """Return the PreferNoSchedule taints that are not tolerated: with one, the node is a last resort."""
+        """Return the PreferNoSchedule taints that are not tolerated. Any of them makes the node a last resort."""
         soft = (taint for taint in node.taints if taint.effect == "PreferNoSchedule")
         return [taint for taint in soft if not any(toleration.tolerates(taint) for toleration in self.tolerations)]
 

@@ -1,4 +1,4 @@
-"""The root of Sandberth's errors, and its main branches.
+"""Defines the base class of Sandberth's errors, whose main branches are shown here.
 
 SandberthError
 ├── LedgerError        a broken invariant of the accounting (here)
@@ -15,7 +15,7 @@ Errors that only pass between modules are defined beside the code that raises th
 
 
 class SandberthError(Exception):
-    """The base class of Sandberth's errors."""
+    """Catch this class to handle any of Sandberth's errors."""
 
 
 class LedgerError(SandberthError):

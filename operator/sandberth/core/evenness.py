@@ -1,4 +1,4 @@
-"""How even a fleet is. Sums are exact (math.fsum), so neither order nor Python version matters."""
+"""Measures how evenly load is spread. Sums use math.fsum, so results do not vary with order or Python version."""
 
 import math
 from collections.abc import Sequence
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 def coefficient_of_variation(values: Sequence[float]) -> float:
-    """Return the population standard deviation over the mean; 0 if all are 0, or there are none."""
+    """Return the population standard deviation divided by the mean, or 0 if there is no mean or it is 0."""
     if not values:
         return 0.0
     mean = math.fsum(values) / len(values)
@@ -17,15 +17,15 @@ def coefficient_of_variation(values: Sequence[float]) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Evenness:
-    """The spread of load over all nodes that are up.
+    """Describes the spread of load over all nodes that are up.
 
-    `cv_count` is the article's measure, which rewards ignoring other Pods on a node. `cv_allocated` includes them: it
-    is the spread of each node's allocated share.
+    `cv_count` is the coefficient of variation of the number of sandboxes, which ignores other Pods on a node.
+    `cv_allocated` is that of each node's allocated share of CPU, which includes them.
     """
 
     cv_count: float
     cv_allocated: float
-    max_over_mean: float  # of the allocated share
+    max_over_mean: float  # This divides the fullest node's allocated share by the mean share.
 
 
 def evenness(counts: Sequence[int], fractions: Sequence[float]) -> Evenness:

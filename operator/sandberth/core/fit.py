@@ -1,13 +1,12 @@
-"""Whether a Sandbox fits on a node: by reservations and Pods alone, never by a report.
+"""Decides whether a Sandbox fits on a node, from reservations and Pods alone and never from a report.
 
-Two sums must hold: Sandberth's own (nominal sizes, CPU overcommitted by R, memory never) and the kubelet's
-(effective requests of all Pods). No flag of the accounting changes either, so none can overfill a node.
+Two sums must fit. Sandberth adds up nominal sizes, and overcommits CPU but never memory. The kubelet adds up the
+effective requests of all Pods. Neither sum depends on the accounting mode, so no mode can overfill a node.
 """
 
 from dataclasses import dataclass
 
 from sandberth.core.constraints import Constraints, Rejection
-from sandberth.core.figures import Figures
 from sandberth.core.fleet import Node
 from sandberth.core.resources import Requests, Resources
 
@@ -16,10 +15,10 @@ UNCONSTRAINED = Constraints()
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """What one Sandbox needs of a node.
+    """Describes what one Sandbox needs of a node.
 
-    With `divides_cpu` its CPU request is its nominal size divided by the node's R. So a node overcommitted to 400 %
-    really fits four times its CPU. Otherwise `requests` are used unchanged.
+    With `divides_cpu`, its CPU request is its nominal size divided by the node's overcommit ratio. So a node
+    overcommitted to 400 % really fits four times its CPU. Otherwise `requests` are used unchanged.
     """
 
     nominal: Resources
@@ -27,10 +26,10 @@ class Requirements:
     divides_cpu: bool = False
     constraints: Constraints = UNCONSTRAINED
     preferred_node: str | None = None
-    warm: bool = False  # for the Pod of a pool
+    warm: bool = False  # This is set when the Pod is for a pool.
 
     def requests_at(self, overcommit_percent: int) -> Requests:
-        """Return the effective requests on a node with this R."""
+        """Return the effective requests on a node with this overcommit ratio."""
         if not self.divides_cpu:
             return self.requests
         requests = self.requests
@@ -44,37 +43,30 @@ class Requirements:
 
 
 def divided_cpu(nominal_millicores: int, overcommit_percent: int) -> int:
-    """Return the CPU request in millicores for a nominal size: nominal / max(1, R), rounded down, at least 1."""
+    """Return a nominal size divided by an overcommit ratio of at least 100 %, rounded down but never below 1."""
     return max(1, nominal_millicores * 100 // max(100, overcommit_percent))
 
 
-def shortage(
-    node: Node, requirements: Requirements, overcommit_percent: int, figures: Figures | None = None
-) -> Rejection | None:
-    """Return what `node` lacks for `requirements` with R = `overcommit_percent`, or None if it fits.
-
-    Pass the node's `figures` if they are already unpacked.
-    """
-    figures = figures or node.account.figures
+def shortage(node: Node, requirements: Requirements, overcommit_percent: int) -> Rejection | None:
+    """Return which resource a node lacks for a Sandbox, or None if the Sandbox fits."""
+    account, allocatable = node.account, node.facts.allocatable
     nominal, requests = requirements.nominal, requirements.requests
     cpu = (
         divided_cpu(nominal.cpu_millicores, overcommit_percent) if requirements.divides_cpu else requests.cpu_millicores
     )
-    if (figures.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * figures.allocatable_cpu:
+    if (account.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * allocatable.cpu_millicores:
         return Rejection.OVERCOMMIT
-    if figures.requested_cpu + cpu > figures.allocatable_cpu:
+    if account.requested_cpu + cpu > allocatable.cpu_millicores:
         return Rejection.CPU
-    memory = max(figures.held_memory + nominal.memory_bytes, figures.requested_memory + requests.memory_bytes)
-    if memory > figures.allocatable_memory:
+    memory = max(account.held_memory + nominal.memory_bytes, account.requested_memory + requests.memory_bytes)
+    if memory > allocatable.memory_bytes:
         return Rejection.MEMORY
-    if figures.pods + 1 > figures.allocatable_pods:
+    if len(account.allocations) + 1 > allocatable.pods:
         return Rejection.PODS
     return _rarer_shortage(node, requests)
 
 
 def _rarer_shortage(node: Node, requests: Requests) -> Rejection | None:
-    if not (requests.ephemeral_storage_bytes or requests.extended or requests.host_ports):
-        return None
     account, allocatable = node.account, node.facts.allocatable
     if (
         requests.ephemeral_storage_bytes

@@ -1,7 +1,7 @@
-"""The nodes with their facts, settings and accounts, in two pools that can be sampled in O(K).
+"""The fleet holds every node with its facts, settings and account, and sorts the nodes into two sets for sampling.
 
-`fresh` holds schedulable nodes with a usable report, `fallback` those without one. Unschedulable nodes (not ready,
-cordoned, disabled, no CPU) are only counted. An expired report is noticed when its node is drawn, so no timer is
+`fresh` holds the schedulable nodes with a usable report, and `fallback` those without one. Nodes that are not ready,
+cordoned, disabled or without CPU are only counted. An expired report is noticed when its node is drawn, so no timer is
 needed.
 """
 
@@ -14,42 +14,42 @@ from sandberth.core.ledger import Ledger
 from sandberth.core.node import NodeFacts, NodeSettings
 from sandberth.core.report import Report
 from sandberth.core.resources import Requests
-from sandberth.core.sampling import Pool
+from sandberth.core.sampling import NodeSet
 
 _NO_SETTINGS = NodeSettings()
 
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """One node with all that a decision needs; `changes` grows whenever a rejected Sandbox may try it again."""
+    """Holds everything that a decision needs to know about one node."""
 
     facts: NodeFacts
     account: Account
     settings: NodeSettings = _NO_SETTINGS
     fact_changes: int = 0
-    pool: "Pool[Node] | None" = None
+    node_set: "NodeSet[Node] | None" = None
     position: int = 0
     unschedulable_reason: Rejection | None = None
-    restricted: bool = False  # tainted, or not Linux: checked also for a Sandbox without constraints
+    restricted: bool = False  # A tainted or non-Linux node can reject even a Sandbox without constraints.
 
     @property
     def changes(self) -> int:
-        """A number that grows when a Pod leaves or is resized, and with every change of the Node or its settings."""
+        """Return a number that grows whenever a Sandbox that this node rejected should try it again."""
         return self.fact_changes + self.account.changes
 
     def overcommit_percent(self, default: int) -> int:
-        """Return R for this node in percent."""
+        """Return this node's own overcommit ratio in percent, or the default if it has none."""
         return self.settings.overcommit_percent or default
 
 
 class Fleet:
-    """All nodes, kept in sync with the ledger's accounts."""
+    """Holds all nodes, and keeps them in sync with the ledger's accounts."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
-        self.nodes: dict[str, Node] = {}  # Node UID -> node
-        self.fresh: Pool[Node] = Pool()
-        self.fallback: Pool[Node] = Pool()
+        self.nodes: dict[str, Node] = {}  # The key is the Node's UID.
+        self.fresh: NodeSet[Node] = NodeSet()
+        self.fallback: NodeSet[Node] = NodeSet()
         self.unschedulable: Counter[Rejection] = Counter()
         self._by_name: dict[str, Node] = {}
 
@@ -79,7 +79,7 @@ class Fleet:
             node.fact_changes += 1
         node.account.set_allocatable(facts.allocatable)
         node.restricted = bool(facts.taints) or facts.labels.get(OS_LABEL, LINUX) != LINUX
-        self._place_in_pool(node)
+        self._classify(node)
         return True
 
     def forget_node(self, uid: str) -> None:
@@ -89,33 +89,33 @@ class Fleet:
             return
         if self._by_name.get(node.facts.name) is node:
             del self._by_name[node.facts.name]
-        self._leave(node)
+        self._unclassify(node)
         self.ledger.node_vanished(uid)
 
     def set_settings(self, uid: str, settings: NodeSettings) -> bool:
-        """Apply what the administrator set for a node; True if it differs from before."""
+        """Apply what the administrator set for a node, and return whether it differs from before."""
         node = self.nodes.get(uid)
         if node is None or node.settings == settings:
             return False
         node.settings = settings
         node.fact_changes += 1
-        self._place_in_pool(node)
+        self._classify(node)
         return True
 
     def accept_report(self, report: Report, now_s: float) -> bool:
         """Apply a report; return False if it is outdated or belongs to another Node."""
         if not self.ledger.accept_report(report, now_s):
             return False
-        self._place_in_pool(self.nodes[report.node_uid])
+        self._classify(self.nodes[report.node_uid])
         return True
 
     def demote(self, node: Node) -> None:
-        """Move a node with an expired report to the fallback pool."""
-        self._leave(node)
+        """Move a node with an expired report to the fallback set."""
+        self._unclassify(node)
         self.fallback.add(node)
 
-    def _place_in_pool(self, node: Node) -> None:
-        self._leave(node)
+    def _classify(self, node: Node) -> None:
+        self._unclassify(node)
         node.unschedulable_reason = _unschedulable_reason(node)
         if node.unschedulable_reason is not None:
             self.unschedulable[node.unschedulable_reason] += 1
@@ -124,9 +124,9 @@ class Fleet:
         else:
             self.fallback.add(node)
 
-    def _leave(self, node: Node) -> None:
-        if node.pool is not None:
-            node.pool.remove(node)
+    def _unclassify(self, node: Node) -> None:
+        if node.node_set is not None:
+            node.node_set.remove(node)
         if node.unschedulable_reason is not None:
             self.unschedulable[node.unschedulable_reason] -= 1
             node.unschedulable_reason = None

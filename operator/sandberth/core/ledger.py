@@ -1,35 +1,46 @@
-"""The ledger: allocations of all nodes, with each attempt counted once by ID.
+"""The ledger records what holds capacity on each node, and counts every attempt to place a Sandbox once.
 
-Only evidence changes it, never time:
+An allocation changes its state only on evidence from the API server, never because time has passed:
 
-- A reservation holds capacity until its create has a definite response. This applies even if a Pod of the attempt
-  has already ended, because a repeated create can make a second one.
-- A bound Pod holds capacity until it is gone or terminal, whatever reports say.
-- An ID that only the last complete report lists holds capacity, unless its Pod was seen to end (a tombstone).
+    state            event                                  next state
+    ---------------  -------------------------------------  ----------------------------------------------
+    (none)           reserve                                RESERVED
+    (none)           create_answered                        ASSUMED
+    (none)           pod_observed                           OBSERVED
+    RESERVED         release                                (freed)
+    RESERVED         create_answered                        ASSUMED, or (freed) if that Pod has ended
+    RESERVED         pod_observed                           OBSERVED_EARLY
+    OBSERVED_EARLY   create_answered, release               OBSERVED
+    OBSERVED_EARLY   pod_ended                              RESERVED, as the open create may make another Pod
+    ASSUMED          pod_observed                           OBSERVED
+    ASSUMED          pod_ended, pods_passed beyond the Pod  (freed)
+    OBSERVED         pod_ended                              (freed)
 
-The response to a delete frees nothing. It changes only the optimistic sum, as in the article. Maps are keyed by UID;
-node names only serve to find a Pod's Node.
+If a create returns another live Pod than the attempt had, the earlier Pod is freed and the new one is ASSUMED.
 
-Source: E2B's optimistic accounting (e2b-dev/infra #2201), extended to a set of IDs.
+Neither a report nor the response to a delete frees an allocation. An attempt that only a node's report lists counts as
+load, unless it has a tombstone, which records that its Pod was seen to end.
+
+This extends E2B's optimistic accounting (e2b-dev/infra #2201) from sums to a set of attempt IDs.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from sandberth.core.account import LISTINGS_THAT_MAKE_A_ZOMBIE, Account, Allocation
+from sandberth.core.account import LISTINGS_THAT_MAKE_A_ZOMBIE, Account, Allocation, AllocationState, Reservation
 from sandberth.core.errors import LedgerError
 from sandberth.core.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.core.usage import UsageFraction
 
 ABSENCES_THAT_END_A_TOMBSTONE = 2
-MOST_OVERCOMMITMENT = 100  # reports that allocate more than this factor are ignored when learning usage
-RESERVATION = "reservation of "  # key prefix of an `Allocation.beside`
+MAX_PLAUSIBLE_OVERCOMMIT = 100  # Reports that allocate more times a node's CPU than this do not train the usage share.
+PLACEHOLDER_KEY_PREFIX = "reservation of "
 
 
 @dataclass(frozen=True, slots=True)
 class PodAllocation:
-    """A Pod that is bound to a node and not terminal; `attempt_id` is None for Pods that are not ours."""
+    """Describes a bound Pod that is not terminal. Only the Pods of Sandboxes and pools have an `attempt_id`."""
 
     pod_uid: str
     attempt_id: str | None
@@ -40,19 +51,17 @@ class PodAllocation:
 
 
 class Ledger:
-    """The allocations of all nodes. Every operation is idempotent: the same evidence twice counts once."""
+    """Holds the allocations of all nodes. Every operation is idempotent, so the same evidence twice counts once."""
 
     def __init__(self) -> None:
-        self._accounts: dict[str, Account] = {}  # Node UID -> account
-        self._node_uids: dict[str, str] = {}  # Node name -> UID of the current Node
-        self._without_node: dict[str, dict[str, Allocation]] = {}  # name of an unknown node -> allocations by key
+        self._accounts: dict[str, Account] = {}  # The key is the Node's UID.
+        self._node_uids: dict[str, str] = {}  # The key is the Node's name, which is all that a Pod tells of its Node.
+        self._without_node: dict[str, dict[str, Allocation]] = {}  # These wait, by node name, for their Node to appear.
         self._attempts: dict[str, Allocation] = {}
-        self._pods: dict[str, Allocation] = {}  # Pod UID -> allocation
-        self._unseen: dict[str, Allocation] = {}  # allocation key -> created, but not yet shown by the Pod cache
+        self._pods: dict[str, Allocation] = {}  # The key is the Pod's UID.
+        self._assumed: dict[str, Allocation] = {}  # This indexes the allocations in the state ASSUMED by their key.
         self._pods_version = 0
         self._usage = UsageFraction()
-
-    # --- reading ---
 
     def account(self, node_uid: str) -> Account:
         """Return the account of a Node. Raises KeyError for a Node that is not known."""
@@ -70,8 +79,6 @@ class Ledger:
     def usage_fraction(self) -> float:
         """Return the share of its size that a sandbox uses on average, in [0, 1], as the reports have shown it."""
         return self._usage.value
-
-    # --- nodes ---
 
     def node_appeared(self, node_uid: str, node_name: str) -> Account:
         """Open the account of a Node and give it the allocations that name it; a Node of the same name is replaced."""
@@ -96,10 +103,8 @@ class Ledger:
         if account.allocations:
             self._without_node.setdefault(account.node_name, {}).update(account.allocations)
 
-    # --- attempts ---
-
     def reserve(self, attempt_id: str, node_uid: str, nominal: Resources, requests: Requests) -> None:
-        """Count a sandbox as in progress before its create is sent: the article's StartPlacing.
+        """Hold capacity for an attempt before the request to create its Pod is sent.
 
         Raises LedgerError if the attempt has an allocation on another node.
         """
@@ -111,7 +116,7 @@ class Ledger:
             raise LedgerError(f"attempt {attempt_id} holds capacity on {existing.node_name} already")
         tombstone = account.tombstones.get(attempt_id)
         ended_pod_uid = None if tombstone is None else tombstone.pod_uid
-        self._reserve(attempt_id, account.node_name, nominal, requests, ended_pod_uid)
+        self._add_reservation(attempt_id, Reservation(account.node_name, nominal, requests), ended_pod_uid)
 
     def release(self, attempt_id: str) -> None:
         """Release a reservation after a definite rejection. An attempt with a known Pod keeps its allocation.
@@ -121,12 +126,12 @@ class Ledger:
         allocation = self._attempts.get(attempt_id)
         if allocation is None:
             return
-        if allocation.pod_uid is not None:
-            self._close(allocation, ours=False)
+        if allocation.state is not AllocationState.RESERVED:
+            self._finish_create(allocation, created_by_us=False)
             return
-        self._drop(allocation)
+        self._delete_allocation(allocation)
         account = self._account_of(allocation)
-        if allocation.ended_pod_uid is not None and not allocation.ended_elsewhere:
+        if allocation.ended_pod_uid is not None and not allocation.ended_on_other_node:
             self._add_tombstone(attempt_id, allocation.node_name, allocation.ended_pod_uid)
         elif account is not None and attempt_id in account.listed:
             account.set_reported_only({**account.reported_only, attempt_id: account.listed[attempt_id]})
@@ -140,20 +145,20 @@ class Ledger:
             return
         former = self._attempts.get(pod.attempt_id)
         if pod.pod_uid not in self._pods and self._has_ended(pod, former, resource_version):
-            if former is not None and former.pod_uid is None:
-                self._end(former)
+            if former is not None and former.state is AllocationState.RESERVED:
+                self._free_with_tombstone(former)
                 self._add_tombstone(pod.attempt_id, pod.node_name, pod.pod_uid)
             elif former is not None:
-                self._close(former, ours=False)
+                self._finish_create(former, created_by_us=False)
             return
         if former is not None and former.pod_uid not in {None, pod.pod_uid}:
-            self._end(former)  # both have the same name, so the earlier Pod must be gone
-        allocation = self._hold(pod, answered=False)
-        if not allocation.pod_seen:
+            self._free_with_tombstone(former)  # Both Pods have the same name, so the earlier one must be gone.
+        allocation = self._link_pod(pod, from_cache=False)
+        if not allocation.is_observed:
             self._resize(allocation, pod)
             allocation.created_version = max(allocation.created_version, resource_version)
-            self._unseen[allocation.key] = allocation
-        self._close(allocation, ours=True)
+            self._assumed[allocation.key] = allocation
+        self._finish_create(allocation, created_by_us=True)
 
     def delete_answered(self, attempt_id: str) -> None:
         """Remove an attempt from the optimistic sum after its delete was accepted. Its allocation remains."""
@@ -161,13 +166,11 @@ class Ledger:
         if allocation is not None:
             self._remove_optimistically(allocation)
 
-    # --- Pods ---
-
     def pod_observed(self, pod: PodAllocation) -> None:
-        """The Pod cache shows a bound Pod that is not terminal."""
-        allocation = self._hold(pod, answered=True)
-        allocation.pod_seen = True
-        self._unseen.pop(allocation.key, None)
+        """Record that the Pod cache shows a bound Pod that is not terminal."""
+        allocation = self._link_pod(pod, from_cache=True)
+        allocation.state = AllocationState.OBSERVED_EARLY if allocation.create_is_open else AllocationState.OBSERVED
+        self._assumed.pop(allocation.key, None)
         self._resize(allocation, pod)
         account = self._account_of(allocation)
         if account is not None:
@@ -189,14 +192,14 @@ class Ledger:
         ):
             self._move(allocation, node_name)
         if allocation is not None and allocation.reservation is not None:
-            self._reopen(allocation, allocation.reservation)
+            self._revert_to_reservation(allocation, allocation.reservation)
         elif allocation is not None:
-            self._end(allocation)
+            self._free_with_tombstone(allocation)
         elif attempt_id and attempt_id not in self._attempts:
             self._add_tombstone(attempt_id, node_name, pod_uid)
 
     def set_warm(self, attempt_id: str, *, warm: bool) -> None:
-        """Mark an attempt as an unclaimed Pod of a pool, or end that once a Sandbox has chosen it."""
+        """Mark an attempt as a warm Pod of a pool, or remove that mark when a Sandbox claims the Pod."""
         allocation = self._attempts.get(attempt_id)
         if allocation is None or allocation.warm == warm:
             return
@@ -217,15 +220,13 @@ class Ledger:
             account.optimistic_add(claimed.nominal)
 
     def pods_passed(self, resource_version: int) -> None:
-        """Note that the Pod cache has reached `resource_version`. Older Pods that it never showed have ended."""
+        """Record that the Pod cache has reached `resource_version`, and free the older Pods that it never showed."""
         self._pods_version = max(self._pods_version, resource_version)
-        for allocation in [h for h in self._unseen.values() if h.created_version <= self._pods_version]:
-            self._end(allocation)
-
-    # --- reports ---
+        for allocation in [each for each in self._assumed.values() if each.created_version <= self._pods_version]:
+            self._free_with_tombstone(allocation)
 
     def accept_report(self, report: Report, now_s: float) -> bool:
-        """Apply a report; return False if it is of another Node or a past history, or not newer than the last."""
+        """Apply a report. Return False if its Node is unknown, or if it is not newer than the node's last report."""
         account = self._accounts.get(report.node_uid)
         if account is None or report.history in account.retired_histories:
             return False
@@ -239,12 +240,12 @@ class Ledger:
         if report.complete:
             self._apply_listing(account, report)
         account.set_accounted_at_report(_accounted_at(report, account))
-        if report.allocated.cpu_millicores <= MOST_OVERCOMMITMENT * account.allocatable.cpu_millicores:
+        if report.allocated.cpu_millicores <= MAX_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
             self._usage.learn(report)
         return True
 
     def rebuild_optimistic_sums(self) -> None:
-        """Derive the adds and removes since each report from the Pods, in a process that did not send them itself."""
+        """Work out from the Pods what was created and deleted since each report, for a process that just took over."""
         for account in self._accounts.values():
             report = account.report
             if report is None:
@@ -281,8 +282,6 @@ class Ledger:
         account.listed, account.listed_alone = report.sandboxes, alone
         account.set_reported_only(reported_only)
 
-    # --- internals ---
-
     def _account_of(self, allocation: Allocation) -> Account | None:
         node_uid = self._node_uids.get(allocation.node_name)
         return None if node_uid is None else self._accounts[node_uid]
@@ -295,11 +294,11 @@ class Ledger:
         tombstone = None if node_uid is None else self._accounts[node_uid].tombstones.get(pod.attempt_id or "")
         return tombstone is not None and tombstone.pod_uid == pod.pod_uid
 
-    def _hold(self, pod: PodAllocation, *, answered: bool) -> Allocation:
-        """Return this Pod's allocation, moved to the Pod's node if necessary.
+    def _link_pod(self, pod: PodAllocation, *, from_cache: bool) -> Allocation:
+        """Return a Pod's allocation, after creating it or moving it to the Pod's node if necessary.
 
         A create's response does not move a cached Pod, which may have been bound elsewhere since. Labels can be copied,
-        so two live Pods may have one attempt ID. Both count, the second by its UID.
+        so two live Pods may have one attempt ID. Both hold capacity, and the second is known only by its UID.
         """
         allocation = self._pods.get(pod.pod_uid)
         attempt_id = pod.attempt_id or None
@@ -308,21 +307,15 @@ class Ledger:
             if allocation is not None and allocation.pod_uid is not None:
                 allocation, attempt_id = None, None
         if allocation is None:
-            allocation = Allocation(
-                attempt_id or pod.pod_uid,
-                attempt_id,
-                pod.node_name,
-                pod.nominal,
-                pod.requests,
-                starting=pod.starting,
-                answered=answered,
-            )
+            state = AllocationState.OBSERVED if from_cache else AllocationState.RESERVED
+            key = attempt_id or pod.pod_uid
+            allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
             if attempt_id is not None:
                 self._attempts[attempt_id] = allocation
-            self._attach(allocation)
-        elif allocation.node_name != pod.node_name and (answered or not allocation.pod_seen):
+            self._add_to_node(allocation)
+        elif allocation.node_name != pod.node_name and (from_cache or not allocation.is_observed):
             self._move(allocation, pod.node_name)
-            self._keep_reservation(allocation)
+            self._add_placeholder(allocation)
         if allocation.pod_uid is None:
             allocation.pod_uid = pod.pod_uid
             self._pods[pod.pod_uid] = allocation
@@ -339,13 +332,13 @@ class Ledger:
         """Move an allocation to another node, with its part of the optimistic sum."""
         if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
             account.optimistic_remove(allocation.nominal)
-        self._detach(allocation)
+        self._remove_from_node(allocation)
         allocation.node_name = node_name
-        self._attach(allocation)
+        self._add_to_node(allocation)
         if (account := self._account_of(allocation)) is not None and allocation.counts_optimistically:
             account.optimistic_add(allocation.nominal)
 
-    def _attach(self, allocation: Allocation) -> None:
+    def _add_to_node(self, allocation: Allocation) -> None:
         account = self._account_of(allocation)
         if account is None:
             self._without_node.setdefault(allocation.node_name, {})[allocation.key] = allocation
@@ -354,7 +347,7 @@ class Ledger:
             account.remove_tombstone(allocation.attempt_id)
         account.add(allocation)
 
-    def _detach(self, allocation: Allocation) -> None:
+    def _remove_from_node(self, allocation: Allocation) -> None:
         account = self._account_of(allocation)
         if account is not None:
             account.remove(allocation)
@@ -370,110 +363,70 @@ class Ledger:
             account.optimistic_remove(allocation.nominal)
         allocation.optimistically_removed = True
 
-    def _end(self, allocation: Allocation) -> None:
+    def _free_with_tombstone(self, allocation: Allocation) -> None:
+        """Free an allocation whose Pod has ended, and keep older reports from counting it again."""
         self._remove_optimistically(allocation)
-        self._drop(allocation)
-        if allocation.attempt_id is not None and not (allocation.pod_uid is None and allocation.ended_elsewhere):
-            self._add_tombstone(
-                allocation.attempt_id, allocation.node_name, allocation.pod_uid or allocation.ended_pod_uid
-            )
-
-    def _close(self, allocation: Allocation, *, ours: bool) -> None:
-        """End the reservation of an answered create. The Pod is added optimistically if we created it."""
-        allocation.reservation = None
-        self._drop_beside(allocation)
-        if allocation.answered:
+        self._delete_allocation(allocation)
+        if allocation.attempt_id is None or (allocation.pod_uid is None and allocation.ended_on_other_node):
             return
-        allocation.answered = True
+        self._add_tombstone(allocation.attempt_id, allocation.node_name, allocation.pod_uid or allocation.ended_pod_uid)
+
+    def _finish_create(self, allocation: Allocation, *, created_by_us: bool) -> None:
+        """End the reservation once a create has its response. Only a Pod that we created joins the optimistic sum."""
+        allocation.reservation = None
+        self._remove_placeholder(allocation)
+        if not allocation.create_is_open:
+            return
+        allocation.state = AllocationState.OBSERVED if allocation.is_observed else AllocationState.ASSUMED
         account = self._account_of(allocation)
         if account is not None:
             account.settle(allocation)
-            if not ours and allocation.counts_optimistically:
+            if not created_by_us and allocation.counts_optimistically:
                 account.optimistic_remove(allocation.nominal)
 
-    def _keep_reservation(self, allocation: Allocation) -> None:
+    def _add_placeholder(self, allocation: Allocation) -> None:
         """Keep an open create's reservation on its target node while the attempt's Pod is on another."""
-        if allocation.reservation is None or allocation.beside is not None:
+        if allocation.reservation is None or allocation.placeholder is not None:
             return
-        node_name, nominal, requests = allocation.reservation
-        key = RESERVATION + allocation.key
-        allocation.beside = Allocation(key, None, node_name, nominal, requests, starting=True, answered=False)
-        self._attach(allocation.beside)
+        key = PLACEHOLDER_KEY_PREFIX + allocation.key
+        allocation.placeholder = Allocation(
+            key, None, *allocation.reservation, starting=True, state=AllocationState.RESERVED
+        )
+        self._add_to_node(allocation.placeholder)
 
-    def _drop_beside(self, allocation: Allocation) -> None:
-        if allocation.beside is not None:
-            self._detach(allocation.beside)
-            allocation.beside = None
+    def _remove_placeholder(self, allocation: Allocation) -> None:
+        if allocation.placeholder is not None:
+            self._remove_from_node(allocation.placeholder)
+            allocation.placeholder = None
 
-    def _reopen(self, allocation: Allocation, reservation: tuple[str, Resources, Requests]) -> None:
+    def _revert_to_reservation(self, allocation: Allocation, reservation: Reservation) -> None:
         """Remove the Pod from an attempt whose create is open, and restore the original reservation."""
-        self._drop(allocation)
-        node_name, nominal, requests = reservation
-        self._reserve(allocation.key, node_name, nominal, requests, allocation.pod_uid)
-        if allocation.node_name != node_name:
-            self._attempts[allocation.key].ended_elsewhere = True
+        self._delete_allocation(allocation)
+        self._add_reservation(allocation.key, reservation, allocation.pod_uid)
+        if allocation.node_name != reservation.node_name:
+            self._attempts[allocation.key].ended_on_other_node = True
             self._add_tombstone(allocation.key, allocation.node_name, allocation.pod_uid)
 
-    def _reserve(
-        self, attempt_id: str, node_name: str, nominal: Resources, requests: Requests, ended_pod_uid: str | None
-    ) -> None:
-        allocation = self._attempts[attempt_id] = Allocation(
-            attempt_id,
-            attempt_id,
-            node_name,
-            nominal,
-            requests,
-            starting=True,
-            answered=False,
-            reservation=(node_name, nominal, requests),
-            ended_pod_uid=ended_pod_uid,
-        )
-        self._attach(allocation)
+    def _add_reservation(self, attempt_id: str, reservation: Reservation, ended_pod_uid: str | None) -> None:
+        allocation = Allocation(attempt_id, attempt_id, *reservation, starting=True, state=AllocationState.RESERVED)
+        allocation.reservation, allocation.ended_pod_uid = reservation, ended_pod_uid
+        self._attempts[attempt_id] = allocation
+        self._add_to_node(allocation)
 
     def _add_tombstone(self, attempt_id: str, node_name: str, pod_uid: str | None) -> None:
         node_uid = self._node_uids.get(node_name)
         if node_uid is not None:
             self._accounts[node_uid].add_tombstone(attempt_id, pod_uid)
 
-    def _drop(self, allocation: Allocation) -> None:
-        self._detach(allocation)
-        self._drop_beside(allocation)
+    def _delete_allocation(self, allocation: Allocation) -> None:
+        """Remove an allocation from its node and from every index, and leave no tombstone."""
+        self._remove_from_node(allocation)
+        self._remove_placeholder(allocation)
         if allocation.attempt_id is not None:
             self._attempts.pop(allocation.attempt_id, None)
-        self._unseen.pop(allocation.key, None)
+        self._assumed.pop(allocation.key, None)
         if allocation.pod_uid is not None:
             self._pods.pop(allocation.pod_uid, None)
-
-    def verify(self) -> None:
-        """Check every running sum against its allocations. Raises LedgerError at the first that differs."""
-        for account in self._accounts.values():
-            fresh = Account(account.node_uid, account.node_name)
-            for allocation in account.allocations.values():
-                fresh.add(allocation)
-            for name in (
-                "held",
-                "sandboxes",
-                "warm",
-                "warm_cpu",
-                "starting",
-                "in_progress",
-                "in_progress_cpu",
-                "in_progress_memory",
-                "requested_cpu",
-                "requested_memory",
-                "requested_ephemeral_storage",
-                "host_ports",
-            ):
-                running, expected = getattr(account, name), getattr(fresh, name)
-                if running != expected:
-                    raise LedgerError(f"{account.node_name}: {name} is {running}, its allocations say {expected}")
-            if +account.requested_extended != +fresh.requested_extended:
-                raise LedgerError(f"{account.node_name}: extended resources differ from the allocations")
-            reported = sum((size for size in account.reported_only.values()), ZERO)
-            if reported != account.reconciled - account.held:
-                raise LedgerError(f"{account.node_name}: the sum of reported-only sandboxes is wrong")
-            if account.block != account.packed():
-                raise LedgerError(f"{account.node_name}: the figures for decisions are {account.figures}, out of date")
 
 
 def _accounted_at(report: Report, account: Account) -> int:

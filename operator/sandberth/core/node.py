@@ -1,4 +1,4 @@
-"""The fields of a Node that matter for placement."""
+"""Defines the fields of a Node that matter for placement."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class Taint:
-    """One taint of a Node; `effect` is NoSchedule, PreferNoSchedule or NoExecute."""
+    """Describes one taint of a Node. Its `effect` is NoSchedule, PreferNoSchedule or NoExecute."""
 
     key: str
     value: str
@@ -15,7 +15,7 @@ class Taint:
 
 @dataclass(frozen=True, slots=True)
 class Allocatable:
-    """A Node's allocatable resources; 0 if it does not list one."""
+    """Holds a Node's allocatable resources. A resource that the Node does not list is 0."""
 
     cpu_millicores: int = 0
     memory_bytes: int = 0
@@ -26,7 +26,7 @@ class Allocatable:
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """One Node as it was last seen."""
+    """Describes one Node as it was last seen."""
 
     uid: str
     name: str
@@ -39,7 +39,7 @@ class NodeFacts:
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """What the administrator set for one node (NodeCapacity.spec); None leaves it to the flags."""
+    """Holds what the administrator set in a NodeCapacity's spec. For a field that is None, the flags apply."""
 
     overcommit_percent: int | None = None
     max_sandboxes: int | None = None

@@ -1,6 +1,6 @@
-"""Best-of-K: draw K eligible nodes, score them by load, and reserve capacity on the best in the same step.
+"""Places a Sandbox by best-of-K: draw K eligible nodes, score them by load, and reserve capacity on the best.
 
-Source: E2B's placement (e2b-dev/infra, placement_best_of_K), with a fit check that no flag can switch off.
+This follows E2B's placement (e2b-dev/infra, placement_best_of_K), and adds a fit check that no flag can switch off.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -12,7 +12,6 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.constraints import Rejection
-from sandberth.core.figures import Figures, unpack
 from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.sampling import Sampler
@@ -23,19 +22,19 @@ MAX_CANDIDATES = 10
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """The settings of a decision as plain values; `sample_size` None compares all eligible nodes."""
+    """Holds the settings of a decision. `sample_size` is K, and None compares all eligible nodes."""
 
     sample_size: int | None = 3
     overcommit_percent: int = 400
     alpha_percent: int = 50
     view: View = View.METRICS
-    starting_cap: int | None = None  # None: no cap; a node's own maxStarting replaces the number
+    starting_cap: int | None = None  # None turns the cap off. Otherwise a node's own maxStarting takes precedence.
     sampler: Sampler = Sampler.UNIFORM
     projected_usage: bool = False
 
 
 class Candidate(NamedTuple):
-    """One node as it was compared. `accounted_cpu` is in millicores; the lowest score wins."""
+    """Records how one node scored in a decision. The lowest score wins, and `accounted_cpu` is in millicores."""
 
     node: Node
     score: float
@@ -45,11 +44,11 @@ class Candidate(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """The chosen node, if any, and the reasons.
+    """Records which node was chosen, if any, and why.
 
-    `candidates` are the best of the `compared` nodes, best first, at most MAX_CANDIDATES. `rejected` counts the checked
-    nodes that were not eligible, by reason. If none was chosen, all were checked. `preferred` is None without a
-    preferred node, else whether it was chosen.
+    `candidates` holds up to ten of the compared nodes, best first. `rejected` counts, by reason, the nodes that were
+    checked and not eligible. If no node was chosen, all were checked. `preferred` says whether the Sandbox got its
+    preferred node, and is None if it has none.
     """
 
     chosen: Candidate | None
@@ -58,7 +57,7 @@ class Decision(NamedTuple):
     rejected: Mapping[Rejection, int] = MappingProxyType({})
     fallback: bool = False
     preferred: bool | None = None
-    preferred_rejection: Rejection | None = None  # with preferred False: None means that no such node exists
+    preferred_rejection: Rejection | None = None  # A preferred node that does not exist has no rejection.
 
 
 def place(
@@ -98,14 +97,15 @@ def choose(
         wanted, preferred_rejection = _preferred(fleet, requirements, excluded, parameters)
         if wanted is not None:
             candidates = _best([wanted], fleet, requirements, parameters, now_s)
-            return Decision(candidates[0], candidates, 1, fallback=wanted[1].expired(now_s), preferred=True)
+            fallback = wanted.account.report_expired(now_s)
+            return Decision(candidates[0], candidates, 1, fallback=fallback, preferred=True)
         preferred = False
     rejected = {why: count for why, count in fleet.unschedulable.items() if count}
     # If all nodes are compared, the sampler makes no difference.
     sampler = Sampler.UNIFORM if parameters.sample_size is None else parameters.sampler
-    avoided: list[tuple[Node, Figures]] = []
-    for pool in (fleet.fresh, fleet.fallback):
-        nodes = pool.sample(sampler, rng)
+    avoided: list[Node] = []
+    for node_set in (fleet.fresh, fleet.fallback):
+        nodes = node_set.sample(sampler, rng)
         eligible = _draw(
             fleet, nodes, requirements, excluded, parameters, now_s=now_s, rejected=rejected, avoided=avoided
         )
@@ -116,8 +116,8 @@ def choose(
         return Decision(None, rejected=rejected, preferred=preferred, preferred_rejection=preferred_rejection)
     candidates = _best(compared, fleet, requirements, parameters, now_s)
     if sampler is Sampler.DECK and len(eligible) > 1:
-        pool.remember(candidates[1].node, len(eligible))
-    fallback = candidates[0].node.pool is fleet.fallback
+        node_set.remember(candidates[1].node, len(eligible))
+    fallback = candidates[0].node.node_set is fleet.fallback
     return Decision(candidates[0], candidates, len(compared), rejected, fallback, preferred, preferred_rejection)
 
 
@@ -131,17 +131,16 @@ def choose_among(
     rng: Random,
     now_s: float,
 ) -> Decision:
-    """Return the best of K usable nodes out of these. They have the capacity already, so it is not checked."""
-    fresh: list[tuple[Node, Figures]] = []
-    fallback: list[tuple[Node, Figures]] = []
+    """Return the best of K usable nodes among those named. They have a warm Pod, so capacity is not checked."""
+    fresh: list[Node] = []
+    fallback: list[Node] = []
     left = list(node_names)
     while left and len(fresh) != parameters.sample_size:
         drawn = rng.randrange(len(left))
         left[drawn], left[-1] = left[-1], left[drawn]
         node = fleet.by_name(left.pop())
         if node is not None and node.facts.allocatable.cpu_millicores > 0 and usable(node):
-            figures = node.account.figures
-            (fallback if figures.expired(now_s) else fresh).append((node, figures))
+            (fallback if node.account.report_expired(now_s) else fresh).append(node)
     compared = fresh or fallback[: parameters.sample_size]
     if not compared:
         return Decision(None)
@@ -163,26 +162,25 @@ def _draw(
     *,
     now_s: float,
     rejected: dict[Rejection, int],
-    avoided: list[tuple[Node, Figures]],
-) -> list[tuple[Node, Figures]]:
-    """Return the first K eligible nodes. Others count in `rejected`, or for a PreferNoSchedule taint join `avoided`."""
+    avoided: list[Node],
+) -> list[Node]:
+    """Return the first K eligible nodes. Add the others to `rejected`, or to `avoided` if they are a last resort."""
     may_be_ruled_out = requirements.constraints.selective or bool(excluded)
     outdated: list[Node] = []
-    eligible: list[tuple[Node, Figures]] = []
+    eligible: list[Node] = []
     for node in nodes:
         why = _ruled_out(node, requirements, excluded) if may_be_ruled_out or node.restricted else None
         if why is None:
-            figures = unpack(node.account.block)
-            if node.pool is fleet.fresh and figures.expired(now_s):
+            if node.node_set is fleet.fresh and node.account.report_expired(now_s):
                 outdated.append(node)
                 continue
-            why = _full(node, figures, requirements, parameters)
+            why = _full(node, requirements, parameters)
         if why is not None:
-            rejected[why] = rejected.get(why, 0) + 1  # it does not count towards K
+            rejected[why] = rejected.get(why, 0) + 1  # A rejected node does not use up the sample.
         elif node.restricted and requirements.constraints.avoided_taints(node.facts):
-            avoided.append((node, figures))
+            avoided.append(node)
         else:
-            eligible.append((node, figures))
+            eligible.append(node)
             if len(eligible) == parameters.sample_size:
                 break
     for node in outdated:
@@ -192,13 +190,13 @@ def _draw(
 
 def _preferred(
     fleet: Fleet, requirements: Requirements, excluded: frozenset[str], parameters: Parameters
-) -> tuple[tuple[Node, Figures] | None, Rejection | None]:
-    """Return the preferred node if it is eligible, else why it is not; neither if no such node exists."""
+) -> tuple[Node | None, Rejection | None]:
+    """Return the preferred node if it is eligible, and otherwise the reason. Both are None if it does not exist."""
     node = None if requirements.preferred_node is None else fleet.by_name(requirements.preferred_node)
     if node is None:
         return None, None
     why = rejection(node, requirements, excluded, parameters)
-    return (None, why) if why is not None else ((node, node.account.figures), None)
+    return (None, why) if why is not None else (node, None)
 
 
 def evaluate_all(
@@ -212,20 +210,21 @@ def evaluate_all(
 
     The order is: nodes with a fresh report, fallback nodes, avoided nodes. Each group is sorted by score.
     """
-    fresh: list[tuple[Node, Figures]] = []
-    fallback: list[tuple[Node, Figures]] = []
-    avoided: list[tuple[Node, Figures]] = []
+    fresh: list[Node] = []
+    fallback: list[Node] = []
+    avoided: list[Node] = []
     rejected: dict[Rejection, list[Node]] = {}
     for node in fleet.nodes.values():
         why = rejection(node, requirements, frozenset(), parameters)
         if why is None:
-            figures = node.account.figures
-            by_report = fallback if figures.expired(now_s) else fresh
-            (avoided if requirements.constraints.avoided_taints(node.facts) else by_report).append((node, figures))
+            by_report = fallback if node.account.report_expired(now_s) else fresh
+            (avoided if requirements.constraints.avoided_taints(node.facts) else by_report).append(node)
         else:
             rejected.setdefault(why, []).append(node)
-    pools = (_best(pool, fleet, requirements, parameters, now_s, most=len(pool)) for pool in (fresh, fallback, avoided))
-    return tuple(chain.from_iterable(pools)), rejected
+    ranked = (
+        _best(each, fleet, requirements, parameters, now_s, most=len(each)) for each in (fresh, fallback, avoided)
+    )
+    return tuple(chain.from_iterable(ranked)), rejected
 
 
 def rejection(
@@ -233,9 +232,7 @@ def rejection(
 ) -> Rejection | None:
     """Return why `node` cannot take `requirements` now, or None if it is eligible."""
     return (
-        node.unschedulable_reason
-        or _ruled_out(node, requirements, excluded)
-        or _full(node, node.account.figures, requirements, parameters)
+        node.unschedulable_reason or _ruled_out(node, requirements, excluded) or _full(node, requirements, parameters)
     )
 
 
@@ -245,7 +242,7 @@ def _ruled_out(node: Node, requirements: Requirements, excluded: frozenset[str])
     return requirements.constraints.rejection(node.facts)
 
 
-def _full(node: Node, figures: Figures, requirements: Requirements, parameters: Parameters) -> Rejection | None:
+def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
     settings = node.settings
     if settings.max_sandboxes is not None and node.account.sandboxes + node.account.warm >= settings.max_sandboxes:
         return Rejection.MAX_SANDBOXES
@@ -253,11 +250,11 @@ def _full(node: Node, figures: Figures, requirements: Requirements, parameters: 
         cap = parameters.starting_cap if settings.max_starting is None else settings.max_starting
         if node.account.starting >= cap:
             return Rejection.STARTING
-    return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent), figures)
+    return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
 
 
 def _best(
-    eligible: list[tuple[Node, Figures]],
+    eligible: list[Node],
     fleet: Fleet,
     requirements: Requirements,
     parameters: Parameters,
@@ -270,24 +267,25 @@ def _best(
     The order of `eligible` is random and the sort is stable, so the first of equal scores is a random one.
     """
     usage_fraction = fleet.ledger.usage_fraction if parameters.projected_usage else 0.0
-    scored: list[tuple[float, float, Node, Figures]] = []
-    for node, figures in eligible:
-        accounted = figures.accounted_cpu(parameters.view, now_s)
-        if not requirements.warm:  # warm Pods must see each other, to be spread
-            accounted = max(0.0, accounted - node.account.idle_cpu(parameters.view))
+    scored: list[tuple[float, int, Node]] = []
+    for node in eligible:
+        account = node.account
+        accounted = account.accounted_cpu(parameters.view, now_s)
+        if not requirements.warm:  # Only a warm Pod counts other warm Pods as load, so that a pool spreads out.
+            accounted = max(0, accounted - account.idle_cpu(parameters.view))
         load = score(
             requirements.nominal.cpu_millicores,
             accounted,
-            figures.projected_cpu(now_s, usage_fraction),
-            figures.allocatable_cpu,
+            account.projected_cpu(now_s, usage_fraction),
+            account.allocatable.cpu_millicores,
             alpha_percent=parameters.alpha_percent,
             overcommit_percent=node.overcommit_percent(parameters.overcommit_percent),
         )
-        scored.append((load, accounted, node, figures))
+        scored.append((load, accounted, node))
     scored.sort(key=itemgetter(0))
     return tuple(
-        Candidate(node, load, int(accounted), int(figures.in_progress), figures.report_age_seconds(now_s))
-        for load, accounted, node, figures in scored[:most]
+        Candidate(node, load, accounted, node.account.in_progress, node.account.report_age_seconds(now_s))
+        for load, accounted, node in scored[:most]
     )
 
 
@@ -300,10 +298,9 @@ def score(
     alpha_percent: int,
     overcommit_percent: int,
 ) -> float:
-    """Return (asked + accounted + alpha x used) / (R x allocatable), all in millicores; lower is emptier.
+    """Return (asked + accounted + alpha x used) / (overcommit ratio x allocatable). An emptier node scores lower.
 
-    This is the article's score. R is `overcommit_percent` and alpha `alpha_percent`; K is `Parameters.sample_size`.
-    Raises ZeroDivisionError for a node without CPU: such a node is never drawn.
+    All amounts are in millicores. A node without CPU is never drawn, and would raise ZeroDivisionError.
     """
     load = 100 * (asked_cpu + accounted_cpu) + alpha_percent * used_cpu
     return load / (overcommit_percent * allocatable_cpu)

@@ -17,13 +17,13 @@ _UNLIMITED_PERCENT = 10**9
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """`count` equal Sandboxes or Pods that wait for capacity."""
+    """Describes `count` equal Sandboxes or Pods that wait for capacity."""
 
     requirements: Requirements
     count: int = 1
-    excluded: frozenset[str] = frozenset()  # UIDs of nodes
-    by_scheduler: bool = False  # kube-scheduler binds it, and knows none of Sandberth's limits
-    on_every_node: bool = False  # only kube-scheduler knows which node suits it
+    excluded: frozenset[str] = frozenset()  # The nodes with these UIDs must not be used.
+    by_scheduler: bool = False  # If kube-scheduler binds the Pod, Sandberth's own limits do not apply.
+    on_every_node: bool = False  # Make room on every node if only kube-scheduler knows which one suits the Pod.
 
 
 class Plan:
@@ -35,12 +35,12 @@ class Plan:
     def __init__(self, fleet: Fleet, parameters: Parameters, leaving: Container[str | None] = ()) -> None:
         self.victims: list[str] = []
         self.kept: set[str] = set()
-        self._parameters = replace(parameters, starting_cap=None)  # that wait ends by itself
+        self._parameters = replace(parameters, starting_cap=None)  # Starting Pods finish without any eviction.
         self._leaving = leaving
         self._fleet = fleet
         self._order: list[str] = []
-        self._planned: dict[str, Node] = {}  # Node UID -> the node without its victims, with the demands
-        self._cleared: dict[str, Node] = {}  # Node UID -> the same without any warm Pod
+        self._planned: dict[str, Node] = {}  # These copies of nodes hold the demands instead of the victims.
+        self._cleared: dict[str, Node] = {}  # These copies of nodes hold the demands and no warm Pods.
 
     def add(self, demand: Demand) -> bool:
         """Plan for a demand, using free capacity first. Return whether any of it gets a node."""

@@ -1,8 +1,8 @@
-"""Kubernetes quantities: "250m", "1.5Gi", "12e3" to whole numbers and back.
+"""Converts Kubernetes quantities such as "250m", "1.5Gi" and "12e3" to whole numbers and back.
 
 Grammar and rounding (away from zero) follow Kubernetes. Unlike Kubernetes, this does not cap values at 2**63 - 1.
 
-Source: k8s.io/apimachinery/pkg/api/resource (ParseQuantity, MilliValue, Value, CanonicalizeBytes).
+The reference is k8s.io/apimachinery/pkg/api/resource (ParseQuantity, MilliValue, Value, CanonicalizeBytes).
 """
 
 import re
@@ -21,7 +21,7 @@ _BINARY_SUFFIXES: Final = ("", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
 
 class QuantityError(ValueError):
-    """`text` is not a valid quantity."""
+    """A value is not a valid Kubernetes quantity."""
 
     def __init__(self, text: str, message: str) -> None:
         super().__init__(f"{text[:_LENGTH_LIMIT]!r} {message}")
@@ -44,14 +44,14 @@ def count(value: str | float) -> int:
 
 
 def format_cpu(millicores: int) -> str:
-    """Return the canonical text: 250 -> "250m", 2000 -> "2"."""
+    """Return the canonical text for an amount of CPU, such as "250m" for 250 and "2" for 2000."""
     if millicores % 1000:
         return f"{millicores}m"
     return _canonical(millicores // 1000, 1000, _DECIMAL_SUFFIXES)
 
 
 def format_bytes(amount: int) -> str:
-    """Return the canonical text: 1073741824 -> "1Gi", 1500 -> "1500". Below 1024 suffixes are decimal."""
+    """Return the canonical text for a number of bytes, such as "1Gi" or "1500". Below 1024, suffixes are decimal."""
     if -1024 < amount < 1024:
         return _canonical(amount, 1000, _DECIMAL_SUFFIXES)
     return _canonical(amount, 1024, _BINARY_SUFFIXES)
@@ -62,7 +62,7 @@ def _text(value: float) -> str:
         raise QuantityError(str(value), "is a boolean, not a quantity")
     try:
         return str(value)
-    except ValueError as error:  # Python refuses to print integers of thousands of digits
+    except ValueError as error:  # Python refuses to print integers of thousands of digits.
         raise QuantityError("an integer", f"of more than {_LENGTH_LIMIT} digits") from error
 
 

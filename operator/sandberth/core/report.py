@@ -1,4 +1,4 @@
-"""A node's load report, with its ordering and expiry."""
+"""Defines a node's load report, how reports are ordered, and when they expire."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ DEFAULT_INTERVAL_SECONDS = 20.0
 
 
 class Freshness(StrEnum):
-    """How far a node's last report can be trusted, by our own clock since it was first seen."""
+    """Says how far a node's last report can be trusted, judged by how long ago the operator first saw it."""
 
     FRESH = "Fresh"
     USAGE_EXPIRED = "UsageExpired"
@@ -22,7 +22,7 @@ class Freshness(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """An atomic snapshot of a node: `sandboxes` are the sandboxes whose sizes are inside `allocated`.
+    """Holds an atomic snapshot of a node. The sizes of the listed `sandboxes` are part of `allocated`.
 
     Reports are ordered by (epoch, sequence) inside one `history`, the UID of the NodeCapacity object.
     """
@@ -35,21 +35,21 @@ class Report:
     complete: bool = True
     allocated: Resources = ZERO
     used: Resources | None = None
-    sandboxes: Mapping[str, Resources] = field(default_factory=dict)  # attempt ID -> nominal size
+    sandboxes: Mapping[str, Resources] = field(default_factory=dict)  # This maps attempt IDs to nominal sizes.
 
     @property
     def version(self) -> tuple[int, int]:
-        """(epoch, sequence): the only order that is trusted."""
+        """Return the epoch and sequence number. Only these order reports, because the clocks of nodes may be wrong."""
         return self.epoch, self.sequence
 
     @property
     def usage_expires_after_seconds(self) -> float:
-        """How long its usage counts after it was first seen."""
+        """Return how long the reported usage counts after the report was first seen."""
         return USAGE_EXPIRES_AFTER_INTERVALS * self._interval_seconds
 
     @property
     def expires_after_seconds(self) -> float:
-        """How long it is trusted at all after it was first seen."""
+        """Return how long the report is trusted at all after it was first seen."""
         return REPORT_EXPIRES_AFTER_INTERVALS * self._interval_seconds
 
     @property

@@ -1,10 +1,10 @@
-"""The effective request of a pod, as the kubelet and the scheduler count it.
+"""Computes the effective requests of a Pod, as the kubelet and the scheduler count them.
 
 Init containers run one after the other, then the containers together. A sidecar (an init container that restarts) keeps
 running once started. The pod needs the peak sum. Each quantity is first rounded up to millicores or bytes, as the API
 server does for CPU when it stores a pod.
 
-Source: k8s.io/component-helpers/resource (PodRequests), and the API server's defaulting for templates.
+This follows k8s.io/component-helpers/resource (PodRequests), and the API server's defaulting for templates.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ANY_ADDRESS, Requests
 
-Amounts = Mapping[str, str | int | float]  # resource name -> quantity
-_Sums = dict[str, int]  # resource name -> millicores for cpu, whole units for the others
+Amounts = Mapping[str, str | int | float]  # This maps resource names to quantities.
+_Sums = dict[str, int]  # This maps resource names to millicores for CPU, and to whole units for the others.
 
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """One port of a container; 0 as host port binds none."""
+    """Describes one port of a container. A host port of 0 binds no port on the node."""
 
     container_port: int
     host_port: int = 0
@@ -29,19 +29,19 @@ class Port:
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """One container's resources. `allocated` and `actual` matter during an in-place resize, and may be empty."""
+    """Holds one container's resources. `allocated` and `actual` matter during an in-place resize, and may be empty."""
 
     requests: Amounts = field(default_factory=dict)
     limits: Amounts = field(default_factory=dict)
-    allocated: Amounts = field(default_factory=dict)  # status.allocatedResources
-    actual: Amounts = field(default_factory=dict)  # status.resources.requests
+    allocated: Amounts = field(default_factory=dict)  # This comes from status.allocatedResources.
+    actual: Amounts = field(default_factory=dict)  # This comes from status.resources.requests.
     ports: Sequence[Port] = ()
     is_sidecar: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class PodShape:
-    """What decides a pod's effective request; the amounts here are the pod-level ones, as in Container."""
+    """Holds the fields that decide a Pod's effective requests. Its own amounts are the Pod-level resources."""
 
     containers: Sequence[Container]
     init_containers: Sequence[Container] = ()
@@ -51,11 +51,11 @@ class PodShape:
     actual: Amounts = field(default_factory=dict)
     overhead: Amounts = field(default_factory=dict)
     host_network: bool = False
-    resize_is_infeasible: bool = False  # the spec asks for what the node cannot give, so it is not counted
+    resize_is_infeasible: bool = False  # A size that the node cannot give is not counted.
 
 
 def effective_requests(pod: PodShape) -> Requests:
-    """Return the whole sum for one pod. Raises QuantityError on a malformed quantity."""
+    """Return what one Pod requests in total. Raises QuantityError on a malformed quantity."""
     sums: _Sums = {}
     for container in pod.containers:
         _add(sums, _container_sums(container, pod.resize_is_infeasible))

@@ -1,7 +1,7 @@
-"""Amounts of the resources that placement counts, as exact integers.
+"""Represents the resources that placement counts as exact integers.
 
-Integers make undo exact: what a release gives back is what the reservation took. Parsing Kubernetes quantities
-is `sandberth.core.quantity`; the sum over the containers of a pod is `sandberth.core.requests`.
+With integers, a release gives back exactly what the reservation took. `sandberth.core.quantity` parses Kubernetes
+quantities, and `sandberth.core.requests` adds up the containers of a Pod.
 """
 
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """CPU and memory. A difference may be negative: that is how overcommitment shows."""
+    """Holds an amount of CPU and memory. A difference may be negative, for example on an overcommitted node."""
 
     cpu_millicores: int
     memory_bytes: int
@@ -22,12 +22,12 @@ class Resources:
 
 
 ZERO = Resources(0, 0)
-ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - how Requests writes a host port on every address; nothing listens there
+ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - This only marks a host port on every address, and nothing listens on it.
 
 
 @dataclass(frozen=True, slots=True)
 class Requests:
-    """The kubelet's whole sum for one pod, the host ports it binds included.
+    """Holds everything that the kubelet counts for one Pod, including its host ports.
 
     `extended` holds every other countable resource (devices, huge pages) sorted by name; `host_ports` holds (host IP,
     protocol, port). The wildcard address is always written "0.0.0.0".
@@ -41,5 +41,5 @@ class Requests:
 
     @property
     def size(self) -> Resources:
-        """CPU and memory alone."""
+        """Return only the CPU and memory of these requests."""
         return Resources(self.cpu_millicores, self.memory_bytes)

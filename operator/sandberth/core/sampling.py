@@ -1,10 +1,10 @@
-"""Samples the nodes of a pool: uniformly at random, or from a shuffled deck.
+"""Samples from a set of nodes, either uniformly at random or from a shuffled deck.
 
-Both yield a node in O(1) and never copy the pool for a decision. Neither checks eligibility.
+Both samplers yield a node in constant time and never copy the set for a decision. Neither checks eligibility.
 
-Source of the remembered node: M. Mitzenmacher, B. Prabhakar, D. Shah, "Load Balancing with Memory" (2002). The paper
-keeps the least loaded node after the choice; this keeps the runner-up. The chosen node waits for its next card, so it
-is not overloaded while its report is old.
+The deck remembers one node, as in M. Mitzenmacher, B. Prabhakar, D. Shah, "Load Balancing with Memory" (2002). The
+paper keeps the least loaded node after the choice, but the deck keeps the runner-up. The chosen node waits for its next
+card, so it is not overloaded while its report is old.
 """
 
 from collections.abc import Iterator
@@ -15,41 +15,41 @@ from typing import Any, Generic, Protocol, TypeVar
 from sandberth.core.node import NodeFacts
 
 MAX_CARDS_PER_NODE = 16
-FEWEST_TO_REMEMBER = 3  # with fewer, a decision would draw only one new card, and choose it
+FEWEST_TO_REMEMBER = 3  # In a smaller sample, the remembered node would leave room for only one new node.
 
 
 class Sampler(StrEnum):
-    """How the K nodes of a decision are picked."""
+    """Selects how the nodes that a decision compares are picked."""
 
     UNIFORM = "uniform"
     DECK = "deck"
 
 
 class Member(Protocol):
-    """The attributes that a pool needs of a node. The pool sets `pool` and `position`."""
+    """Lists what a NodeSet needs of its nodes. The set itself writes `node_set` and `position`."""
 
     facts: NodeFacts
-    pool: "Pool[Any] | None"
+    node_set: "NodeSet[Any] | None"
     position: int
 
 
 N = TypeVar("N", bound=Member)
 
 
-class Pool(Generic[N]):
-    """Nodes in no particular order, to be sampled without replacement; removal and insertion are O(1)."""
+class NodeSet(Generic[N]):
+    """Holds nodes to be sampled without replacement. Adding and removing a node take constant time."""
 
     def __init__(self) -> None:
         self._nodes: list[N] = []
-        self._cards: list[N] = []  # what is left of the deck, in no order; nodes that left the pool included
+        self._cards: list[N] = []  # The rest of the deck is unordered, and may include nodes that have left the set.
         self._remembered: N | None = None
 
     def __len__(self) -> int:
         return len(self._nodes)
 
     def add(self, node: N) -> None:
-        """Add a node that is in no pool."""
-        node.pool, node.position = self, len(self._nodes)
+        """Add a node that is in no set."""
+        node.node_set, node.position = self, len(self._nodes)
         self._nodes.append(node)
 
     def remove(self, node: N) -> None:
@@ -58,7 +58,7 @@ class Pool(Generic[N]):
         if last is not node:
             self._nodes[node.position] = last
             last.position = node.position
-        node.pool = None
+        node.node_set = None
 
     def remember(self, runner_up: N, sample_size: int) -> None:
         """Start the next deal with the runner-up, if at least three nodes were compared."""
@@ -66,13 +66,13 @@ class Pool(Generic[N]):
             self._remembered = runner_up
 
     def sample(self, sampler: Sampler, rng: Random) -> Iterator[N]:
-        """Yield every node once, in the order in which they are to be compared. The pool must not change meanwhile."""
+        """Yield every node once, in the order in which they are to be compared. The set must not change meanwhile."""
         return self.deal(rng) if sampler is Sampler.DECK else self.draw(rng)
 
     def draw(self, rng: Random) -> Iterator[N]:
         """Yield every node once in uniformly random order, in O(1) per node.
 
-        This is a partial Fisher-Yates shuffle in place; the next draw works from any order. The pool must not change
+        This is a partial Fisher-Yates shuffle in place; the next draw works from any order. The set must not change
         during a draw.
         """
         nodes = self._nodes
@@ -86,23 +86,23 @@ class Pool(Generic[N]):
     def deal(self, rng: Random) -> Iterator[N]:
         """Yield the remembered node, then every other once, from a deck that lasts for many deals.
 
-        So nodes are compared evenly, and a good runner-up is not lost.
+        This way all nodes are compared equally often, and a good runner-up is not lost.
 
         A node has cards in proportion to its CPU. A yielded card is spent, even if its node is not eligible. A second
         card of a yielded node stays for the next deal. A spent deck is replaced, at most once per deal. A new node gets
-        cards in the next deck; cards of a removed node are skipped. O(1) per card, and O(nodes) for a new deck.
+        cards in the next deck, and those of a removed node are skipped. Only a new deck takes more than constant time.
         """
         yielded: set[N] = set()
         remembered, self._remembered = self._remembered, None
-        if remembered is not None and remembered.pool is self:
+        if remembered is not None and remembered.node_set is self:
             yielded.add(remembered)
             yield remembered
-        undealt = len(self._cards)  # the cards from here on are of nodes already yielded
+        undealt = len(self._cards)  # The cards from this index on belong to nodes that were already yielded.
         while len(yielded) < len(self._nodes):
             if undealt == 0:
                 self._cards = self._new_deck(rng)
                 undealt = len(self._cards)
-            # The deck is shuffled as it is dealt: a random card out of those that are left.
+            # The deck is shuffled as it is dealt, by taking a random card out of those that are left.
             here = int(rng.random() * undealt)
             undealt -= 1
             cards = self._cards
@@ -112,14 +112,14 @@ class Pool(Generic[N]):
                 continue
             cards[undealt] = cards[-1]
             cards.pop()
-            if node.pool is self:
+            if node.node_set is self:
                 yielded.add(node)
                 yield node
 
     def _new_deck(self, rng: Random) -> list[N]:
         """Return the cards of a whole deck: 1 for the smallest node, up to 16 for the largest, in proportion to CPU.
 
-        A share of a card becomes a card with that probability. If the largest node is more than 16 times the smallest,
+        A fraction of a card becomes a card with that probability. If the largest node is over 16 times the smallest,
         the smallest get more than their share rather than the others less.
         """
         sizes = [node.facts.allocatable.cpu_millicores for node in self._nodes]

@@ -1,13 +1,10 @@
-"""The four accounting modes. Status fields and metrics call the mode `view`."""
+"""Defines the four accounting modes. Status fields and metrics call the mode `view`."""
 
 from enum import StrEnum
-from typing import TypeVar
-
-Number = TypeVar("Number", int, float)
 
 
 class View(StrEnum):
-    """Which sum of the ledger the score uses."""
+    """Selects the sum of the ledger that a node's score uses."""
 
     METRICS = "metrics"
     IN_PROGRESS = "in-progress"
@@ -15,15 +12,8 @@ class View(StrEnum):
     RECONCILED = "reconciled"
 
 
-def view_sum(
-    view: View, *, trusted: bool, reconciled: Number, reported: Number, in_progress: Number, delta: Number
-) -> Number:
-    """Return the sum for `view`, never below 0. All parts have the same unit; integers stay integers.
-
-    Without a `trusted` report, every mode uses the reconciled sum.
-    """
-    if view is View.RECONCILED or not trusted:
-        return reconciled
+def view_sum(view: View, reported: int, in_progress: int, delta: int) -> int:
+    """Return what one of the three modes that start from a node's report counts. The result is never negative."""
     amount = reported
     if view is not View.METRICS:
         amount += in_progress

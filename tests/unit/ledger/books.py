@@ -1,9 +1,10 @@
-"""What the tests of the ledger share: two nodes, one size, and short words for what is asked of it."""
+"""Provides two nodes, one size and a few shortcuts for the tests of the ledger."""
 
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import Resources
 from sandberth.core.views import View
 from tests.builders import NOW_S, a_report, a_size, some_requests
+from tests.prove.sums import verify_sums
 
 NODE = "uid-of-node-a"
 OTHER = "uid-of-node-b"
@@ -16,12 +17,12 @@ def reserve(ledger: Ledger, attempt_id: str = X, node_uid: str = NODE, size: Res
 
 
 def held(ledger: Ledger, node_uid: str = NODE) -> Resources:
-    ledger.verify()
+    verify_sums(ledger)
     return ledger.account(node_uid).held
 
 
 def reconciled(ledger: Ledger, node_uid: str = NODE) -> Resources:
-    ledger.verify()
+    verify_sums(ledger)
     return ledger.account(node_uid).reconciled
 
 

@@ -1,7 +1,4 @@
-"""Reservations and the answers to creates.
-
-"Case n" refers to the faults of other systems that these tests keep out.
-"""
+"""Tests how the ledger handles reservations and the responses to creates."""
 
 import pytest
 
@@ -12,7 +9,7 @@ from tests.builders import a_pod, a_size
 from tests.unit.ledger.books import NODE, OTHER, SIZE, X, held, report, reserve
 
 
-def test_release_returns_exactly_what_reserve_took(ledger: Ledger) -> None:
+def test_release_frees_exactly_what_was_reserved(ledger: Ledger) -> None:
     reserve(ledger, size=a_size(777, 12_345))
     assert held(ledger) == a_size(777, 12_345)
 
@@ -34,7 +31,7 @@ def test_a_second_reservation_or_release_of_an_attempt_changes_nothing(ledger: L
     assert held(ledger) == ZERO
 
 
-def test_an_attempt_cannot_hold_room_on_two_nodes(ledger: Ledger) -> None:
+def test_reserving_one_attempt_on_two_nodes_raises_a_ledger_error(ledger: Ledger) -> None:
     reserve(ledger)
 
     with pytest.raises(LedgerError, match="node-a"):
@@ -50,7 +47,7 @@ def test_a_reservation_on_an_unknown_node_is_a_key_error(ledger: Ledger) -> None
     assert ledger.attempt(X) is None
 
 
-def test_the_answer_takes_the_sizes_that_the_server_returned(ledger: Ledger) -> None:
+def test_create_response_replaces_the_reserved_size_with_the_size_of_the_pod(ledger: Ledger) -> None:
     reserve(ledger)
 
     ledger.create_answered(a_pod(nominal=a_size(2_000)), 10)
@@ -58,7 +55,7 @@ def test_the_answer_takes_the_sizes_that_the_server_returned(ledger: Ledger) -> 
     assert held(ledger) == a_size(2_000)
 
 
-def test_the_answer_resizes_also_while_the_node_is_unknown(ledger: Ledger) -> None:
+def test_create_response_resizes_an_allocation_while_its_node_is_unknown(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.node_vanished(NODE)
 
@@ -68,7 +65,7 @@ def test_the_answer_resizes_also_while_the_node_is_unknown(ledger: Ledger) -> No
     assert held(ledger, "new-uid") == a_size(2_000)
 
 
-def test_a_refusal_that_comes_after_the_pod_was_seen_keeps_the_room(ledger: Ledger) -> None:
+def test_release_keeps_the_capacity_if_the_pod_was_already_observed(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod())
 
@@ -77,7 +74,7 @@ def test_a_refusal_that_comes_after_the_pod_was_seen_keeps_the_room(ledger: Ledg
     assert held(ledger) == SIZE
 
 
-def test_case_10_an_unknown_outcome_holds_room_until_success(ledger: Ledger) -> None:
+def test_reservation_outlasts_reports_and_cache_progress_until_the_create_succeeds(ledger: Ledger) -> None:
     reserve(ledger)
     report(ledger, 1)
     report(ledger, 2)
@@ -90,7 +87,7 @@ def test_case_10_an_unknown_outcome_holds_room_until_success(ledger: Ledger) -> 
     assert ledger.account(NODE).in_progress == 0
 
 
-def test_case_10_an_unknown_outcome_holds_room_until_a_refusal(ledger: Ledger) -> None:
+def test_reservation_is_freed_when_its_create_is_rejected_after_a_report(ledger: Ledger) -> None:
     reserve(ledger)
     report(ledger, 1)
 
@@ -99,7 +96,7 @@ def test_case_10_an_unknown_outcome_holds_room_until_a_refusal(ledger: Ledger) -
     assert held(ledger) == ZERO
 
 
-def test_case_11_a_retry_elsewhere_holds_room_there_alone(ledger: Ledger) -> None:
+def test_retry_on_another_node_holds_capacity_only_on_that_node(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.release(X)
 

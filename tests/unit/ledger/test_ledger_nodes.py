@@ -1,7 +1,4 @@
-"""Nodes that come, go, and come back under their name.
-
-"Case n" refers to the faults of other systems that these tests keep out.
-"""
+"""Tests how the ledger handles Nodes that are added, deleted, and recreated under the same name."""
 
 import pytest
 
@@ -11,7 +8,7 @@ from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
 from tests.unit.ledger.books import NODE, OTHER, SIZE, X, held, reserve
 
 
-def test_pods_of_an_unknown_node_are_there_when_it_appears(ledger: Ledger) -> None:
+def test_pods_of_an_unknown_node_count_once_the_node_appears(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod(node_name="node-c"))
     ledger.pod_observed(a_pod(None, pod_uid="foreign", node_name="node-c"))
     ledger.pod_observed(a_pod("gone.1", pod_uid="gone", node_name="node-c"))
@@ -22,7 +19,7 @@ def test_pods_of_an_unknown_node_are_there_when_it_appears(ledger: Ledger) -> No
     assert held(ledger, "uid-of-node-c") == a_size(2_000, 2 * GIB)
 
 
-def test_case_14_a_node_added_again_under_its_name_gets_its_pods_and_reservations_back(ledger: Ledger) -> None:
+def test_node_recreated_under_its_name_gets_its_pods_and_reservations_back(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod("seen.1", pod_uid="seen"))
     reserve(ledger)
 
@@ -41,7 +38,7 @@ def test_case_14_a_node_added_again_under_its_name_gets_its_pods_and_reservation
     assert account.in_progress == 0
 
 
-def test_case_14_a_new_node_replaces_the_old_one_before_its_end_is_told(ledger: Ledger) -> None:
+def test_new_node_takes_over_the_allocations_before_its_predecessors_deletion_is_seen(ledger: Ledger) -> None:
     reserve(ledger)
 
     ledger.node_appeared("new-uid", "node-a")
@@ -51,14 +48,14 @@ def test_case_14_a_new_node_replaces_the_old_one_before_its_end_is_told(ledger: 
     assert {account.node_uid for account in ledger.accounts()} == {"new-uid", OTHER}
 
 
-def test_case_14_reports_of_the_old_node_are_ignored(ledger: Ledger) -> None:
+def test_reports_of_a_replaced_node_are_ignored(ledger: Ledger) -> None:
     ledger.node_vanished(NODE)
     ledger.node_appeared("new-uid", "node-a")
 
     assert not ledger.accept_report(a_report(NODE, 9), NOW_S)
 
 
-def test_a_reservation_is_released_while_its_node_is_away(ledger: Ledger) -> None:
+def test_reservation_can_be_released_while_its_node_is_unknown(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.node_vanished(NODE)
 
@@ -68,7 +65,7 @@ def test_a_reservation_is_released_while_its_node_is_away(ledger: Ledger) -> Non
     assert held(ledger, "new-uid") == ZERO
 
 
-def test_a_node_that_appears_or_vanishes_twice_changes_nothing(ledger: Ledger) -> None:
+def test_repeated_node_events_do_not_change_the_held_capacity(ledger: Ledger) -> None:
     reserve(ledger)
     assert ledger.node_appeared(NODE, "node-a") is ledger.account(NODE)
     assert held(ledger) == SIZE

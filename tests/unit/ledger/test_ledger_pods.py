@@ -1,7 +1,4 @@
-"""Pods and answers in every order: every attempt counts once, from its reservation to the evidence of its end.
-
-"Case n" refers to the faults of other systems that these tests keep out.
-"""
+"""Tests that an attempt counts once, from its reservation until its Pod ends, in any order of events."""
 
 from collections.abc import Callable
 from itertools import permutations
@@ -11,10 +8,11 @@ import pytest
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import ZERO
 from tests.builders import GIB, a_pod, a_size
+from tests.prove.sums import verify_sums
 from tests.unit.ledger.books import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 
-def test_a_pod_seen_before_its_answer_counts_once(ledger: Ledger) -> None:
+def test_pod_observed_before_its_create_response_counts_once(ledger: Ledger) -> None:
     report(ledger)
     reserve(ledger)
 
@@ -29,7 +27,7 @@ def test_a_pod_seen_before_its_answer_counts_once(ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize("order", list(permutations(["answered", "observed", "ended", "answered again", "report"])))
-def test_no_order_of_late_and_repeated_events_leaves_a_trace_once_the_pod_has_ended(
+def test_ended_pod_holds_nothing_whatever_the_order_of_late_and_repeated_events(
     ledger: Ledger, order: tuple[str, ...]
 ) -> None:
     report(ledger)
@@ -51,14 +49,14 @@ def test_no_order_of_late_and_repeated_events_leaves_a_trace_once_the_pod_has_en
     for step in order:
         steps[step]()
         done.append(step)
-        ledger.verify()
+        verify_sums(ledger)
 
     account = ledger.account(NODE)
     assert account.held == account.reconciled == ZERO
     assert (account.in_progress, account.starting, account.sandboxes) == (0, 0, 0)
 
 
-def test_an_answer_after_the_end_does_not_bring_the_room_back(ledger: Ledger) -> None:
+def test_create_response_for_an_ended_pod_holds_no_capacity(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod())
     ledger.pod_ended("pod-1", X, "node-a")
@@ -68,7 +66,7 @@ def test_an_answer_after_the_end_does_not_bring_the_room_back(ledger: Ledger) ->
     assert held(ledger) == ZERO
 
 
-def test_an_open_create_keeps_its_room_when_a_pod_of_it_has_ended(ledger: Ledger) -> None:
+def test_unanswered_create_keeps_its_reservation_when_its_first_pod_ends(ledger: Ledger) -> None:
     """The create timed out and was sent again: the first try's Pod ends, and the second try makes another."""
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
@@ -84,7 +82,7 @@ def test_an_open_create_keeps_its_room_when_a_pod_of_it_has_ended(ledger: Ledger
     assert held(ledger) == ZERO
 
 
-def test_an_open_create_that_is_refused_after_its_pod_ended_leaves_nothing_for_an_old_report(ledger: Ledger) -> None:
+def test_old_report_does_not_revive_an_attempt_rejected_after_its_pod_ended(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod())
     ledger.pod_ended("pod-1", X, "node-a")
@@ -95,7 +93,7 @@ def test_an_open_create_that_is_refused_after_its_pod_ended_leaves_nothing_for_a
     assert reconciled(ledger) == ZERO
 
 
-def test_an_open_create_keeps_its_room_where_it_is_aimed_while_a_pod_of_it_is_elsewhere(ledger: Ledger) -> None:
+def test_unanswered_create_keeps_its_reservation_while_its_pod_is_on_another_node(ledger: Ledger) -> None:
     """An operator before this one sent the same attempt to another node, and its Pod shows up only now."""
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="older", node_name="node-b"))
@@ -108,7 +106,7 @@ def test_an_open_create_keeps_its_room_where_it_is_aimed_while_a_pod_of_it_is_el
     assert (held(ledger), held(ledger, OTHER)) == (SIZE, ZERO)
 
 
-def test_adopting_the_pod_on_another_node_gives_the_reservation_back(ledger: Ledger) -> None:
+def test_adopting_a_pod_on_another_node_frees_the_reservation(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="older", node_name="node-b"))
 
@@ -118,7 +116,7 @@ def test_adopting_the_pod_on_another_node_gives_the_reservation_back(ledger: Led
     assert ledger.account(OTHER).in_progress == 0
 
 
-def test_a_refusal_closes_the_create_of_an_attempt_whose_pod_is_known(ledger: Ledger) -> None:
+def test_rejected_create_is_no_longer_in_progress_even_if_its_pod_exists(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod())
 
@@ -129,7 +127,7 @@ def test_a_refusal_closes_the_create_of_an_attempt_whose_pod_is_known(ledger: Le
     assert held(ledger) == ZERO
 
 
-def test_an_answer_that_names_an_earlier_pod_closes_the_create(ledger: Ledger) -> None:
+def test_create_is_no_longer_in_progress_after_a_response_that_names_an_earlier_pod(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
     ledger.pod_ended("pod-1", X, "node-a")
@@ -142,7 +140,7 @@ def test_an_answer_that_names_an_earlier_pod_closes_the_create(ledger: Ledger) -
     assert ledger.account(NODE).in_progress == 0
 
 
-def test_a_refusal_leaves_what_the_report_lists_under_the_same_id_counted(ledger: Ledger) -> None:
+def test_reported_sandbox_still_counts_after_a_create_with_the_same_id_is_rejected(ledger: Ledger) -> None:
     """A Pod that was force-deleted before this operator began still runs, and its attempt number is used again."""
     report(ledger, 1, X)
     reserve(ledger)
@@ -152,7 +150,7 @@ def test_a_refusal_leaves_what_the_report_lists_under_the_same_id_counted(ledger
     assert reconciled(ledger) == SIZE
 
 
-def test_a_late_answer_repeated_after_the_end_does_not_add_again(ledger: Ledger) -> None:
+def test_repeated_create_response_does_not_revive_an_ended_pod(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
     ledger.pod_observed(a_pod())
@@ -163,7 +161,7 @@ def test_a_late_answer_repeated_after_the_end_does_not_add_again(ledger: Ledger)
     assert held(ledger) == ZERO
 
 
-def test_an_answer_after_the_end_moves_no_sum_when_the_tombstone_has_gone(ledger: Ledger) -> None:
+def test_late_create_response_does_not_revive_an_ended_pod_whose_tombstone_is_gone(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod())
     ledger.pod_ended("pod-1", X, "node-a")
@@ -177,7 +175,7 @@ def test_an_answer_after_the_end_moves_no_sum_when_the_tombstone_has_gone(ledger
     assert optimistic(ledger) == a_size(2_000, 2 * GIB)
 
 
-def test_the_answer_of_a_second_pod_of_an_ended_attempt_holds_room(ledger: Ledger) -> None:
+def test_second_pod_of_an_attempt_holds_capacity_after_the_first_ended(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
     ledger.pod_ended("pod-1", X, "node-a")
@@ -187,7 +185,7 @@ def test_the_answer_of_a_second_pod_of_an_ended_attempt_holds_room(ledger: Ledge
     assert held(ledger) == SIZE
 
 
-def test_the_answer_for_a_second_pod_ends_the_first_because_the_name_is_a_fence(ledger: Ledger) -> None:
+def test_create_response_with_a_second_pod_of_the_same_name_frees_the_first(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(pod_uid="pod-1"), 10)
 
@@ -200,7 +198,7 @@ def test_the_answer_for_a_second_pod_ends_the_first_because_the_name_is_a_fence(
     assert held(ledger) == ZERO
 
 
-def test_a_late_answer_of_a_first_pod_leaves_the_second_alone(ledger: Ledger) -> None:
+def test_late_create_response_for_an_ended_pod_does_not_replace_its_successor(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
     ledger.pod_ended("pod-1", X, "node-a")
@@ -215,7 +213,7 @@ def test_a_late_answer_of_a_first_pod_leaves_the_second_alone(ledger: Ledger) ->
     assert held(ledger) == SIZE
 
 
-def test_case_7_two_live_pods_with_one_attempt_id_both_hold_room(ledger: Ledger) -> None:
+def test_two_live_pods_with_one_attempt_id_both_hold_capacity(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
     ledger.pod_observed(a_pod(pod_uid="copied-label", nominal=a_size(500, GIB)))
     ledger.pod_observed(a_pod(pod_uid="pod-1"))
@@ -228,7 +226,7 @@ def test_case_7_two_live_pods_with_one_attempt_id_both_hold_room(ledger: Ledger)
     assert held(ledger) == ZERO
 
 
-def test_case_7_an_empty_attempt_id_is_none(ledger: Ledger) -> None:
+def test_pod_with_an_empty_attempt_id_is_treated_as_a_foreign_pod(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod("", pod_uid="pod-1"))
     ledger.pod_observed(a_pod("", pod_uid="pod-2"))
     ledger.create_answered(a_pod("", pod_uid="pod-3"), 1)
@@ -238,7 +236,7 @@ def test_case_7_an_empty_attempt_id_is_none(ledger: Ledger) -> None:
     assert not ledger.account(NODE).tombstones
 
 
-def test_a_terminal_pod_at_first_sight_holds_nothing_and_cannot_come_back_by_a_report(ledger: Ledger) -> None:
+def test_report_does_not_revive_a_pod_that_was_terminal_when_first_seen(ledger: Ledger) -> None:
     ledger.pod_ended("pod-1", X, "node-a")
 
     report(ledger, 1, X)
@@ -246,7 +244,7 @@ def test_a_terminal_pod_at_first_sight_holds_nothing_and_cannot_come_back_by_a_r
     assert reconciled(ledger) == ZERO
 
 
-def test_a_terminal_pod_at_first_sight_leaves_the_reservation_to_its_answer(ledger: Ledger) -> None:
+def test_reservation_lasts_until_the_create_response_if_the_pod_is_first_seen_terminal(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_ended("pod-1", X, "node-a")
     ledger.pods_passed(12)
@@ -258,7 +256,7 @@ def test_a_terminal_pod_at_first_sight_leaves_the_reservation_to_its_answer(ledg
     assert ledger.account(NODE).in_progress == 0
 
 
-def test_a_created_attempt_holds_room_until_the_cache_has_passed_it(ledger: Ledger) -> None:
+def test_unobserved_pod_holds_capacity_until_the_cache_reaches_its_resource_version(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
 
@@ -269,7 +267,7 @@ def test_a_created_attempt_holds_room_until_the_cache_has_passed_it(ledger: Ledg
     assert held(ledger) == ZERO
 
 
-def test_a_pod_that_the_cache_has_shown_outlives_every_version(ledger: Ledger) -> None:
+def test_observed_pod_keeps_its_capacity_when_the_cache_version_advances(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
     ledger.pod_observed(a_pod())
@@ -279,7 +277,7 @@ def test_a_pod_that_the_cache_has_shown_outlives_every_version(ledger: Ledger) -
     assert held(ledger) == SIZE
 
 
-def test_an_older_version_does_not_take_the_cache_back(ledger: Ledger) -> None:
+def test_ledger_ignores_a_pod_cache_version_older_than_the_last(ledger: Ledger) -> None:
     ledger.pods_passed(20)
     ledger.pods_passed(5)
     reserve(ledger)
@@ -289,7 +287,7 @@ def test_an_older_version_does_not_take_the_cache_back(ledger: Ledger) -> None:
     assert held(ledger) == ZERO
 
 
-def test_a_repeated_answer_of_an_older_version_does_not_shorten_the_hold(ledger: Ledger) -> None:
+def test_create_response_with_an_older_resource_version_does_not_free_the_pod_early(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 50)
     ledger.create_answered(a_pod(), 10)
@@ -299,7 +297,7 @@ def test_a_repeated_answer_of_an_older_version_does_not_shorten_the_hold(ledger:
     assert held(ledger) == SIZE
 
 
-def test_case_8_a_pod_that_dies_before_any_report_leaves_nothing(ledger: Ledger) -> None:
+def test_pod_that_ends_before_any_report_holds_no_capacity(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
     ledger.pod_observed(a_pod())
@@ -309,7 +307,7 @@ def test_case_8_a_pod_that_dies_before_any_report_leaves_nothing(ledger: Ledger)
     assert reconciled(ledger) == ZERO
 
 
-def test_case_9_a_delete_answered_before_the_create_leaves_no_trace_in_the_optimistic_sum(ledger: Ledger) -> None:
+def test_pod_deleted_before_its_create_response_leaves_the_optimistic_sum_unchanged(ledger: Ledger) -> None:
     report(ledger, 1, "foreign.1")
     reserve(ledger)
 
@@ -322,7 +320,7 @@ def test_case_9_a_delete_answered_before_the_create_leaves_no_trace_in_the_optim
     assert held(ledger) == ZERO
 
 
-def test_case_12_a_new_pod_under_the_old_name_is_another_holding(ledger: Ledger) -> None:
+def test_ending_an_old_pod_does_not_free_a_new_pod_of_the_same_name(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod("old.1", pod_uid="pod-1", nominal=a_size(3_000)))
 
     ledger.pod_observed(a_pod("new.1", pod_uid="pod-2"))
@@ -332,7 +330,7 @@ def test_case_12_a_new_pod_under_the_old_name_is_another_holding(ledger: Ledger)
 
 
 @pytest.mark.parametrize(("attempt_id", "node_name"), [(X, "node-a"), (None, ""), (None, "node-b")])
-def test_case_13_the_uid_alone_ends_a_pod_whatever_else_is_known_of_it(
+def test_ended_pod_is_freed_by_its_uid_even_without_its_attempt_id_or_node(
     ledger: Ledger, attempt_id: str | None, node_name: str
 ) -> None:
     ledger.pod_observed(a_pod())
@@ -343,7 +341,7 @@ def test_case_13_the_uid_alone_ends_a_pod_whatever_else_is_known_of_it(
     assert X in ledger.account(NODE).tombstones
 
 
-def test_case_16_updates_of_a_pod_change_nothing_but_its_size(ledger: Ledger) -> None:
+def test_pod_updates_change_its_size_and_starting_flag_but_never_count_it_twice(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(starting=True), 10)
     for _ in range(3):
@@ -357,7 +355,7 @@ def test_case_16_updates_of_a_pod_change_nothing_but_its_size(ledger: Ledger) ->
     assert ledger.account(NODE).starting == 0
 
 
-def test_case_17_a_pod_on_another_node_than_expected_leaves_the_first(ledger: Ledger) -> None:
+def test_pod_observed_on_another_node_moves_its_held_and_optimistic_sums_there(ledger: Ledger) -> None:
     report(ledger, 1, "foreign.1")
     report(ledger, 1, "foreign.2", node_uid=OTHER)
     reserve(ledger)
@@ -374,7 +372,7 @@ def test_case_17_a_pod_on_another_node_than_expected_leaves_the_first(ledger: Le
     assert optimistic(ledger, OTHER) == SIZE
 
 
-def test_a_pod_that_moves_to_an_unknown_node_waits_for_it(ledger: Ledger) -> None:
+def test_pod_moved_to_an_unknown_node_counts_once_that_node_appears(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod())
 
     ledger.pod_observed(a_pod(node_name="node-c"))
@@ -384,7 +382,7 @@ def test_a_pod_that_moves_to_an_unknown_node_waits_for_it(ledger: Ledger) -> Non
     assert held(ledger, "uid-of-node-c") == SIZE
 
 
-def test_foreign_pods_hold_their_requests_and_are_no_sandboxes(ledger: Ledger) -> None:
+def test_foreign_pods_hold_capacity_but_do_not_count_as_sandboxes(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod(None, pod_uid="foreign", starting=True))
     account = ledger.account(NODE)
     assert held(ledger) == SIZE
@@ -400,7 +398,7 @@ def test_foreign_pods_hold_their_requests_and_are_no_sandboxes(ledger: Ledger) -
 # --- Pods that are bound after they were made ---
 
 
-def test_a_pinned_pod_that_is_bound_elsewhere_takes_its_room_along(ledger: Ledger) -> None:
+def test_pod_bound_to_another_node_than_reserved_holds_capacity_only_there(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 5)
 
@@ -410,7 +408,7 @@ def test_a_pinned_pod_that_is_bound_elsewhere_takes_its_room_along(ledger: Ledge
     assert held(ledger, OTHER) == SIZE
 
 
-def test_an_answer_that_is_older_than_the_binding_moves_nothing_back(ledger: Ledger) -> None:
+def test_late_create_response_does_not_move_a_pod_back_to_the_reserved_node(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.pod_observed(a_pod(node_name="node-b"))
 
@@ -420,7 +418,7 @@ def test_an_answer_that_is_older_than_the_binding_moves_nothing_back(ledger: Led
     assert held(ledger, OTHER) == SIZE
 
 
-def test_the_end_of_a_pod_is_remembered_where_it_ended_although_it_was_never_seen_there(ledger: Ledger) -> None:
+def test_tombstone_goes_to_the_node_where_the_pod_ended_even_if_never_observed_there(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod())
 
     for _ in range(2):
@@ -433,8 +431,8 @@ def test_the_end_of_a_pod_is_remembered_where_it_ended_although_it_was_never_see
 
 
 @pytest.mark.parametrize("outcome", ["refused", "ended too"])
-def test_the_end_of_a_pod_elsewhere_ends_nothing_where_the_create_is_aimed(ledger: Ledger, outcome: str) -> None:
-    """Another process had the Pod made there; what the node here lists of the attempt runs, and counts."""
+def test_pod_that_ends_on_another_node_leaves_no_tombstone_on_the_reserved_node(ledger: Ledger, outcome: str) -> None:
+    """An earlier operator created the Pod on node-b. If node-a reports the same attempt, it really runs there."""
     reserve(ledger)
     ledger.pod_observed(a_pod(pod_uid="of another", node_name="node-b"))
     ledger.pod_ended("of another", X, "node-b")
@@ -447,4 +445,4 @@ def test_the_end_of_a_pod_elsewhere_ends_nothing_where_the_create_is_aimed(ledge
     report(ledger, 2, X)
 
     assert (held(ledger), reconciled(ledger)) == (ZERO, SIZE)
-    ledger.verify()
+    verify_sums(ledger)

@@ -1,7 +1,4 @@
-"""Reports: their order, what they list, tombstones and zombies; and the optimistic sum between two of them.
-
-"Case n" refers to the faults of other systems that these tests keep out.
-"""
+"""Tests the order of reports, tombstones, zombies, and the optimistic sum between two reports."""
 
 import inspect
 
@@ -10,17 +7,17 @@ import pytest
 from sandberth.core import account as account_module
 from sandberth.core import ledger as ledger_module
 from sandberth.core.account import Account
-from sandberth.core.errors import LedgerError
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import ZERO, Resources
 from sandberth.core.views import View
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
+from tests.prove.sums import verify_sums
 from tests.unit.ledger.books import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 # --- reports ---
 
 
-def test_case_1_a_report_from_before_the_create_does_not_lose_the_attempt(ledger: Ledger) -> None:
+def test_report_that_omits_a_new_pod_does_not_free_its_capacity(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
 
@@ -29,7 +26,7 @@ def test_case_1_a_report_from_before_the_create_does_not_lose_the_attempt(ledger
     assert reconciled(ledger) == SIZE
 
 
-def test_case_2_a_report_that_overtakes_the_answer_does_not_count_twice(ledger: Ledger) -> None:
+def test_attempt_reported_before_its_create_response_counts_once(ledger: Ledger) -> None:
     reserve(ledger)
     report(ledger, 1, X)
     assert reconciled(ledger) == SIZE
@@ -40,7 +37,7 @@ def test_case_2_a_report_that_overtakes_the_answer_does_not_count_twice(ledger: 
     assert reconciled(ledger) == SIZE
 
 
-def test_case_3_a_delete_answered_after_the_exit_was_reported_subtracts_nothing_twice(ledger: Ledger) -> None:
+def test_late_delete_response_does_not_subtract_an_ended_pod_twice(ledger: Ledger) -> None:
     report(ledger, 1, X, "foreign.1")
     ledger.pod_observed(a_pod())
     ledger.pod_observed(a_pod("foreign.1", pod_uid="foreign"))
@@ -52,7 +49,7 @@ def test_case_3_a_delete_answered_after_the_exit_was_reported_subtracts_nothing_
     assert optimistic(ledger) == reconciled(ledger) == SIZE
 
 
-def test_case_15_what_is_listed_at_a_start_is_not_taken_for_new(ledger: Ledger) -> None:
+def test_pod_reported_before_it_is_observed_counts_once_and_not_as_starting(ledger: Ledger) -> None:
     report(ledger, 1, X)
 
     ledger.pod_observed(a_pod())
@@ -62,13 +59,13 @@ def test_case_15_what_is_listed_at_a_start_is_not_taken_for_new(ledger: Ledger) 
     assert (account.in_progress, account.starting) == (0, 0)
 
 
-def test_case_18_and_20_no_rule_reads_a_clock() -> None:
+def test_ledger_and_account_modules_read_no_clock() -> None:
     sources = inspect.getsource(ledger_module) + inspect.getsource(account_module)
 
     assert not any(word in sources for word in ("import time", "datetime", "monotonic(", "reported_at"))
 
 
-def test_case_18_nothing_is_released_by_time(ledger: Ledger) -> None:
+def test_reservation_never_expires(ledger: Ledger) -> None:
     reserve(ledger)
     ledger.accept_report(a_report(NODE, 1), NOW_S)
 
@@ -78,7 +75,7 @@ def test_case_18_nothing_is_released_by_time(ledger: Ledger) -> None:
     assert ledger.account(NODE).accounted(View.RECONCILED, NOW_S + 10**12) == SIZE
 
 
-def test_case_19_a_reporter_that_starts_again_goes_on_with_the_survivors(ledger: Ledger) -> None:
+def test_report_of_a_restarted_reporter_replaces_the_earlier_list_of_sandboxes(ledger: Ledger) -> None:
     report(ledger, 7, X, "foreign.1")
     ledger.pod_observed(a_pod())
 
@@ -91,7 +88,7 @@ def test_case_19_a_reporter_that_starts_again_goes_on_with_the_survivors(ledger:
     assert reconciled(ledger) == SIZE
 
 
-def test_case_19_a_reporter_that_starts_again_and_lists_nothing_frees_no_pod(ledger: Ledger) -> None:
+def test_empty_report_of_a_restarted_reporter_frees_no_pod(ledger: Ledger) -> None:
     report(ledger, 7, X, "foreign.1")
     ledger.pod_observed(a_pod())
 
@@ -101,7 +98,7 @@ def test_case_19_a_reporter_that_starts_again_and_lists_nothing_frees_no_pod(led
 
 
 @pytest.mark.parametrize(("epoch", "sequence"), [(2, 5), (2, 4), (1, 99)])
-def test_a_report_that_is_not_newer_is_dropped(ledger: Ledger, epoch: int, sequence: int) -> None:
+def test_report_that_is_not_newer_than_the_last_is_dropped(ledger: Ledger, epoch: int, sequence: int) -> None:
     ledger.accept_report(a_report(NODE, 5, epoch=2), NOW_S)
 
     taken = ledger.accept_report(a_report(NODE, sequence, epoch=epoch, sandboxes={"y.1": SIZE}), NOW_S)
@@ -114,7 +111,7 @@ def test_a_report_of_a_node_that_is_not_known_is_dropped(ledger: Ledger) -> None
     assert not ledger.accept_report(a_report("nobody"), NOW_S)
 
 
-def test_a_new_object_is_a_new_history_and_the_old_one_is_retired(ledger: Ledger) -> None:
+def test_reports_of_a_recreated_node_capacity_are_accepted_and_those_of_the_old_one_dropped(ledger: Ledger) -> None:
     assert ledger.accept_report(a_report(NODE, 50, history="old"), NOW_S)
 
     assert ledger.accept_report(a_report(NODE, 1, history="new"), NOW_S)
@@ -122,7 +119,7 @@ def test_a_new_object_is_a_new_history_and_the_old_one_is_retired(ledger: Ledger
     assert ledger.accept_report(a_report(NODE, 2, history="new"), NOW_S)
 
 
-def test_case_26_an_incomplete_list_moves_the_totals_and_no_member(ledger: Ledger) -> None:
+def test_incomplete_report_updates_the_totals_but_not_the_list_of_sandboxes(ledger: Ledger) -> None:
     report(ledger, 1, "foreign.1")
 
     report(ledger, 2, "foreign.2", "foreign.3", complete=False)
@@ -132,7 +129,7 @@ def test_case_26_an_incomplete_list_moves_the_totals_and_no_member(ledger: Ledge
     assert account.accounted(View.METRICS, NOW_S) == a_size(2_000, 2 * GIB)
 
 
-def test_case_25_a_sandbox_of_another_replica_counts_by_the_report_until_its_pod_is_seen(ledger: Ledger) -> None:
+def test_sandbox_of_another_replica_counts_by_the_report_until_its_pod_is_observed(ledger: Ledger) -> None:
     report(ledger, 1, X)
     assert reconciled(ledger) == SIZE
     assert held(ledger) == ZERO
@@ -153,7 +150,7 @@ def test_an_attempt_held_on_one_node_does_not_count_on_another_that_lists_it(led
     assert reconciled(ledger, OTHER) == ZERO
 
 
-def test_a_sandbox_still_listed_by_the_third_report_after_its_end_is_a_zombie(ledger: Ledger) -> None:
+def test_sandbox_listed_by_three_reports_after_its_pod_ended_counts_as_a_zombie(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod())
     ledger.pod_ended("pod-1", X, "node-a")
     account = ledger.account(NODE)
@@ -165,27 +162,27 @@ def test_a_sandbox_still_listed_by_the_third_report_after_its_end_is_a_zombie(le
     report(ledger, 3, X)
     assert (account.zombies, reconciled(ledger)) == (1, SIZE)
 
-    ledger.pod_ended("pod-1", X, "node-a")  # its object goes only now
+    ledger.pod_ended("pod-1", X, "node-a")  # The terminal Pod is deleted only now.
     assert (account.zombies, reconciled(ledger)) == (1, SIZE)
 
     report(ledger, 4)
     assert (account.zombies, reconciled(ledger)) == (0, ZERO)
 
 
-def test_a_zombie_is_told_too_by_a_process_that_did_not_see_its_pod_end(ledger: Ledger) -> None:
-    account, told = ledger.account(NODE), []
+def test_sandbox_listed_by_three_reports_in_a_row_without_any_pod_counts_as_a_zombie(ledger: Ledger) -> None:
+    account, seen = ledger.account(NODE), []
 
     for number in range(1, 4):
         report(ledger, number, X)
-        told.append((account.zombies, reconciled(ledger)))
+        seen.append((account.zombies, reconciled(ledger)))
     report(ledger, 4)
     report(ledger, 5, X)
 
-    assert told == [(0, SIZE), (0, SIZE), (1, SIZE)]
-    assert account.zombies == 0, "in a row"
+    assert seen == [(0, SIZE), (0, SIZE), (1, SIZE)]
+    assert account.zombies == 0, "only reports in a row make a zombie"
 
 
-def test_a_zombie_whose_pod_shows_up_again_is_none(ledger: Ledger) -> None:
+def test_sandbox_stops_counting_as_a_zombie_when_its_pod_is_observed_again(ledger: Ledger) -> None:
     ledger.pod_ended("pod-1", X, "node-a")
     for sequence in (1, 2, 3):
         report(ledger, sequence, X)
@@ -196,7 +193,7 @@ def test_a_zombie_whose_pod_shows_up_again_is_none(ledger: Ledger) -> None:
     assert reconciled(ledger) == SIZE
 
 
-def test_a_tombstone_outlives_one_absence_and_not_two(ledger: Ledger) -> None:
+def test_tombstone_is_dropped_only_after_two_reports_in_a_row_omit_the_attempt(ledger: Ledger) -> None:
     ledger.pod_ended("pod-1", X, "node-a")
     report(ledger, 1)
     report(ledger, 2, X)
@@ -209,7 +206,7 @@ def test_a_tombstone_outlives_one_absence_and_not_two(ledger: Ledger) -> None:
     assert X not in ledger.account(NODE).tombstones
 
 
-def test_an_incomplete_list_is_no_absence(ledger: Ledger) -> None:
+def test_incomplete_reports_do_not_expire_a_tombstone(ledger: Ledger) -> None:
     ledger.pod_ended("pod-1", X, "node-a")
 
     for sequence in (1, 2, 3):
@@ -218,7 +215,7 @@ def test_an_incomplete_list_is_no_absence(ledger: Ledger) -> None:
     assert X in ledger.account(NODE).tombstones
 
 
-def test_case_28_all_tombstones_go_at_once_when_all_have_expired(ledger: Ledger) -> None:
+def test_one_report_drops_all_expired_tombstones(ledger: Ledger) -> None:
     for number in range(5):
         ledger.pod_ended(f"pod-{number}", f"sandbox-{number}.1", "node-a")
 
@@ -231,7 +228,7 @@ def test_case_28_all_tombstones_go_at_once_when_all_have_expired(ledger: Ledger)
 # --- the optimistic sum ---
 
 
-def test_every_add_has_its_remove_without_a_report_in_between(ledger: Ledger) -> None:
+def test_optimistic_sum_rises_once_on_create_and_falls_once_on_delete(ledger: Ledger) -> None:
     report(ledger, 1, "foreign.1")
     reserve(ledger)
     assert optimistic(ledger) == a_size(2_000, 2 * GIB)
@@ -252,7 +249,7 @@ def test_every_add_has_its_remove_without_a_report_in_between(ledger: Ledger) ->
 
 
 @pytest.mark.parametrize("end", ["ended", "passed", "deleted"])
-def test_case_6_every_way_to_end_removes_optimistically(ledger: Ledger, end: str) -> None:
+def test_pod_leaves_the_optimistic_sum_however_it_ends(ledger: Ledger, end: str) -> None:
     report(ledger, 1, "foreign.1")
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
@@ -268,7 +265,7 @@ def test_case_6_every_way_to_end_removes_optimistically(ledger: Ledger, end: str
     assert optimistic(ledger) == SIZE
 
 
-def test_a_resize_between_add_and_remove_leaves_nothing_behind(ledger: Ledger) -> None:
+def test_resized_pod_leaves_nothing_in_the_optimistic_sum_when_it_ends(ledger: Ledger) -> None:
     report(ledger, 1, "foreign.1")
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
@@ -280,7 +277,7 @@ def test_a_resize_between_add_and_remove_leaves_nothing_behind(ledger: Ledger) -
     assert optimistic(ledger) == SIZE
 
 
-def test_each_report_starts_the_optimistic_sum_anew(ledger: Ledger) -> None:
+def test_each_report_resets_the_optimistic_sum(ledger: Ledger) -> None:
     report(ledger, 1)
     reserve(ledger)
     ledger.create_answered(a_pod(), 10)
@@ -290,7 +287,7 @@ def test_each_report_starts_the_optimistic_sum_anew(ledger: Ledger) -> None:
     assert optimistic(ledger) == SIZE
 
 
-def test_case_4_a_remove_that_a_report_took_in_already_stops_at_zero(ledger: Ledger) -> None:
+def test_optimistic_sum_stops_at_zero_if_the_report_already_omits_an_ended_pod(ledger: Ledger) -> None:
     report(ledger, 1)
     ledger.pod_observed(a_pod())
 
@@ -299,7 +296,7 @@ def test_case_4_a_remove_that_a_report_took_in_already_stops_at_zero(ledger: Led
     assert optimistic(ledger) == ZERO
 
 
-def test_case_5_one_resource_at_zero_does_not_hold_back_the_other(ledger: Ledger) -> None:
+def test_optimistic_cpu_still_falls_when_optimistic_memory_is_at_zero(ledger: Ledger) -> None:
     ledger.accept_report(a_report(NODE, 1, allocated=Resources(5_000, 1)), NOW_S)
     ledger.pod_observed(a_pod())
 
@@ -308,7 +305,7 @@ def test_case_5_one_resource_at_zero_does_not_hold_back_the_other(ledger: Ledger
     assert optimistic(ledger) == Resources(4_000, 0)
 
 
-def test_a_pod_that_another_operator_made_is_not_added(ledger: Ledger) -> None:
+def test_pod_created_by_another_operator_is_not_added_to_the_optimistic_sum(ledger: Ledger) -> None:
     report(ledger, 1)
 
     ledger.pod_observed(a_pod())
@@ -317,10 +314,10 @@ def test_a_pod_that_another_operator_made_is_not_added(ledger: Ledger) -> None:
     assert reconciled(ledger) == SIZE
 
 
-def test_verify_finds_a_sum_that_drifted(ledger: Ledger) -> None:
+def test_verify_sums_detects_a_wrong_running_sum(ledger: Ledger) -> None:
     reserve(ledger)
     account: Account = ledger.account(NODE)
     account.held_cpu += 1
 
-    with pytest.raises(LedgerError, match="held"):
-        ledger.verify()
+    with pytest.raises(AssertionError, match="held"):
+        verify_sums(ledger)

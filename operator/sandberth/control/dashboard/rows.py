@@ -6,7 +6,6 @@ from typing import NamedTuple
 from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
 from sandberth.core.account import Account
 from sandberth.core.fleet import Fleet, Node
-from sandberth.core.report import Report
 
 
 class Row(NamedTuple):
@@ -33,20 +32,21 @@ class Row(NamedTuple):
     report_age_seconds: int | None
     fresh: str
     schedulable: str
-    warm: int  # unclaimed Pods of pools
-    warm_cpu: int  # part of the reconciled sum
+    warm: int  # The number of warm Pods on the node that no Sandbox has claimed.
+    warm_cpu: int  # The CPU of the warm Pods, which the node's reconciled total already includes.
 
 
 FIELDS = Row._fields
-_LARGEST = 2**63 - 1  # the JSON encoder's limit, which a wrong report may exceed
-_Sums = tuple[int, int, int, int | None]  # confirmed, unconfirmed, in progress, reported
+_LARGEST = 2**63 - 1  # The largest integer that the JSON encoder accepts. A faulty report may exceed it.
+# A node's CPU totals: confirmed by its report, not yet confirmed, still being created, and as reported.
+_Sums = tuple[int, int, int, int | None]
 
 
 class Rows:
     """Builds the rows of a fleet. Recomputes a node's sums only if the node changed."""
 
     def __init__(self) -> None:
-        self._known: dict[str, tuple[bytes, Report | None, _Sums]] = {}  # Node UID -> (block, report) and the sums
+        self._known: dict[str, tuple[object, _Sums]] = {}  # Each Node UID maps to its account's version and sums.
 
     def of(self, fleet: Fleet, *, overcommit_percent: int, now_s: float, pool_uids: Container[str] = ()) -> list[Row]:
         """Return a row for each node, by name."""
@@ -58,14 +58,16 @@ class Rows:
         rows.sort()
         return rows
 
-    def _sums(self, node: Node, known: dict[str, tuple[bytes, Report | None, _Sums]]) -> _Sums:
-        # Every change of the account replaces the block, and the report decides what is confirmed.
+    def _sums(self, node: Node, known: dict[str, tuple[object, _Sums]]) -> _Sums:
         account = node.account
+        # Every change that affects the sums changes one of these values.
+        counts = (account.changes, len(account.allocations), account.in_progress, account.reported_only_cpu)
+        version = (account, account.report, counts)
         last = known.get(node.facts.uid)
-        if last is None or last[0] is not account.block or last[1] is not account.report:
-            last = (account.block, account.report, _sums(account))
+        if last is None or last[0] != version:
+            last = (version, _sums(account))
         self._known[node.facts.uid] = last
-        return last[2]
+        return last[1]
 
 
 def _sums(account: Account) -> _Sums:

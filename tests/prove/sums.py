@@ -1,0 +1,35 @@
+"""Checks the running sums of a ledger against sums that are computed from scratch."""
+
+from sandberth.core.account import Account
+from sandberth.core.ledger import Ledger
+from sandberth.core.resources import ZERO
+
+RUNNING_SUMS = (
+    "held",
+    "sandboxes",
+    "warm",
+    "warm_cpu",
+    "starting",
+    "in_progress",
+    "in_progress_cpu",
+    "in_progress_memory",
+    "requested_cpu",
+    "requested_memory",
+    "requested_ephemeral_storage",
+    "host_ports",
+)
+
+
+def verify_sums(ledger: Ledger) -> None:
+    """Raise AssertionError at the first running sum that differs from the sum of its allocations."""
+    for account in ledger.accounts():
+        node = account.node_name
+        fresh = Account(account.node_uid, node)
+        for allocation in account.allocations.values():
+            fresh.add(allocation)
+        for name in RUNNING_SUMS:
+            running, expected = getattr(account, name), getattr(fresh, name)
+            assert running == expected, f"{node}: {name} is {running}, its allocations say {expected}"
+        assert +account.requested_extended == +fresh.requested_extended, f"{node}: the extended resources are wrong"
+        reported = sum(account.reported_only.values(), ZERO)
+        assert reported == account.reconciled - account.held, f"{node}: the sum of reported-only sandboxes is wrong"
