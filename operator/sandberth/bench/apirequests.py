@@ -1,4 +1,4 @@
-"""What the API server counted (`apiserver_request_total`), as requests for each object. Pure.
+"""Computes API requests per object from the metric `apiserver_request_total`. Pure.
 
 The metric does not identify clients. The benchmark's own requests are subtracted, but those of kubelets are not.
 """
@@ -20,7 +20,7 @@ _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
 
 def request_counts(exposition: str) -> Requests:
-    """Return the counters of a Prometheus text, all codes and scopes of a verb and a resource together."""
+    """Return the request counts in a Prometheus scrape by verb and resource, summed over codes and scopes."""
     counts: Requests = Counter()
     for line in exposition.splitlines():
         if not line.startswith(_PREFIX):

@@ -42,7 +42,7 @@ def background_millicores(nodes: int, least: float, most: float, seed: int) -> d
 
 
 def simulate_background(cluster: KubectlCluster, usage: Mapping[str, int]) -> None:
-    """Have metrics.k8s.io say that the nodes use this much. Raises ClusterError."""
+    """Make metrics.k8s.io report this usage for the nodes. Raises ClusterError."""
     run_kubectl(cluster, "apply", "-f", "-", text=json.dumps(_DEFINITION))
     definition = f"customresourcedefinition/{_DEFINITION['metadata']['name']}"
     run_kubectl(cluster, "wait", "--for=condition=Established", "--timeout=30s", definition)

@@ -1,4 +1,4 @@
-"""Reads what the nodes hold before the first run."""
+"""Reads the nodes' capacity and load before the first run."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -20,9 +20,9 @@ _METRICS = path_of("metrics.k8s.io", "v1beta1", "nodes")
 
 
 async def take_census(client: Client, labels: Mapping[str, str]) -> tuple[Census | None, list[str]]:
-    """Return the nodes open to any Pod with this selector and what they hold, and notes for the user.
+    """Return the capacity and load of the nodes that accept any Pod with this selector, and notes for the user.
 
-    None if nodes may not be listed: figures of nodes are then left out.
+    The census is None if the user may not list nodes. The results then have no per-node figures.
     """
     notes: list[str] = []
     try:

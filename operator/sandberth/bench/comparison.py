@@ -34,7 +34,7 @@ def by_kind(runs: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
 def _numbers(runs: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the runs without identifiers and per-node counts, which have no meaningful median.
 
-    A kind of request that one run lacks was made 0 times in it.
+    A kind of request that is missing from one run counts as 0 there.
     """
     kept = []
     for run in runs:

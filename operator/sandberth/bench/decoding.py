@@ -104,7 +104,7 @@ def created_uid(content: bytes) -> str:
 
 
 def _millicores(annotations: Mapping[str, str], spec: _PodSpec) -> int:
-    """Return the size that the Pod is accounted with: nominal, else its own request, else its containers'."""
+    """Return the Pod's CPU size: its size before overcommit, else its Pod-level request, else its containers'."""
     nominal = annotations.get(names.NOMINAL_CPU_ANNOTATION)
     if nominal is not None:
         return _parsed(nominal)

@@ -77,7 +77,7 @@ async def empty(client: Client, namespace: str, targets: Sequence[Target], concu
 
 
 async def remove(client: Client, namespace: str) -> None:
-    """Delete a namespace that was made here; its end is not waited for."""
+    """Delete a namespace that the benchmark created, without waiting for the deletion."""
     await client.delete(namespace_path(namespace))
 
 

@@ -11,10 +11,10 @@ from sandberth.core.evenness import coefficient_of_variation
 
 @dataclass(frozen=True, slots=True)
 class Census:
-    """What the nodes held right before a run, by name, in millicores.
+    """The nodes' capacity and load right before a run, by node name, in millicores.
 
-    `nodes` are those that the run may use, with what they can allocate. `others` is what other Pods there are allowed
-    or ask for. `used` is what each node really uses, measured; None if unavailable.
+    `nodes` has the allocatable CPU of the nodes that the run may use. `others` has the sizes or requests of the other
+    Pods on them. `used` is each node's measured usage, or None if that is unavailable.
     """
 
     nodes: Mapping[str, int]

@@ -12,7 +12,7 @@ WARM_TARGET = "warm"
 
 
 class Arrivals(StrEnum):
-    """How the times of an open loop are drawn."""
+    """How create times are spaced when objects are created at a fixed rate."""
 
     EVEN = "even"
     POISSON = "poisson"

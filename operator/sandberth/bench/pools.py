@@ -47,7 +47,7 @@ class Pool:
                 raise BenchError(f"{target.source}: {left} objects or Pods are left after the pool was deleted")
 
     async def until_full(self) -> None:
-        """Wait until the Pods are ready and the controller knows it. No claim may exist. Raises BenchError."""
+        """Wait until the pool's Pods are ready and its controller knows it. None may be claimed. Raises BenchError."""
         asked = self.parameters
         deadline = time.monotonic() + asked.deadline_seconds
         sized = next((part for part in self.target.pool if size_field(part.make(asked.cpu[0]))), None)

@@ -55,7 +55,7 @@ def resident_bytes(processes: Mapping[str, int]) -> dict[str, int]:
 
 
 def _stat(pid: int) -> list[str]:
-    """Return the fields from the state on, which is the third: the name before it may hold spaces."""
+    """Return the fields of /proc/PID/stat from the third on. The second, the name, may contain spaces."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:

@@ -13,7 +13,7 @@ _READY_PHASES = ("Running", "Ready")
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """One rule; `path` is empty if conditions, and with `phases` the phase, decide."""
+    """One readiness rule. If `path` is empty, the condition decides, and with `phases` also the phase."""
 
     condition: str = "Ready"
     phases: bool = True
@@ -29,7 +29,7 @@ class Readiness:
         conditions = status.get("conditions")
         for each in conditions if isinstance(conditions, list) else ():
             if isinstance(each, Mapping) and each.get("type") == self.condition:
-                return each.get("status") == "True"  # the condition is more current than the phase
+                return each.get("status") == "True"  # Prefer the condition, because it is more current than the phase.
         return self.phases and status.get("phase") in _READY_PHASES
 
     def _value_at(self, status: Mapping[str, Any]) -> str | None:

@@ -70,7 +70,7 @@ class Recorder:
 
     @property
     def settled(self) -> int:
-        """How many have run or never will, because their create was rejected."""
+        """How many objects have run, or never will because their create was rejected."""
         return self.ran + self.failed
 
     def expect(self, name: str, due: float) -> Milestones:

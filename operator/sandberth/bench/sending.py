@@ -31,7 +31,7 @@ class Sender:
         self._recorder = recorder
 
     async def create_all(self, jobs: Iterable[tuple[Milestones, str]], began: float, concurrency: int) -> None:
-        """Create objects, each of its size, at the time it is due after `began`, or once a slot is free."""
+        """Create each object when it is due, counted from `began`, or later if too many creates are in flight."""
         waiting = iter(jobs)
         async with asyncio.TaskGroup() as workers:
             for _ in range(concurrency):

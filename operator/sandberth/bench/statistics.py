@@ -38,7 +38,7 @@ def rate(begin: float | None, times: Sequence[float]) -> float | None:
 def medians(documents: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Return a mapping of the same shape with the median of every number; other values are omitted.
 
-    A key that some lack, or hold None under, has the median of the others.
+    If a key is missing or None in some mappings, the median of the others is used.
     """
     merged: dict[str, Any] = {}
     for key in dict.fromkeys(key for document in documents for key in document):

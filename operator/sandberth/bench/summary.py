@@ -53,7 +53,7 @@ class Run:
     repeat: int
     records: Sequence[Milestones]
     needs_ready: bool = True
-    at_once: bool = True  # whether all objects existed at the same time
+    at_once: bool = True  # Whether all objects of the run existed at the same time.
     census: Census | None = None
     readings: Readings | None = None
     generator: Mapping[str, Any] = field(default_factory=dict)  # how well the load generator kept up

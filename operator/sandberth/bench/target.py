@@ -255,5 +255,5 @@ def _pod_maker(parameters: Parameters, scheduler: str) -> Callable[[str], Body]:
 
 
 def _copier(template: Body) -> Callable[[str], Body]:
-    """Return a function that yields the template unchanged, with its own sizes."""
+    """Return a function that yields the template unchanged and ignores the requested size."""
     return lambda _cpu: dict(template)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _DEFAULTS = Parameters()
 _RANGE = re.compile(r"([0-9]+(?:\.[0-9]+)?)-([0-9]+(?:\.[0-9]+)?)")
-_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,55}[a-z0-9])?")  # leaves space for the suffix "-probe"
+_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,55}[a-z0-9])?")  # A valid namespace name that leaves room for "-probe".
 
 
 def _sizes(value: str) -> tuple[str, ...]:

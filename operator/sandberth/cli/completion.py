@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 VARIABLE = "_SANDBERTH_COMPLETE"  # The completion scripts set this variable to get completions instead of a command.
-_NO_FILES = 4  # kubectl's directive (cobra's ShellCompDirectiveNoFileComp)
+_NO_FILES = 4  # Tells kubectl not to complete file names (cobra's ShellCompDirectiveNoFileComp).
 _NO_SPACE_NOR_FILES = 6
 
 

@@ -171,7 +171,7 @@ class _Unpacker:
         if info.isdir():
             if existing != stat.S_IFDIR:
                 raise FileError(f"cannot replace the file or link {path!r} with a folder")
-            if path != self._target:  # the user's own folder keeps its permissions
+            if path != self._target:  # The target folder that the user named keeps its permissions.
                 os.chmod(path, info.mode & _MODE | 0o700)
                 self._unfinished.append((path, info))
         elif existing in {stat.S_IFREG, stat.S_IFLNK} or (existing == stat.S_IFIFO and info.isfifo()):

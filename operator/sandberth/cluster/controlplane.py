@@ -80,7 +80,7 @@ class ClusterFolder:
 
 
 def write_certificates(folder: ClusterFolder) -> None:
-    """Write the cluster's authority and what it issues. Needs `cryptography`."""
+    """Write the cluster's CA and the certificates that it issues. Needs `cryptography`."""
     from sandberth.cluster.pki import Authority, write_service_account_keys  # noqa: PLC0415  (an optional extra)
 
     authority = Authority(folder.pki)
@@ -170,7 +170,7 @@ def _etcd(folder: ClusterFolder, ports: dict[str, int]) -> list[str]:
         f"--peer-key-file={pki / 'etcd.key'}",
         f"--peer-trusted-ca-file={pki / 'ca.crt'}",
         "--peer-client-cert-auth=true",
-        "--unsafe-no-fsync=true",  # a machine crash may lose data, which is fine for a test cluster
+        "--unsafe-no-fsync=true",  # Skipping fsync may lose data in a crash, which is fine for a test cluster.
         "--snapshot-count=50000",
         f"--quota-backend-bytes={8 * 2**30}",
         "--log-level=warn",

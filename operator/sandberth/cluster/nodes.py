@@ -71,7 +71,7 @@ def node_object(
 
 
 def is_usable(node: Mapping[str, Any]) -> bool:
-    """Return whether a Node is Ready and free of the taint that every fresh one carries for a while."""
+    """Return whether a Node is Ready and no longer has the taint that new Nodes start with."""
     conditions = node.get("status", {}).get("conditions", [])
     ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
     taints = node.get("spec", {}).get("taints", [])

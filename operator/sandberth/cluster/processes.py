@@ -16,7 +16,7 @@ _POLL_SECONDS = 0.02
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """A process, named by more than its PID: `birth` is the boot and the clock tick in which it started."""
+    """A process, identified by its PID and `birth` (boot ID and start time), so that PID reuse is detected."""
 
     pid: int
     birth: str

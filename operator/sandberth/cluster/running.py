@@ -18,7 +18,7 @@ from sandberth.cluster.state import ClusterOptions, ClusterState
 
 READY_SECONDS = 120.0
 _POLL_SECONDS = 0.1
-_ANSWER_SECONDS = 3.0  # short, because another process on our port may never respond
+_ANSWER_SECONDS = 3.0  # This timeout is short, because another process on our port may never respond.
 _PORT_ATTEMPTS = 5
 _ADDRESS_IN_USE = "address already in use"
 
@@ -29,7 +29,7 @@ def programs_of(options: ClusterOptions) -> list[str]:
 
 
 class RunningPrograms:
-    """What runs in one cluster; every start is in the state file before anything else happens."""
+    """The running programs of one cluster. Each start is recorded in the state file at once."""
 
     def __init__(self, folder: ClusterFolder, state: ClusterState) -> None:
         self._folder = folder

@@ -44,7 +44,7 @@ def report_usage(cluster: LocalCluster, parameters: Parameters) -> None:
 
 
 def foreign_sizes(parameters: Parameters) -> list[int]:
-    """Return the millicores of each node's foreign pod: seeded random, from 0 to the maximum."""
+    """Return the CPU request in millicores of each node's background Pod, drawn at random up to the maximum."""
     rng = random.Random(parameters.seed)
     return [rng.randint(0, parameters.foreign_millicores) for _ in range(parameters.nodes)]
 

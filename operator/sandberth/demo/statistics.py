@@ -1,4 +1,4 @@
-"""The numbers of one burst, and what they must show."""
+"""The results of one burst, and the checks that they must pass."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

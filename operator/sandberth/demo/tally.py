@@ -76,6 +76,6 @@ def _sandbox_uid(pod: Object) -> str | None:
 
 
 def _requested_millicores(pod: Object) -> int:
-    """Return the sum over the containers: the demo's foreign pods have nothing else that counts."""
+    """Return the sum of the containers' CPU requests. The demo's background Pods request nothing else."""
     requests = (each.get("resources", {}).get("requests", {}) for each in pod["spec"]["containers"])
     return sum(cpu_millicores(each["cpu"]) for each in requests if "cpu" in each)

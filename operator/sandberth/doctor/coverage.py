@@ -120,7 +120,7 @@ def _unreported(check: str, owned: dict[str, Object], uids: dict[str, str]) -> I
 
 
 def _outdated(check: str, capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
-    """Detect that all reports have stopped. A stopped operator cannot report that."""
+    """Detect that all node reports have stopped, which a stopped operator cannot report itself."""
     ages = []
     for report in map(_report, capacities):
         reported_at = instant(report.get("reportedAt"))

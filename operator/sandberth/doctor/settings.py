@@ -46,7 +46,7 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
 
 
 def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Finding]:
-    """Warn if accounting is off although no key says so. Before 0.2.0 only the annotation had the installed values."""
+    """Warn if accounting is off although no flag disables it. Before 0.2.0 only an annotation held that setting."""
     if body is None or _OPTIMISTIC in (body.get("data") or {}):
         return
     reading = read_configmap(body, installed_lines=installed_lines)

@@ -200,7 +200,7 @@ class Informer(Generic[T]):
             retry_after = min(error.retry_after_seconds or 0.0, _LONGEST_RETRY_AFTER_SECONDS)
         is_unreachable = isinstance(error, Unreachable)
         if self._was_unreachable and not is_unreachable:
-            self._failures = 1  # reset the backoff: a recovered server often responds with 410 first
+            self._failures = 1  # Reset the backoff, because a recovered API server often responds with 410 first.
         self._was_unreachable = is_unreachable
         # The API does not promise bookmarks. Only a list shows whether a silent watch has missed anything.
         is_silent = self.seconds_since_activity() >= self._idle_seconds

@@ -19,7 +19,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 
 EQUAL_JITTER = (0.5, 1.0)  # Jitter only shortens a delay, so the maximum delay is never exceeded.
-_LONGEST_RETRY_AFTER_SECONDS = 60.0  # a misconfigured proxy must not stall a Sandbox forever
+_LONGEST_RETRY_AFTER_SECONDS = 60.0  # Cap Retry-After, so that a misconfigured proxy cannot stall a Sandbox forever.
 
 
 class Failure(StrEnum):

@@ -258,7 +258,7 @@ class Decision(ApiModel):
     pool: str | None = None  # The SandboxPool that the warm Pod came from, if one was used.
     pod_uid: str | None = Field(None, alias="podUID")  # The UID of the warm Pod that this attempt claims.
     cold_attempt: int | None = Field(None, ge=1)  # The number of a future attempt that must not use a warm Pod.
-    suspended_pod: str | None = None  # the name of the Pod that must be gone before a resume
+    suspended_pod: str | None = None  # The name of the Pod that must be gone before the Sandbox can resume.
 
 
 def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:

@@ -171,7 +171,7 @@ class ApiReporter:
                 self._failing.pop(capacity.name, None)
 
     def _body(self, node: NodeFacts, epoch: int, sequence: int) -> dict[str, Any]:
-        """Return the report of this instant. No `await` in here: list and totals are one snapshot."""
+        """Return the current report. It has no `await`, so that the list and the totals come from one snapshot."""
         snapshot = take_snapshot(self._pods_by_node.on(node.name))
         capacity = Resources(node.allocatable.cpu_millicores, node.allocatable.memory_bytes)
         used = None

@@ -100,7 +100,7 @@ async def _show_terminal(sandbox: AsyncSandbox, process: AsyncProcess, *, stdin:
 
 
 async def _listen(process: AsyncProcess) -> bytes:
-    """Return the output of the next moment."""
+    """Collect output for a short time and return it."""
     output = bytearray()
     with suppress(TimeoutError, ExecError):
         async with asyncio.timeout(_LISTEN_SECONDS):

@@ -47,7 +47,7 @@ class Run:
 
     @property
     def sleeps(self) -> bool:
-        """Whether the container sleeps instead of running the command. A detached command has nobody to exec it."""
+        """Whether the container idles while the command runs by exec. A detached run has no client left to exec it."""
         return self.by_exec and not (self.detach and self.command)
 
 

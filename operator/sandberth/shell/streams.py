@@ -82,7 +82,7 @@ def _raw_input() -> Iterator[None]:
         tty.setraw(STDIN, termios.TCSADRAIN)  # TCSADRAIN keeps input that the user has already typed.
         yield
     finally:
-        with suppress(termios.error):  # the terminal may be closed
+        with suppress(termios.error):  # The terminal may have been closed, and then there is nothing to restore.
             termios.tcsetattr(STDIN, termios.TCSADRAIN, settings)
 
 

@@ -17,7 +17,7 @@ Tick = Callable[[float], None]
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The spread at one time, for the plot."""
+    """How evenly the nodes are loaded at one time, for the plot."""
 
     seconds: float
     cv_count: float

@@ -255,7 +255,7 @@ class Lifecycle:
             replica.pod_ended(attempt)
 
     def listing_arrived(self, node: TrueNode, listed: object) -> None:
-        """Without a watch: read the Pods that ended and that the report does not list; a read settles it."""
+        """Without a Pod watch, read the ended Pods that a report omits, so that the operator learns of their end."""
         ids = listed if isinstance(listed, dict) else {}
         for attempt in [a for a in node.unseen_ends.values() if a.answered and a.attempt_id not in ids]:
             self._end_seen(attempt)

@@ -1,4 +1,4 @@
-"""The truth: what a node really runs, and the reports that it sends. The operator's side never reads this."""
+"""The real state of a simulated node, and the reports that it sends. The simulated operator never reads this."""
 
 from dataclasses import dataclass, field
 
@@ -37,7 +37,7 @@ class Attempt:
 
 @dataclass(slots=True, eq=False)
 class TrueNode:
-    """One node as it is. `need_cpu` is what it holds and what may still be created on it, in millicores."""
+    """The real state of one node. `need_cpu` counts its running Pods and those still being created, in millicores."""
 
     index: int
     cpu_millicores: int
@@ -60,12 +60,12 @@ class TrueNode:
 
     @property
     def name(self) -> str:
-        """The name that stays over failures."""
+        """The node's name, which stays the same after a failure."""
         return f"node-{self.index}"
 
     @property
     def uid(self) -> str:
-        """The UID of the Node object: another one after each failure."""
+        """The UID of the Node object, which changes after each failure."""
         return f"{self.name}/{self.incarnation}"
 
     @property
@@ -104,7 +104,7 @@ class TrueNode:
         return total * 100 <= self.overcommit_percent * self.cpu_millicores
 
     def report(self, usage_ratio: float, interval_seconds: float) -> Report:
-        """Take a snapshot. Usage is that of the sandboxes; the noise is allocated, as in the article."""
+        """Return the node's report. Background Pods count as allocated but use no CPU, as in the article."""
         self.sequence += 1
         return Report(
             history=f"capacity/{self.uid}",

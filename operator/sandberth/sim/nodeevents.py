@@ -82,7 +82,7 @@ class NodeEvents:
         self._clock.after(round(self._settings.failure_detection * MICROSECONDS), self._notice, node)
 
     def _notice(self, node: TrueNode) -> None:
-        """The operator sees that the Node is gone; another one of that name comes after the repair."""
+        """Let the operator see that the Node is gone, and schedule a new Node of that name after the repair."""
         lost: list[Attempt] = list(node.assigned.values())
         for replica in self._world.replicas:
             replica.node_vanished(node)

@@ -69,7 +69,7 @@ def _draw_counts(panel: Any, outcome: Outcome) -> None:
 
 
 def _write_count(panel: Any, position: int, count: int, most: int) -> None:
-    """Write it at the foot of its bar, clear of the dashed line, or above a bar that is too low for it."""
+    """Write the count at the foot of its bar, clear of the dashed line, or above a bar that is too low for it."""
     inside = count >= 0.12 * most
     panel.annotate(
         str(count),

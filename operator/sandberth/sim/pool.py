@@ -1,4 +1,4 @@
-"""A warm pool for the first sandbox size. It is full at the start, is refilled, and gives way.
+"""A simulated warm pool for the first sandbox size. It starts full, is refilled, and can be preempted.
 
 A warm Pod takes as long to start as a cold sandbox. It holds capacity and uses no CPU.
 """

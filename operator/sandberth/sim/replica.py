@@ -14,7 +14,7 @@ from sandberth.sim.node import Attempt, TrueNode
 
 
 class Replica:
-    """One operator. It knows nodes by index only to be compared with the truth; every decision is the core's."""
+    """One simulated operator. The production core decides; node indices serve only to compare with the real state."""
 
     def __init__(self, parameters: Parameters, rng: Random) -> None:
         self.ledger = Ledger()
@@ -72,7 +72,7 @@ class Replica:
         self.fleet.accept_report(report, now_s)
 
     def pod_seen(self, attempt: Attempt) -> None:
-        """The watch shows the Pod as it is by now."""
+        """Apply a watch event with the Pod's current state."""
         self.ledger.pod_observed(attempt.pod)
 
     def pod_ended(self, attempt: Attempt) -> None:

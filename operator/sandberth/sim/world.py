@@ -55,7 +55,7 @@ class World:
         return stream(self.settings.seed, self.run, name)
 
     def compare(self, node: TrueNode) -> None:
-        """Compare what every replica counts on a node with what it holds or may still get."""
+        """Compare each replica's count for a node with the Pods that run or are being created there."""
         if not node.is_up:
             return
         now_s = self.clock.now_s

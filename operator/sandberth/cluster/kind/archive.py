@@ -19,7 +19,7 @@ _SEARCH_PATH = "PATH=/usr/local/bin:/usr/sbin"
 
 @dataclass(frozen=True, slots=True)
 class ProgramImage:
-    """One static program as an image: /usr/local/bin/PROGRAM, above `below` (a tar of a file system) where given."""
+    """An image with one static program in /usr/local/bin, optionally on top of the file system in the tar `below`."""
 
     name: str
     program: Path

@@ -311,7 +311,7 @@ class KindCluster:
         state = self._state()
         if state is None or not state.complete:
             return False
-        self._create_network(state, progress)  # a reboot removes the firewall rule, but may restart the nodes
+        self._create_network(state, progress)  # A reboot removes the firewall rule, even if it restarts the nodes.
         stopped = sorted(set(self.containers()) - set(self.containers(running_only=True)))
         if stopped:
             with progress.step(f"starting {', '.join(stopped)}"):

@@ -95,7 +95,7 @@ def _build(docker: Docker, name: str, progress: Progress) -> None:
 
 
 def _write_archives(programs: Mapping[str, Path], names: dict[str, str], libraries: Path, images: Path) -> None:
-    """Write what every node starts with, and what only the control plane does; the layers go beside `libraries`."""
+    """Write the image archives for all nodes and for the control plane. Layers go next to `libraries`."""
     everywhere = [
         ProgramImage(names["pause"], programs["pause"], entrypoint=True),
         ProgramImage(names["kube-proxy"], programs["kube-proxy"], below=libraries),
@@ -108,7 +108,7 @@ def _write_archives(programs: Mapping[str, Path], names: dict[str, str], librari
 
 
 def _collect_libraries(docker: Docker, base: str, target: Path) -> None:
-    """Write what Kubernetes' programs need of Debian as a tar."""
+    """Write the Debian libraries that Kubernetes' programs need into a tar file."""
     script = (NODE_FILES / "libraries").read_bytes()
     argv = [str(docker.program), "run", "--rm", "--interactive", "--network=none", base, "sh", "-s"]
     with target.open("wb") as output:

@@ -45,7 +45,7 @@ class CachedSandbox:
     phase: str = NEW
     waits_for: str = ""  # The reason of the Placed condition of a Pending Sandbox; empty if it is suspended.
     has_whole_status: bool = True  # False if the status could not be encoded and is empty in `content`.
-    claimed_pod: str = ""  # the UID of the warm Pod that a Running Sandbox names in its status
+    claimed_pod: str = ""  # The UID of the warm Pod that a Running Sandbox names in its status.
 
     def parse(self) -> Sandbox:
         """Return the model. Raises pydantic's ValidationError for a Sandbox that only an older schema accepted."""

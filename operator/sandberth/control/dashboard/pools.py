@@ -17,7 +17,7 @@ class PoolRow(NamedTuple):
     used: int
     hits: int
     misses: int
-    reason: str | None  # None until the operator has written a status
+    reason: str | None  # The reason in the pool's status, or None until the operator has written one.
 
 
 def pool_rows(pools: Iterable[SandboxPool | UnreadablePool]) -> list[PoolRow]:
