@@ -30,7 +30,7 @@ _START_BUCKETS = (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _LIFETIME_BUCKETS = (1, 10, 60, 300, 900, 3600, 4 * 3600, 12 * 3600, 24 * 3600, 7 * 24 * 3600)
 UNANSWERED = "none"  # The status code label of a request that got no response.
 PLACED, FALLBACK, NO_NODE = "placed", "second-choice", "none"
-DELETED = "Deleted"  # The `reason` label of a Sandbox that was deleted while it was running.
+DELETED = "Deleted"  # The lifetime metric has this `end` label for a Sandbox that was deleted while running.
 ENDED_ATTEMPTS = (PlacedReason.POD_LOST, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
 RETRIED = ("create", "sandbox", "nodecapacity")
 
