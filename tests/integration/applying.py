@@ -1,4 +1,4 @@
-"""Applying Sandboxes to the bed's API server: builders with defaults and the waiting that every test needs."""
+"""Builders for Sandbox manifests, and helpers that check whether the API server accepts them."""
 
 import json
 from collections.abc import Callable
@@ -37,7 +37,7 @@ def a_template_spec(**pod_fields: Any) -> dict[str, Any]:
 
 
 def refusal(write: Callable[[], object]) -> str:
-    """Return why the API server refuses a write; "" where it takes it."""
+    """Return the API server's error message for a write, or "" if the write succeeds."""
     try:
         write()
     except ApiException as error:
@@ -47,12 +47,12 @@ def refusal(write: Callable[[], object]) -> str:
 
 
 def refusal_of(objects: Objects, namespace: str, spec: dict[str, Any], **metadata: Any) -> str:
-    """Return why the API server would refuse a Sandbox; "" where it would take it. Nothing is stored."""
+    """Create a Sandbox as a dry run, and return the error message, or "" if it is accepted."""
     return refusal(lambda: objects.create(sandbox_body(namespace, spec, **metadata), dry_run="All"))
 
 
 def wait_for_policies(objects: Objects) -> None:
-    """Wait until the admission policies act; the API server compiles them in the background."""
+    """Wait until the admission policies are enforced, because the API server compiles them in the background."""
     refused = {
         "hostNetwork is not allowed": a_template_spec(hostNetwork=True),
         "nodeName is chosen": a_template_spec(nodeName="node-1"),

@@ -1,4 +1,4 @@
-"""The bed as tests use it: objects by kind, the operator as a process of its own, and what the audit log saw."""
+"""Access to the test cluster: its objects, Sandberth's commands as subprocesses, and the audit log."""
 
 import base64
 import json
@@ -46,9 +46,9 @@ API_VERSIONS = {
 
 
 def wait_for(claim: Callable[[], T | None], seconds: float = 20, what: str | Callable[[], str] = "") -> T:
-    """Return the first true value of `claim`. Fails after `seconds`; nothing here waits for a fixed time.
+    """Poll `claim` and return its first true value, or fail after `seconds`.
 
-    `what` says what was waited for, or returns it when that has failed.
+    `what` describes the awaited state in the failure message. It may be a function that returns the description.
     """
     deadline = time.monotonic() + seconds
     while True:
@@ -59,13 +59,14 @@ def wait_for(claim: Callable[[], T | None], seconds: float = 20, what: str | Cal
         if time.monotonic() > deadline:
             wanted = what() if callable(what) else what or claim
             raise AssertionError(f"not true within {seconds} s: {wanted}; last: {value!r}")
-        time.sleep(max(0.05, 9 * (time.monotonic() - began)))  # asking takes a tenth of the time at most
+        # The pause keeps polling below a tenth of the elapsed time.
+        time.sleep(max(0.05, 9 * (time.monotonic() - began)))
 
 
 def revived(cluster: LocalCluster) -> bool:
-    """Start what ended with the control plane, as its kubelet would; return whether all of it runs and answers.
+    """Restart any control plane process that has exited, and return whether the cluster is healthy.
 
-    kube-scheduler has been seen to end when the API server crashes.
+    kube-scheduler sometimes exits when the API server crashes.
     """
     for name in START_ORDER:
         cluster.start_program(name)
@@ -73,7 +74,7 @@ def revived(cluster: LocalCluster) -> bool:
 
 
 class Objects:
-    """The bed's objects as the administrator sees them, through the official client."""
+    """Reads and writes the test cluster's objects as its administrator, through the official client."""
 
     def __init__(self, cluster: LocalCluster, cache: Path, headers: Mapping[str, str] | None = None) -> None:
         self._cluster, self._cache = cluster, cache
@@ -84,7 +85,7 @@ class Objects:
         self._client = DynamicClient(connection, cache_file=str(cache))
 
     def impersonating(self, user: str, node: str | None = None) -> "Objects":
-        """Return the same objects as another user sees them, whose token belongs to a node if one is given."""
+        """Return a client that impersonates a user. With `node`, it acts as if its token were bound to that node."""
         headers = {"Impersonate-User": user}
         if node is not None:
             headers["Impersonate-Extra-authentication.kubernetes.io%2Fnode-name"] = node
@@ -137,13 +138,13 @@ class Objects:
 
 @dataclass
 class Program:
-    """A Sandberth command as a process of its own, with the rights of its service account."""
+    """A Sandberth command that runs as a subprocess, with the permissions of its service account."""
 
     command: list[str]
     log: Path
     process: subprocess.Popen[bytes] | None = None
     environment: Mapping[str, str] = field(default_factory=dict)
-    started_at: int = 0  # where in the log the newest start begins
+    started_at: int = 0  # This is the offset in the log at which the latest run begins.
 
     def start(self) -> None:
         assert self.process is None or self.process.poll() is not None
@@ -154,11 +155,11 @@ class Program:
             )
 
     def kill(self) -> None:
-        """SIGKILL: no chance to tidy up."""
+        """Send SIGKILL, so that the process cannot clean up."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> int:
-        """SIGTERM, as Kubernetes sends it; return the exit code."""
+        """Send SIGTERM, as Kubernetes does, and return the exit code."""
         return self._end(signal.SIGTERM)
 
     def _end(self, number: signal.Signals) -> int:
@@ -170,11 +171,11 @@ class Program:
 
 
 class OperatorProgram(Program):
-    """`sandberth operator`; `log` tells its port."""
+    """A `sandberth operator` process. Its metrics port is read from its log."""
 
     @property
     def credential(self) -> str:
-        """What the audit log calls its token: several operators are one user."""
+        """The ID of this operator's token in the audit log. It distinguishes replicas, which share one user name."""
         access = yaml.safe_load(self.log.with_name("operator.kubeconfig").read_text())
         payload = access["users"][0]["user"]["token"].split(".")[1]
         return "JTI=" + str(json.loads(base64.urlsafe_b64decode(payload + "=="))["jti"])
@@ -188,7 +189,7 @@ class OperatorProgram(Program):
 
     @property
     def port(self) -> int | None:
-        """The port of the newest start; None until the log says it."""
+        """The metrics port of the latest run, or None until the operator has logged it."""
         lines = [line for line in self.log.read_text()[self.started_at :].splitlines() if "Probes and metrics" in line]
         return int(lines[-1].rstrip(".").rsplit(" ", 1)[1]) if lines else None
 
@@ -196,7 +197,7 @@ class OperatorProgram(Program):
         return self.ask(path)[0]
 
     def ask(self, path: str) -> tuple[int | None, str]:
-        """Return the answer to a probe with its text, None while there is none."""
+        """Return the status code and body of a probe. The code is None while the operator does not respond."""
         assert self.process is not None
         assert self.process.poll() is None, self.log.read_text()[-3000:]
         if self.port is None:
@@ -210,7 +211,7 @@ class OperatorProgram(Program):
             return None, ""
 
     def says(self, *words: str) -> bool:
-        """Return whether a line of the log since the newest start has all these words."""
+        """Return whether one log line of the latest run contains all of these words."""
         lines = self.log.read_text()[self.started_at :].splitlines()
         return any(all(word in line for word in words) for line in lines)
 
@@ -228,7 +229,7 @@ def operator_program(
     account: str = names.OPERATOR_SERVICE_ACCOUNT,
     namespace: str = names.NAMESPACE,
 ) -> OperatorProgram:
-    """Return an operator that is to be started; by default it leads without an election, so a restart is instant."""
+    """Return an operator that is not started yet. Leader election is off by default, so that restarts are fast."""
     access = folder / "operator.kubeconfig"
     service_account_kubeconfig(cluster, namespace, account, access)
     command = [sys.executable, "-m", "sandberth", "operator", "--kubeconfig", str(access), "--namespace", namespace]
@@ -257,7 +258,7 @@ class Write:
 
 
 class AuditLog:
-    """What Sandberth's service accounts wrote; `since` an offset that `position` gave."""
+    """Reads the writes of Sandberth's service accounts. `since` is an offset that `position` returned earlier."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -272,8 +273,8 @@ class AuditLog:
             log.seek(max(since - 1, 0))
             content = log.read()
         if since:
-            content = content.partition(b"\n")[2]  # a line that was half written then began before
-        whole = content.rpartition(b"\n")[0]  # and one that is half written now is read next time
+            content = content.partition(b"\n")[2]  # Skip the line that began before the offset.
+        whole = content.rpartition(b"\n")[0]  # Leave an incomplete last line for the next read.
         events = [json.loads(line) for line in whole.splitlines()]
         found = []
         for event in events:

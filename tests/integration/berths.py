@@ -1,4 +1,4 @@
-"""Nodes of a test's own, and the Sandboxes that nothing but these nodes can take."""
+"""Nodes that belong to one test, and Sandboxes that can only be placed on those nodes."""
 
 import itertools
 from collections import Counter
@@ -15,16 +15,15 @@ from tests.exposition import value_of
 from tests.integration.applying import a_template_spec, an_image_spec
 from tests.integration.bed import AuditLog, Object, Objects, OperatorProgram, wait_for
 
-VIEW_SECONDS = (
-    60  # a view is written at most every ten, and later where a report came in between or the machine is busy
-)
+# The operator writes a NodeCapacity view at most every ten seconds, and later on a busy machine.
+VIEW_SECONDS = 60
 LABEL = "example.com/berths"
 PENDING = {"kwok.sandberth.test/pending": "true"}
 _NUMBERS = itertools.count(1)
 
 
 def slow_creates(operator: OperatorProgram) -> float:
-    """Return how many creates of Pods took over a second: after 1.5 s the Sandbox says so, which is one write more."""
+    """Return how many Pod creates took over a second. Each one that exceeds 1.5 s costs an extra status write."""
     text, creates = operator.metrics(), {"verb": "create", "resource": "pods"}
     name = "sandberth_api_request_seconds"
     return (value_of(text, f"{name}_count", **creates) or 0) - (
@@ -33,7 +32,7 @@ def slow_creates(operator: OperatorProgram) -> float:
 
 
 class Berths:
-    """A label of its own, the nodes that carry it, and Sandboxes that select it."""
+    """A group of nodes that share a unique label, and the Sandboxes that select this label."""
 
     def __init__(self, cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram) -> None:
         self.name = f"b{next(_NUMBERS)}"
@@ -57,9 +56,9 @@ class Berths:
         taints: Sequence[Mapping[str, str]] = (),
         extended: Mapping[str, str] | None = None,
     ) -> str:
-        """Return the name of a new node once the operator has made its NodeCapacity, and would use the node.
+        """Add a node, wait until it has a NodeCapacity and is schedulable, and return its name.
 
-        A node with taints or without CPU takes nothing, so only the first is waited for.
+        A node with taints or without CPU never becomes schedulable, so only its NodeCapacity is awaited.
         """
         name = f"{self.name}-{next(self._indexes)}"
         self.nodes.append(name)
@@ -71,7 +70,7 @@ class Berths:
         return name
 
     def add_nodes(self, count: int, **size: Any) -> list[str]:
-        """Return the names of several new nodes of one size."""
+        """Add several nodes of the same size, and return their names."""
         with ThreadPoolExecutor(count) as threads:
             return [future.result() for future in [threads.submit(self.add_node, **size) for _ in range(count)]]
 
@@ -96,7 +95,7 @@ class Berths:
         return node
 
     def capacity(self, name: str) -> Object | None:
-        """Return the NodeCapacity of the Node as it is now; None while there is none that belongs to it."""
+        """Return the NodeCapacity that the current Node of this name owns, or None if there is none."""
         node = self._objects.get("Node", name)
         capacity = self._objects.get(names.NODECAPACITY_KIND, name)
         if node is None or capacity is None:
@@ -105,7 +104,7 @@ class Berths:
         return capacity if owners == [node["metadata"]["uid"]] else None
 
     def view(self, name: str) -> Object:
-        """Return the operator's view of a Node, empty where it was never written."""
+        """Return `status.view` of a node's NodeCapacity, or an empty dict if the operator has not written it yet."""
         status = (self.capacity(name) or {}).get("status") or {}
         view: Object = status.get("view") or {}
         return view
@@ -119,9 +118,9 @@ class Berths:
         self._objects.patch(names.NODECAPACITY_KIND, name, {"spec": spec})
 
     def closed(self, name: str) -> None:
-        """Wait until the operator knows that a Node takes nothing, and says so in the NodeCapacity.
+        """Wait until the operator treats a node as unschedulable, and says so in the NodeCapacity.
 
-        A Sandbox applied before that may still be placed there: its stream and the Node's know nothing of each other.
+        Sandboxes and Nodes have separate watches, so a Sandbox that is created earlier could still be placed there.
         """
         self.counted("schedulable", {name: 0})
         wait_for(
@@ -131,17 +130,17 @@ class Berths:
         )
 
     def bar(self, name: str, **spec: Any) -> None:
-        """Patch a NodeCapacity so that its Node takes nothing, and return once the operator knows."""
+        """Apply a NodeCapacity patch that makes the node unschedulable, and wait until the operator has seen it."""
         self.set_capacity(name, **spec)
         self.closed(name)
 
     def limit(self, name: str, **spec: Any) -> None:
-        """Patch a NodeCapacity, and return once the operator knows: nothing is placed by what it said before."""
+        """Patch a NodeCapacity and wait until the operator has seen it, so that no placement uses the old settings."""
         self.bar(name, unschedulable=True, **spec)
         self.set_capacity(name, unschedulable=None)
 
     def counted(self, figure: str, values: Mapping[str, float]) -> None:
-        """Wait until the operator counts so much for each node, by its metric `sandberth_node_FIGURE`."""
+        """Wait until the metric `sandberth_node_<figure>` has the given value for each node."""
         metric = f"sandberth_node_{figure}"
 
         def counts() -> bool:
@@ -151,7 +150,7 @@ class Berths:
         wait_for(counts, what=f"{metric} is {values}")
 
     def forgotten(self) -> None:
-        """Delete the nodes, and return once the operator knows: the next test's Sandboxes may go to any node."""
+        """Delete the nodes and wait until the operator has noticed, so that the next test cannot be placed on them."""
         for node in self.nodes:
             self._objects.delete("Node", node)
         if self._operator.process is not None and self._operator.process.poll() is None:
@@ -161,7 +160,7 @@ class Berths:
     # --- Sandboxes and Pods ---
 
     def apply(self, name: str, spec: Object | None = None, **metadata: Any) -> Object:
-        """Create a Sandbox that only these nodes can take; by default an image of 1 CPU and 1Gi."""
+        """Create a Sandbox that selects these nodes. By default it runs an image with 1 CPU and 1Gi."""
         spec = an_image_spec() if spec is None else spec
         placement = spec.get("placement", {})
         selector = self.selector | placement.get("nodeSelector", {})
@@ -179,7 +178,7 @@ class Berths:
         self._objects.patch(names.SANDBOX_KIND, name, {"spec": spec}, self.namespace)
 
     def foreign_pod(self, name: str, node: str, requests: Mapping[str, str], **container: Any) -> Object:
-        """Create a Pod that is not Sandberth's on a node."""
+        """Create a Pod on a node that belongs to no Sandbox."""
         return self._objects.create(
             {
                 "apiVersion": "v1",
@@ -264,20 +263,20 @@ def a_sized_template(
 
 
 def condition(status: Object, kind: str) -> Object:
-    """Return one condition, empty where it was never written."""
+    """Return the condition of this type, or an empty dict if the status has none."""
     found: Object = next((item for item in status.get("conditions", ()) if item["type"] == kind), {})
     return found
 
 
 def pod_creates(audit: AuditLog, namespace: str, since: int) -> list[int]:
-    """Return the answers to the operator's creates of Pods in a namespace, as status codes."""
+    """Return the HTTP status codes of the operator's Pod creates in a namespace."""
     writes = audit.writes(since)
     return [w.code for w in writes if (w.verb, w.resource, w.namespace) == ("create", "pods", namespace)]
 
 
 @contextmanager
 def berths_in(cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram) -> Iterator[Berths]:
-    """Give a test its berths, and take everything down after it."""
+    """Yield an empty group of nodes, and delete its nodes, Sandboxes and Pods afterwards."""
     berths = Berths(cluster, objects, namespace, operator)
     try:
         yield berths

@@ -1,4 +1,4 @@
-"""The Sandboxes of one namespace as a test sees them, and what every Pod of the bed adds up to on its node."""
+"""Helpers for the Sandboxes of one namespace, and checks that compare NodeCapacity views with the actual Pods."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
@@ -11,16 +11,16 @@ from tests.integration.applying import an_image_spec
 from tests.integration.bed import Object, Objects, wait_for
 from tests.integration.berths import condition
 
-PLAY = "kwok.sandberth.test/"  # see cluster/stages.yaml
+PLAY = "kwok.sandberth.test/"  # cluster/stages.yaml defines the annotations with this prefix.
 
 
 def plays(**acts: str) -> dict[str, str]:
-    """Return annotations that have kwok play a Pod: exit="1", exit_after="2s", pending="true", fail_reason=..."""
+    """Return annotations that tell kwok how to simulate a Pod, such as exit="1" or pending="true"."""
     return {PLAY + act.replace("_", "-"): value for act, value in acts.items()}
 
 
 class Boxes:
-    """Sandboxes by name."""
+    """Creates, changes and inspects the Sandboxes of one namespace by name."""
 
     def __init__(self, objects: Objects, namespace: str) -> None:
         self.objects = objects
@@ -51,7 +51,7 @@ class Boxes:
         self.objects.delete(names.SANDBOX_KIND, name, self.namespace, **options)
 
     def stays(self, name: str = "box") -> None:
-        """Have a Pod take an hour to end, so that what is said meanwhile can be read."""
+        """Make a Pod take an hour to terminate, so that a test can read the Sandbox's status in the meantime."""
         metadata = {"annotations": plays(terminate_after="1h")}
         self.objects.patch("Pod", name, {"metadata": metadata}, self.namespace)
 
@@ -71,7 +71,7 @@ class Boxes:
         return result
 
     def reason(self, kind: str, name: str = "box") -> str | None:
-        """Return the reason of a condition, None where it was never written."""
+        """Return the reason of a condition, or None if the status has no such condition."""
         reason: str | None = condition(self.status(name), kind).get("reason")
         return reason
 
@@ -100,7 +100,7 @@ class Boxes:
         wait_for(lambda: self.sandbox(name) is None and self.pod(name) is None, seconds, f"{name} and its Pod are gone")
 
     def has_new_pod(self, old_uid: str, name: str = "box", seconds: float = 20) -> Object:
-        """Wait until another Pod than the old one holds the name; return it."""
+        """Wait until a new Pod has replaced the one with this UID, and return the new Pod."""
 
         def other() -> list[Object]:
             pod = self.pod(name)
@@ -118,7 +118,7 @@ class Boxes:
         )
 
     def one_pod_each(self) -> bool:
-        """Return whether every Sandbox has the one Pod that it says it has, and no other Pod is there."""
+        """Return whether each Sandbox has exactly one Pod, on the node in its status, and no other Pod exists."""
         sandboxes = self.objects.list(names.SANDBOX_KIND, self.namespace)
         pods = {pod["metadata"]["name"]: pod for pod in self.objects.list("Pod", self.namespace)}
         claims = {
@@ -132,7 +132,7 @@ class Boxes:
 
 
 def attempt_of(pod: Object) -> int:
-    """Return the number of the attempt that a Pod is."""
+    """Return the attempt number from a Pod's label."""
     return int(pod["metadata"]["labels"][names.ATTEMPT_LABEL].rpartition(".")[2])
 
 
@@ -156,7 +156,7 @@ def view_differences(pods: Iterable[Object], nodes: Iterable[Object], capacities
     for capacity in capacities:
         name, view = capacity["metadata"]["name"], (capacity.get("status") or {}).get("view") or {}
         if name not in known:
-            continue  # its Node is gone, and the garbage collector has not come to it yet
+            continue  # The Node is deleted, but its NodeCapacity is not garbage-collected yet.
         held = by_node.get(name, [])
         own = [pod for pod in held if pod.attempt_id is not None and pod.warm is None]
         sizes = [pod.nominal if pod.attempt_id is not None else pod.requests.size for pod in held]
@@ -174,7 +174,7 @@ def views_differ(objects: Objects) -> list[str]:
 
 
 def views_are_the_pods(objects: Objects, meanwhile: Callable[[], object] = lambda: None) -> None:
-    """Wait until every NodeCapacity's view equals the sums over the Pods; it is written every ten seconds."""
+    """Wait until each NodeCapacity view equals the sum over the node's Pods. Views are written every ten seconds."""
     differences: list[str] = []
 
     def agree() -> bool:

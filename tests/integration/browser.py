@@ -1,4 +1,4 @@
-"""A real Chromium without a screen, and a page in it that notes whatever it should not do."""
+"""Headless Chromium, and a page wrapper that records console errors and network requests."""
 
 import os
 import shutil
@@ -15,11 +15,11 @@ SCREENSHOTS = Path(__file__).parents[2] / "build" / "screenshots"
 DESKTOP = {"width": 1280, "height": 900}
 PHONE = {"width": 360, "height": 740}
 _PROGRAMS = ("chromium", "chromium-browser", "google-chrome")
-_AWAY = "net::ERR_"  # what a browser says of a server that is not there
+_AWAY = "net::ERR_"  # Chromium logs this prefix when a server is unreachable.
 
 expect.set_options(timeout=20_000)
 
-# What a reader sees of every text, against what lies behind it: the pairs that WCAG 2 AA would refuse.
+# This script finds the visible texts whose contrast with their background is too low for WCAG 2 AA.
 _CONTRAST = """() => {
   const canvas = document.createElement("canvas").getContext("2d", {willReadFrequently: true});
   const rgba = color => {
@@ -57,13 +57,13 @@ _CONTRAST = """() => {
 
 
 def _runs(program: str) -> bool:
-    """Tell whether it is a browser, and no wrapper that cannot run here."""
+    """Return whether the program starts. Some systems install only a wrapper script that cannot run."""
     return subprocess.run([program, "--version"], capture_output=True, check=False, timeout=60).returncode == 0
 
 
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    """Give a browser; without Chromium the test is skipped, on CI it fails."""
+    """Yield a browser. If Chromium is missing, the test fails in CI and is skipped elsewhere."""
     program = next(filter(_runs, filter(None, map(shutil.which, _PROGRAMS))), None)
     if program is None:
         reason = "no Chromium here; as root on Debian .ci/chromium installs it"
@@ -80,7 +80,7 @@ def chromium() -> Iterator[Browser]:
 
 
 class Visitor:
-    """One open page with what it asked for and complained of."""
+    """An open page, with the requests that it sent and the errors that it logged."""
 
     def __init__(self, page: Page, url: str) -> None:
         self.page = page
@@ -124,7 +124,7 @@ class Visitor:
         self.page.screenshot(path=SCREENSHOTS / f"{name}.png")
 
     def behaved(self) -> None:
-        """It complained of nothing and asked nobody else."""
+        """Assert that the page logged no error and contacted no other server."""
         assert self.complaints == []
         foreign = [url for url in self.requests if not url.startswith((self.url, "data:"))]
         assert foreign == []
@@ -132,7 +132,7 @@ class Visitor:
 
 @contextmanager
 def visit(browser: Browser, url: str, **options: Any) -> Iterator[Visitor]:
-    """Open the page; when it is closed it must have behaved."""
+    """Open the page, and check on exit that it logged no error and contacted no other server."""
     context = browser.new_context(**{"viewport": DESKTOP, **options})
     try:
         visitor = Visitor(context.new_page(), url)

@@ -1,4 +1,4 @@
-"""One bed for the whole run, made for it and taken down after it; the operator runs beside it as its own process."""
+"""Fixtures for the integration tests. All tests share one local cluster, and the operator runs as a subprocess."""
 
 import itertools
 import os
@@ -21,7 +21,7 @@ from tests.integration.history import History, history_of
 
 ROOT = Path(__file__).parents[2]
 NODES = 10
-UNSCHEDULABLE_AFTER_SECONDS = 4  # kube-scheduler looks at a Pod again after a second or more
+UNSCHEDULABLE_AFTER_SECONDS = 4  # kube-scheduler needs a second or more to retry a Pod.
 _NUMBERS = itertools.count(1)
 
 Kubectl = Callable[..., subprocess.CompletedProcess[str]]
@@ -46,7 +46,7 @@ def pytest_runtest_makereport(item):
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[LocalCluster]:
-    """A bed of ten nodes (192 CPU, 512Gi, 500 Pods each) with everything but the programs installed."""
+    """A local cluster of ten nodes (192 CPU, 512Gi, 500 Pods each) with the manifests applied, but no operator."""
     name = f"test-{os.getpid()}"
     try:
         bed = LocalCluster.up(name, nodes=NODES, scheduler=True)
@@ -77,7 +77,7 @@ def kubectl(cluster: LocalCluster) -> Kubectl:
 
 @pytest.fixture(scope="session")
 def objects(cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Objects:
-    """The bed's objects; the admission policies act."""
+    """A client for the cluster's objects, returned once the admission policies are enforced."""
     objects = Objects(cluster, tmp_path_factory.mktemp("discovery") / "cache.json")
     wait_for_policies(objects)
     return objects
@@ -91,13 +91,13 @@ def audit(cluster: LocalCluster) -> AuditLog:
 
 @pytest.fixture
 def namespace() -> str:
-    """A name that no other test uses; the test creates the namespace itself."""
+    """A unique namespace name. The test creates the namespace itself."""
     return f"t-{os.getpid()}-{next(_NUMBERS)}"
 
 
 @contextmanager
 def existing(namespace: str, objects: Objects) -> Iterator[str]:
-    """Make a namespace with its default service account, and take it down with all that is in it."""
+    """Create a namespace, wait for its default service account, and delete it with its contents afterwards."""
     objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
     wait_for(lambda: objects.get("ServiceAccount", "default", namespace), what="the default service account")
     yield namespace
@@ -110,21 +110,21 @@ def existing(namespace: str, objects: Objects) -> Iterator[str]:
 
 @pytest.fixture
 def home(namespace: str, objects: Objects) -> Iterator[str]:
-    """A namespace that exists, with its default service account, and goes with all that is in it."""
+    """A new namespace for the test, which is deleted with its contents afterwards."""
     with existing(namespace, objects):
         yield namespace
 
 
 @pytest.fixture
 def history(cluster: LocalCluster, home: str) -> Iterator[History]:
-    """All that the Sandboxes of `home` say in their statuses."""
+    """Records every status that the Sandboxes in the `home` namespace have during the test."""
     with history_of(cluster, home) as history:
         yield history
 
 
 @pytest.fixture(scope="session")
 def operator(cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[OperatorProgram]:
-    """The operator, ready, with one NodeCapacity for each node; a test that kills it starts it again."""
+    """The shared operator, once it is ready. A test that kills it must start it again."""
     patience = ("--unschedulable-after", str(UNSCHEDULABLE_AFTER_SECONDS))
     program = operator_program(cluster, tmp_path_factory.mktemp("operator"), *patience)
     program.start()
@@ -144,7 +144,7 @@ def client(cluster: LocalCluster, operator: OperatorProgram, home: str) -> Itera
 
 @pytest.fixture
 def flags(objects: Objects, operator: OperatorProgram) -> Iterator[Callable[..., None]]:
-    """Set flags by key (None removes one) and wait until the operator has them; afterwards all are as installed."""
+    """Set flags (None removes one) and wait until the operator uses them. The installed values return afterwards."""
 
     def shown(key: str, value: str) -> bool:
         return f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' in operator.metrics()
@@ -162,7 +162,7 @@ def flags(objects: Objects, operator: OperatorProgram) -> Iterator[Callable[...,
 
 @pytest.fixture(scope="module")
 def no_operator(operator: OperatorProgram) -> Iterator[None]:
-    """No operator runs during the tests of a file."""
+    """Stop the shared operator for all tests of a module."""
     operator.kill()
     yield
     operator.restart()
@@ -170,7 +170,7 @@ def no_operator(operator: OperatorProgram) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def faulty(cluster: LocalCluster, no_operator: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Faulty]:
-    """The only operator, behind a fault proxy."""
+    """An operator behind a fault proxy, which replaces the shared operator."""
     with faulty_operator(cluster, tmp_path_factory.mktemp("faulty")) as program:
         program.program.restart()
         yield program

@@ -1,4 +1,4 @@
-"""Containers of a Pod as a kubelet would tell of them: what kwok does not play is written by hand."""
+"""Builders for container statuses that a kubelet would report but kwok does not simulate."""
 
 from typing import Any
 
@@ -34,7 +34,7 @@ def _status(name: str, state: Object, **fields: Any) -> Object:
 
 
 def tell(boxes: Boxes, phase: str, *containers: Object, name: str = "box", **status: Any) -> None:
-    """Write what the kubelet says of a Pod: its phase, its containers, and whether it is ready."""
+    """Write a Pod's phase, container statuses and Ready condition, as a kubelet would."""
     is_ready = "True" if all(each["ready"] for each in containers) else "False"
     conditions = [{"type": "Ready", "status": is_ready}]
     body = {"phase": phase, "conditions": conditions, "containerStatuses": list(containers), **status}

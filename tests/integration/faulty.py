@@ -1,4 +1,4 @@
-"""The operator behind a fault proxy, in the place of the one that the other tests use."""
+"""An operator behind a proxy that injects faults. It replaces the operator that the other tests share."""
 
 import ssl
 from collections import Counter
@@ -16,7 +16,7 @@ STREAMS = Counter(["pods", "sandboxes", "sandboxpools", "nodes", "nodecapacities
 
 
 class Faulty:
-    """An operator, and the proxy through which alone it reaches the API server."""
+    """An operator, and the proxy that carries all of its requests to the API server."""
 
     def __init__(self, program: OperatorProgram, network: ProxyThread) -> None:
         self.program = program
@@ -27,14 +27,14 @@ class Faulty:
         return self.proxy.asked["create", "pods"]
 
     def in_step(self) -> None:
-        """Wait until every stream is watched once, and not silenced."""
+        """Wait until the operator has exactly one working watch for each resource."""
         wait_for(self._watches_all, 90, f"all streams are watched, {self.proxy.watches}, see {self.program.log}")
 
     def _watches_all(self) -> bool:
         return Counter(watch.call.resource for watch in tuple(self.proxy.watches) if not watch.silent) == STREAMS
 
     def lives(self) -> bool:
-        """Return whether the process that was started is still there."""
+        """Return whether the operator process is still running."""
         return self.program.process is not None and self.program.process.poll() is None
 
     def metric(self, name: str) -> float:
@@ -45,9 +45,10 @@ class Faulty:
 
 @contextmanager
 def faulty_operator(cluster: LocalCluster, folder: Path) -> Iterator[Faulty]:
-    """Give an operator that is not started yet."""
+    """Yield an operator behind a fault proxy. The caller starts the operator."""
     program = operator_program(cluster, folder)
-    tls = ssl.create_default_context(cafile=str(cluster.ca_file))  # and no certificate: callers keep their own rights
+    # The proxy has no client certificate, so each request keeps the permissions of its sender.
+    tls = ssl.create_default_context(cafile=str(cluster.ca_file))
     with ProxyThread(Proxy(cluster.server, tls, Random(1))) as network:
         kubeconfig_through(folder / "operator.kubeconfig", network.proxy.url)
         try:

@@ -1,4 +1,4 @@
-"""Reports written by hand, as the administrator."""
+"""Writes node reports directly, as the administrator, in place of a reporter."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from tests.integration.berths import Berths
 
 
 class HandReporter:
-    """Writes reports by hand, and waits until the operator has made up its mind about each."""
+    """Writes node reports, and waits until the operator has accepted or discarded each one."""
 
     def __init__(self, berths: Berths, objects: Objects, operator: OperatorProgram) -> None:
         self._berths = berths
@@ -21,13 +21,13 @@ class HandReporter:
         return next((float(line.removeprefix(prefix)) for line in lines if line.startswith(prefix)), 0)
 
     def report(self, node: str, epoch: int, sequence: int, cpu: str, outcome: str = "taken", **fields: Any) -> None:
-        """Report `cpu` as allocated; return once the operator has judged the report so."""
+        """Report `cpu` as allocated, and wait until the operator has counted the report under `outcome`."""
         before = self.judged(outcome)
         self.write(node, epoch, sequence, cpu, **fields)
         wait_for(lambda: self.judged(outcome) > before, what=f"report {epoch}.{sequence} is {outcome}")
 
     def write(self, node: str, epoch: int, sequence: int, cpu: str, **fields: Any) -> None:
-        """Write a report, whatever becomes of it."""
+        """Write a report without waiting for the operator to process it."""
         report = {
             "epoch": epoch,
             "sequence": sequence,

@@ -1,4 +1,4 @@
-"""Every version of a namespace's Sandboxes, as the API server tells a watch: for what they say only for a moment."""
+"""Records every version of a namespace's Sandboxes from a watch, so that tests can check short-lived statuses."""
 
 import json
 import subprocess
@@ -11,11 +11,11 @@ from tests.integration.bed import Object, wait_for
 from tests.integration.berths import condition
 from tests.watching import watched
 
-PROMPTLY_SECONDS = 20  # for what is said within two seconds where nothing is slow
+PROMPTLY_SECONDS = 20  # This allows for a busy machine. An idle one needs less than two seconds.
 
 
 class History:
-    """What the Sandboxes of a namespace have said since the test began."""
+    """The versions that the Sandboxes of a namespace have had since the test began."""
 
     def __init__(self) -> None:
         self.versions: list[Object] = []
@@ -44,7 +44,7 @@ class History:
 
 @contextmanager
 def history_of(cluster: LocalCluster, namespace: str) -> Iterator[History]:
-    """Watch the Sandboxes of a namespace from now on, so nothing is missed however late the watch begins."""
+    """Record the Sandboxes of a namespace. The watch starts at the current resource version, so it misses nothing."""
     path = f"/apis/{names.API_VERSION}/namespaces/{namespace}/{names.SANDBOXES}"
     get = [str(cluster.kubectl), "--kubeconfig", str(cluster.kubeconfig), "get", "--raw"]
     listed = json.loads(subprocess.check_output([*get, path], timeout=20))

@@ -1,11 +1,11 @@
-"""A SandboxPool as a test sees it."""
+"""Helpers that create a SandboxPool and wait for its status."""
 
 from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.bed import wait_for
 from tests.integration.berths import condition
 
-SMALL = an_image_spec("100m", "64Mi")  # the default of Boxes.apply
+SMALL = an_image_spec("100m", "64Mi")  # This matches the default spec of Boxes.apply.
 
 
 def pool_body(namespace, template=SMALL, *, metadata=None, **spec):
@@ -26,7 +26,7 @@ class Pool:
         self._objects.patch(names.SANDBOXPOOL_KIND, "pool", {"spec": spec}, self._namespace)
 
     def status(self):
-        """Return the status with the reason and message of its condition; empty while it is of an earlier spec."""
+        """Return the status merged with its Ready condition, or an empty dict if it describes an older generation."""
         pool = self._objects.get(names.SANDBOXPOOL_KIND, "pool", self._namespace)
         status = pool.get("status", {})
         is_current = status.get("observedGeneration") == pool["metadata"]["generation"]

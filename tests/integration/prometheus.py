@@ -1,4 +1,4 @@
-"""A real Prometheus beside the operator: Debian's, unpacked by .ci/prometheus or installed."""
+"""Runs a real Prometheus that scrapes the operator. It is either installed or unpacked by .ci/prometheus."""
 
 import json
 import os
@@ -21,7 +21,7 @@ from tests.integration.bed import wait_for
 
 
 def program(name: str) -> str:
-    """Return the path of `prometheus` or `promtool`; skips without it, but not on CI."""
+    """Return the path of `prometheus` or `promtool`. If it is missing, fail in CI and skip the test elsewhere."""
     found = shutil.which(name, path=f"{os.environ['PATH']}:{cache_directory() / 'prometheus/usr/bin'}")
     if found is not None:
         return found
@@ -43,7 +43,7 @@ class Prometheus:
             return json.load(answer)["data"]
 
     def series(self, expression: str) -> list[dict[str, Any]]:
-        """Return what an expression is answered with now."""
+        """Run an instant query and return the resulting series."""
         try:
             found: list[dict[str, Any]] = self.get("query", query=expression)["result"]
         except urllib.error.HTTPError as error:
@@ -61,7 +61,7 @@ class Prometheus:
 
 @contextmanager
 def prometheus(folder: Path, target: str, rules: Mapping[str, Any]) -> Iterator[Prometheus]:
-    """Run a Prometheus with these rules until the end of the block; it has scraped the target."""
+    """Start Prometheus with these rules, and yield it after its first scrape of the target."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{free.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""A relay of TCP connections that can be cut like a cable: no packet passes any more, and nobody is told."""
+"""A TCP relay that simulates a network partition: it drops all data without closing the connections."""
 
 import asyncio
 from contextlib import suppress
@@ -9,7 +9,7 @@ import yaml
 
 
 class Relay:
-    """Listens on loopback and passes everything on to another port of it; `cut` is for good."""
+    """Forwards connections from one loopback port to another. After `cut` it never forwards data again."""
 
     def __init__(self, target_port: int) -> None:
         self.port = 0
@@ -53,7 +53,7 @@ class Relay:
 
 
 def relayed(kubeconfig: Path) -> Relay:
-    """Return a relay to the API server of a kubeconfig, which from now on leads through it."""
+    """Start a relay to a kubeconfig's API server, and rewrite the kubeconfig to use the relay."""
     document = yaml.safe_load(kubeconfig.read_text())
     cluster = document["clusters"][0]["cluster"]
     relay = Relay(int(cluster["server"].rpartition(":")[2]))

@@ -14,7 +14,7 @@ WHEEL = f"sandberth-{__version__}-py3-none-any.whl"
 
 
 def make_release(folder: Path) -> Path:
-    """Run `make release` with this Python's environment, which is complete already, and return the folder."""
+    """Run `make release` with the current virtual environment, without rebuilding it, and return the folder."""
     environment = (f"VENV={sys.prefix}", f"--old-file={sys.prefix}/.complete")
     argv = ["make", "release", f"IMAGE={IMAGE}", f"OUTPUT={folder}", *environment]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)

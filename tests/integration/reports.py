@@ -1,4 +1,4 @@
-"""NodeCapacities, Nodes and Pods as the tests of reporters make them, and the reports that they wait for."""
+"""Helpers for the reporter tests, which create Nodes, NodeCapacities and Pods and wait for reports."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,7 +15,7 @@ TAINT = {"key": "test/reporter", "value": "only", "effect": "NoSchedule"}
 
 
 class Bed:
-    """What these tests do as the administrator."""
+    """Sets up objects for the reporter tests, as the cluster's administrator."""
 
     def __init__(self, cluster: LocalCluster, objects: Objects) -> None:
         self._cluster = cluster
@@ -25,14 +25,14 @@ class Bed:
         return uid_of(self.objects.get("Node", name))
 
     def ensure_capacity(self, name: str) -> str:
-        """Return the UID of the NodeCapacity that belongs to this Node as it is now, made here or by the operator."""
+        """Create the NodeCapacity of the current Node unless the operator already has, and return its UID."""
         owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": self.node_uid(name)}
         metadata = {"name": name, "ownerReferences": [owner]}
 
         def owned() -> str | None:
             found = self.objects.get(names.NODECAPACITY_KIND, name)
             if found is None:
-                with suppress(ApiException):  # somebody was quicker
+                with suppress(ApiException):  # The operator may have created it first.
                     self.objects.create(
                         {"apiVersion": names.API_VERSION, "kind": names.NODECAPACITY_KIND, "metadata": metadata}
                     )
@@ -45,7 +45,7 @@ class Bed:
         self.objects.delete(names.NODECAPACITY_KIND, name)
 
     def report_when(self, name: str, claim: Callable[[Report], bool], what: str = "") -> Report:
-        """Return the first report of this node that is as claimed."""
+        """Wait for a report of this node that satisfies `claim`, and return it."""
 
         def wanted() -> Report | None:
             found = self.objects.get(names.NODECAPACITY_KIND, name)
@@ -64,7 +64,7 @@ class Bed:
     def add_pod(
         self, namespace: str, name: str, node: str, cpu: str, *, owner_uid: str = "", nominal: str = ""
     ) -> None:
-        """Create a Pod on a node; with an owner it is a Sandbox's, of that nominal CPU and 1Gi."""
+        """Create a Pod on a node. With `owner_uid` it belongs to a Sandbox of `nominal` CPU and 1Gi."""
         metadata: dict[str, Any] = {"name": name, "namespace": namespace}
         if owner_uid:
             owner = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "name": name, "uid": owner_uid}
@@ -79,7 +79,7 @@ class Bed:
         self.objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
     def add_sandbox(self, namespace: str, name: str) -> str:
-        """Create a Sandbox that no node takes, so that its Pod can be made by hand; return its UID."""
+        """Create a Sandbox that matches no node, so that the test can create its Pod itself. Return its UID."""
         spec = {
             "image": "busybox:1.36",
             "resources": {"cpu": "1", "memory": "1Gi"},

@@ -1,4 +1,4 @@
-"""The page's own server with snapshots made by hand: for what a real cluster does not show on demand."""
+"""The real dashboard server with hand-written snapshots, for states that a cluster cannot produce on demand."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ Snapshot = dict[str, Any]
 
 
 def a_row(name: str, **fields: Any) -> list[Any]:
-    """Return a node of 64 CPUs at R = 400 %, a fifth full, reported two seconds ago."""
+    """Return the row of a node with 64 CPUs and 400 % overcommit that is a fifth full and reported two seconds ago."""
     row = {
         "name": name,
         "cpu": 64_000,
@@ -59,7 +59,7 @@ def a_placement(number: int = 1, **fields: Any) -> Snapshot:
 
 
 def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
-    """Return a moment of a cluster with these nodes."""
+    """Return a dashboard snapshot of a cluster with these nodes."""
     return {
         "process": {"version": "1.2.3", "started": "life-1", "role": "leading", "leader": "", "upSeconds": 60},
         "totals": {
@@ -86,7 +86,7 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
 
 
 class StandIn:
-    """The server in a thread of its own; `show` changes the moment that it tells of."""
+    """Runs the dashboard server in a thread. `show` replaces the snapshot that it serves."""
 
     def __init__(self) -> None:
         self._message = json.dumps(a_snapshot()).encode()
@@ -102,7 +102,7 @@ class StandIn:
         self._message = json.dumps(snapshot).encode()
 
     def start(self) -> None:
-        """Listen, on the port of the time before where there was one."""
+        """Start listening. After a restart, the server uses the same port as before."""
         self._server = DashboardServer(lambda: self._message, now_s=self._loop.time)
         self._do(self._server.start("127.0.0.1", self.port))
         self.port = self._server.port

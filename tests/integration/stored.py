@@ -1,4 +1,4 @@
-"""Objects that no schema of today would take, stored all the same: as those of an earlier version of a CRD are."""
+"""Stores objects that violate the current schema, as objects from an earlier version of a CRD can."""
 
 import json
 from collections.abc import Iterator
@@ -18,11 +18,11 @@ _DEFINITIONS = {
 
 @contextmanager
 def schema_of_nothing(kubectl: Kubectl, kind: str) -> Iterator[None]:
-    """Have the API server take anything of this kind; what it has taken stays when the schema is back."""
+    """Temporarily disable schema validation for a kind. Objects stored in the meantime remain afterwards."""
     name = _DEFINITIONS[kind]
 
     def put(schema: dict[str, Any]) -> None:
-        # a patch, as `kubectl replace` would spoil what `kubectl apply` remembers of it
+        # Use a patch, because `kubectl replace` would corrupt the last-applied configuration.
         change = [{"op": "replace", "path": "/spec/versions/0/schema/openAPIV3Schema", "value": schema}]
         kubectl("patch", "crd", name, "--type=json", "--patch-file=/dev/stdin", input=json.dumps(change))
 

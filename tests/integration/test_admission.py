@@ -1,4 +1,4 @@
-"""What a real API server takes and refuses when a Sandbox is written, and what it says."""
+"""Which Sandbox writes a real API server accepts or rejects, and with which messages."""
 
 import json
 from typing import Any
@@ -28,7 +28,7 @@ IMMUTABLE = "spec is immutable once the Sandbox is placed on a node; only spec.l
 def patch(
     objects: Objects, namespace: str, body: Object | list[Object], name: str = "box", *, status: bool = False
 ) -> str:
-    """Return why the API server refuses the patch; "" where it takes it."""
+    """Patch a Sandbox, and return the error message, or "" if the patch is accepted."""
     return refusal(lambda: objects.patch(SANDBOX_KIND, name, body, namespace, status=status))
 
 
@@ -44,7 +44,7 @@ def place_new(objects: Objects, namespace: str, spec: Object, **metadata: Any) -
 @pytest.mark.parametrize("way", ["--server-side", "--server-side=false"])
 @pytest.mark.parametrize("key", ["labels", "annotations"])
 @pytest.mark.parametrize("rest", [{"example.com/b": "2"}, {}, None, "left out"], ids=str)
-def test_a_label_or_annotation_that_was_applied_can_be_taken_away_the_last_one_too(
+def test_apply_can_remove_any_label_or_annotation_of_a_sandbox_including_the_last(
     kubectl: Kubectl, home: str, way: str, key: str, rest: object
 ) -> None:
     left: dict[str, Any] = {} if rest == "left out" else {key: rest}
@@ -56,21 +56,21 @@ def test_a_label_or_annotation_that_was_applied_can_be_taken_away_the_last_one_t
 
 
 @pytest.mark.parametrize("cpu", [1, "1", "0.5", "1e3", "1E3", "12e-3", "500m", ".5", "+2", "99999", "1m"])
-def test_every_legal_spelling_of_cpu_is_accepted(objects: Objects, cpu: object) -> None:
+def test_api_server_accepts_every_valid_cpu_quantity_format(objects: Objects, cpu: object) -> None:
     assert refusal_of(objects, "default", an_image_spec(cpu=cpu)) == ""
 
 
-def test_a_whole_number_with_a_point_is_accepted_from_kubectl(kubectl: Kubectl) -> None:
+def test_api_server_accepts_a_whole_cpu_number_with_a_decimal_point_from_kubectl(kubectl: Kubectl) -> None:
     kubectl("create", "--dry-run=server", "-f", "-", input=a_sandbox("default", an_image_spec(cpu=2.0)))
 
 
 @pytest.mark.parametrize("memory", ["1Mi", "129e6", 129_000_000, "128974848000m", "0.5Gi", "1023Ti", "2G"])
-def test_every_legal_spelling_of_memory_is_accepted(objects: Objects, memory: object) -> None:
+def test_api_server_accepts_every_valid_memory_quantity_format(objects: Objects, memory: object) -> None:
     assert refusal_of(objects, "default", an_image_spec(memory=memory)) == ""
 
 
 @pytest.mark.parametrize("cpu", ["", "-1", -1, 0, "0", "1GiB", "1.5e", "abc", "1E", "1n", "100k", "129e6"])
-def test_bad_cpu_is_refused_by_name(objects: Objects, cpu: object) -> None:
+def test_invalid_cpu_is_rejected_with_the_field_name_and_valid_range(objects: Objects, cpu: object) -> None:
     message = refusal_of(objects, "default", an_image_spec(cpu=cpu))
 
     assert "spec.resources.cpu: Invalid value" in message
@@ -78,7 +78,7 @@ def test_bad_cpu_is_refused_by_name(objects: Objects, cpu: object) -> None:
 
 
 @pytest.mark.parametrize("memory", ["", "-1", 0, "1GiB", "1.5e", "1E", "1Pi", 1000, "1023Ki"])
-def test_bad_memory_is_refused_by_name(objects: Objects, memory: object) -> None:
+def test_invalid_memory_is_rejected_with_the_field_name_and_valid_range(objects: Objects, memory: object) -> None:
     message = refusal_of(objects, "default", an_image_spec(memory=memory))
 
     assert "spec.resources.memory: Invalid value" in message
@@ -86,7 +86,7 @@ def test_bad_memory_is_refused_by_name(objects: Objects, memory: object) -> None
 
 
 @pytest.mark.parametrize("cpu", [0.5, True])
-def test_cpu_of_another_type_is_refused_by_name(objects: Objects, cpu: object) -> None:
+def test_cpu_given_as_a_float_or_boolean_is_rejected_with_the_field_name(objects: Objects, cpu: object) -> None:
     message = refusal_of(objects, "default", an_image_spec(cpu=cpu))
 
     assert "spec.resources.cpu in body must be of type integer,string" in message
@@ -144,7 +144,9 @@ def _with_resources(**fields: Any) -> dict[str, Any]:
         ),
     ],
 )
-def test_bad_spec_is_refused_by_name(objects: Objects, spec: dict[str, Any], message: str) -> None:
+def test_invalid_sandbox_spec_is_rejected_with_a_message_naming_the_field(
+    objects: Objects, spec: dict[str, Any], message: str
+) -> None:
     assert message in refusal_of(objects, "default", spec)
 
 
@@ -166,13 +168,13 @@ PRIVILEGED = {"name": "evil", "image": "b", "securityContext": {"privileged": Tr
         ({"ephemeralContainers": [{"name": "debug"}]}, "ephemeralContainers cannot be part of a new Pod"),
     ],
 )
-def test_template_that_reaches_for_the_host_or_the_node_is_refused(
+def test_pod_template_with_host_access_or_unsupported_scheduling_fields_is_rejected(
     objects: Objects, pod_fields: dict[str, Any], message: str
 ) -> None:
     assert message in refusal_of(objects, "default", a_template_spec(**pod_fields))
 
 
-def test_harmless_values_of_those_fields_are_accepted(objects: Objects) -> None:
+def test_pod_template_with_harmless_values_in_restricted_fields_is_accepted(objects: Objects) -> None:
     spec = a_template_spec(
         hostNetwork=False, schedulerName="default-scheduler", volumes=[{"name": "a", "emptyDir": {}}]
     )
@@ -180,7 +182,7 @@ def test_harmless_values_of_those_fields_are_accepted(objects: Objects) -> None:
     assert refusal_of(objects, "default", spec) == ""
 
 
-def test_an_annotation_on_the_operators_namespace_allows_a_host_feature(objects: Objects) -> None:
+def test_annotation_on_the_operator_namespace_allows_only_the_listed_host_features(objects: Objects) -> None:
     def allow(features: str) -> None:
         objects.patch("Namespace", NAMESPACE, {"metadata": {"annotations": {HOST_FEATURES_ANNOTATION: features}}})
 
@@ -198,13 +200,13 @@ def test_an_annotation_on_the_operators_namespace_allows_a_host_feature(objects:
 
 
 @pytest.mark.parametrize("kind", ["labels", "annotations"])
-def test_our_prefix_on_a_sandbox_is_refused(objects: Objects, kind: str) -> None:
+def test_sandbox_label_or_annotation_with_the_reserved_prefix_is_rejected(objects: Objects, kind: str) -> None:
     message = refusal_of(objects, "default", an_image_spec(), **{kind: {"sandberth.dev/attempt": "x.1"}})
 
     assert f"metadata.{kind}: keys that start with sandberth.dev/ belong to Sandberth" in message
 
 
-# Every field of the spec but lifetime and suspended, with two values.
+# These are two valid values for each spec field except lifetime and suspended.
 TWO_VALUES: dict[str, tuple[Any, Any]] = {
     "image": ("busybox:1.36", "busybox:1.37"),
     "command": (["sh"], ["ash"]),
@@ -222,7 +224,7 @@ TWO_VALUES: dict[str, tuple[Any, Any]] = {
     "recovery": ("Never", "Recreate"),
 }
 WITH_EITHER = {"resources", "placement", "recovery"}
-KINDS_OF_SPEC: dict[str, tuple[set[str], set[str]]] = {  # what each may have, and what it must
+KINDS_OF_SPEC: dict[str, tuple[set[str], set[str]]] = {  # Each value holds the allowed fields and the required fields.
     "image": (TWO_VALUES.keys() - {"podTemplate"}, {"image", "resources"}),
     "podTemplate": ({"podTemplate"} | WITH_EITHER, {"podTemplate"}),
 }
@@ -232,7 +234,7 @@ def _of(fields: set[str]) -> dict[str, Any]:
     return {field: TWO_VALUES[field][0] for field in fields}
 
 
-def test_fields_of_a_spec_that_must_stay_are_all_tried(kubectl: Kubectl) -> None:
+def test_immutability_tests_cover_every_immutable_spec_field_of_the_crd(kubectl: Kubectl) -> None:
     definition = json.loads(kubectl("get", "crd", "sandboxes.sandberth.dev", "-o", "json").stdout)
     schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 
@@ -240,7 +242,9 @@ def test_fields_of_a_spec_that_must_stay_are_all_tried(kubectl: Kubectl) -> None
 
 
 @pytest.mark.parametrize("kind", KINDS_OF_SPEC)
-def test_no_field_of_a_placed_spec_but_lifetime_may_change_or_go(objects: Objects, home: str, kind: str) -> None:
+def test_placed_sandbox_rejects_changing_or_removing_spec_fields_except_lifetime(
+    objects: Objects, home: str, kind: str
+) -> None:
     fields, required = KINDS_OF_SPEC[kind]
     place_new(objects, home, _of(fields))
 
@@ -256,7 +260,7 @@ def test_no_field_of_a_placed_spec_but_lifetime_may_change_or_go(objects: Object
 
 
 @pytest.mark.parametrize("kind", KINDS_OF_SPEC)
-def test_no_field_may_come_to_a_placed_spec(objects: Objects, home: str, kind: str) -> None:
+def test_placed_sandbox_rejects_adding_spec_fields(objects: Objects, home: str, kind: str) -> None:
     fields, required = KINDS_OF_SPEC[kind]
     place_new(objects, home, _of(required))
 
@@ -264,7 +268,7 @@ def test_no_field_may_come_to_a_placed_spec(objects: Objects, home: str, kind: s
     emptied = patch(objects, home, {"spec": {"placement": {}}})
 
     assert [field for field, answer in added.items() if IMMUTABLE not in answer] == []
-    assert IMMUTABLE in emptied  # there, though empty, is not absent
+    assert IMMUTABLE in emptied  # Adding an empty object also counts as a change.
 
 
 @pytest.mark.parametrize(
@@ -272,7 +276,9 @@ def test_no_field_may_come_to_a_placed_spec(objects: Objects, home: str, kind: s
     [{"image": None, **a_template_spec()}, {"resources": {"cpu": "1"}}, {"resources": {"cpu": "1000m"}}],
     ids=["a template for the image", "the number as text", "the number in another unit"],
 )
-def test_another_way_to_say_the_same_is_a_change(objects: Objects, home: str, change: dict[str, Any]) -> None:
+def test_placed_sandbox_rejects_rewriting_its_spec_in_an_equivalent_form(
+    objects: Objects, home: str, change: dict[str, Any]
+) -> None:
     place_new(objects, home, an_image_spec(cpu=1))
 
     result = patch(objects, home, {"spec": change})
@@ -281,7 +287,9 @@ def test_another_way_to_say_the_same_is_a_change(objects: Objects, home: str, ch
 
 
 @pytest.mark.parametrize("cleared", [None, ""])
-def test_unplaced_spec_may_be_corrected_again(objects: Objects, home: str, cleared: str | None) -> None:
+def test_sandbox_spec_becomes_mutable_again_when_its_node_name_is_cleared(
+    objects: Objects, home: str, cleared: str | None
+) -> None:
     place_new(objects, home, an_image_spec())
     placed = patch(objects, home, {"spec": {"image": "busybox:1.37"}})
 
@@ -292,7 +300,9 @@ def test_unplaced_spec_may_be_corrected_again(objects: Objects, home: str, clear
     assert unplaced == ""
 
 
-def test_spec_stays_while_a_sandbox_is_being_deleted_and_its_finalizers_may_go(objects: Objects, home: str) -> None:
+def test_terminating_sandbox_keeps_its_spec_immutable_but_allows_removing_finalizers(
+    objects: Objects, home: str
+) -> None:
     place_new(objects, home, an_image_spec(), finalizers=["example.com/one"])
     objects.delete(SANDBOX_KIND, "box", home)
 
@@ -304,7 +314,7 @@ def test_spec_stays_while_a_sandbox_is_being_deleted_and_its_finalizers_may_go(o
 
 
 PLACED = {"nodeName": "node-1"}
-# Of a wrong type, and past the rules of the CRD, which let go what was not changed.
+# These values have the wrong type. The CRD's rules tolerate them as long as they stay unchanged.
 MISTYPED: dict[str, tuple[object, object]] = {
     "env-text": (an_image_spec(env="A=1"), PLACED),
     "placement-list": (an_image_spec(placement=["here"]), PLACED),
@@ -315,10 +325,10 @@ MISTYPED: dict[str, tuple[object, object]] = {
     "node-list": (an_image_spec(), {"nodeName": ["a"]}),
     "node-number": (an_image_spec(), {"nodeName": 5}),
 }
-CORRECTABLE = {"status-text", "status-list"}  # they name no node
+CORRECTABLE = {"status-text", "status-list"}  # These statuses have no nodeName, so the spec is still mutable.
 
 
-def test_sandboxes_stored_against_the_schema_can_be_changed_but_for_a_placed_spec(
+def test_stored_sandbox_that_violates_the_schema_can_be_patched_except_for_a_placed_spec(
     objects: Objects, kubectl: Kubectl, home: str
 ) -> None:
     with schema_of_nothing(kubectl, SANDBOX_KIND):
@@ -341,7 +351,7 @@ def test_sandboxes_stored_against_the_schema_can_be_changed_but_for_a_placed_spe
     assert [answer for answer in specs.values() if answer and IMMUTABLE not in answer] == []
 
 
-def test_a_status_is_one_managed_field(objects: Objects, home: str) -> None:
+def test_sandbox_status_is_a_single_entry_in_managed_fields(objects: Objects, home: str) -> None:
     objects.create(sandbox_body(home, an_image_spec()))
     status = {"placement": {"attempt": 1, "rejected": {"NotReady": 1}}, "resources": {"cpu": "1", "memory": "1Gi"}}
     patch(objects, home, {"status": status}, status=True)
@@ -354,7 +364,7 @@ def test_a_status_is_one_managed_field(objects: Objects, home: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/spec/podTemplate/spec", "/spec/podTemplate/spec/containers/0"])
-def test_unknown_template_key_swapped_for_another_is_a_change(objects: Objects, home: str, path: str) -> None:
+def test_placed_sandbox_rejects_renaming_an_unknown_pod_template_key(objects: Objects, home: str, path: str) -> None:
     containers = [{**CONTAINERS[0], "typo1": "v"}]
     place_new(objects, home, a_template_spec(typo1="v", containers=containers))
     swap = [{"op": "move", "from": f"{path}/typo1", "path": f"{path}/typo2"}]
@@ -367,14 +377,14 @@ def test_unknown_template_key_swapped_for_another_is_a_change(objects: Objects, 
     assert cleared == ""
 
 
-def test_a_placed_sandbox_may_be_suspended_but_not_changed_with_it(objects: Objects, home: str) -> None:
+def test_placed_sandbox_can_be_suspended_but_not_together_with_another_spec_change(objects: Objects, home: str) -> None:
     place_new(objects, home, a_template_spec() | {"stdin": False, "tty": False})
 
     assert [patch(objects, home, {"spec": {"suspended": value}}) for value in (True, False, None)] == ["", "", ""]
     assert IMMUTABLE in patch(objects, home, {"spec": {"suspended": True, "recovery": "Never"}})
 
 
-def test_a_pool_cannot_be_suspended(objects: Objects, home: str) -> None:
+def test_pool_with_a_suspended_template_is_rejected(objects: Objects, home: str) -> None:
     message = refusal(lambda: objects.create(pool_body(home, an_image_spec(suspended=True))))
 
     assert "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0" in message

@@ -1,4 +1,4 @@
-"""`sandberth bench` against the bed: Sandboxes, plain Pods, and the Jobs of a controller that is not ours."""
+"""`sandberth bench` on the local cluster, with Sandboxes, plain Pods and Jobs as targets."""
 
 import json
 import signal
@@ -34,7 +34,7 @@ spec:
 
 
 class Bench:
-    """The command, run as the administrator of the bed, in a namespace of its own."""
+    """Runs `sandberth bench` as the administrator, in a separate namespace."""
 
     def __init__(self, cluster: LocalCluster, namespace: str, folder: Path) -> None:
         self.namespace = namespace
@@ -89,7 +89,7 @@ def a_job(folder: Path, annotations: str = "") -> str:
     return str(path)
 
 
-def test_three_targets_side_by_side_all_run_and_nothing_stays_behind(
+def test_bench_compares_sandboxes_pods_and_jobs_and_cleans_up_afterwards(
     bench: Bench, objects: Objects, is_empty: Callable[[], bool], tmp_path: Path
 ) -> None:
     targets = f"sandbox,pod,{a_job(tmp_path)}"
@@ -136,7 +136,9 @@ def test_three_targets_side_by_side_all_run_and_nothing_stays_behind(
     wait_for(lambda: objects.get("Namespace", bench.namespace) is None, 60, "the namespace goes")
 
 
-def test_the_api_servers_own_count_of_writes_is_that_of_the_budget(bench: Bench, operator: OperatorProgram) -> None:
+def test_bench_reports_api_server_write_counts_that_match_the_write_budget(
+    bench: Bench, operator: OperatorProgram
+) -> None:
     slow = slow_creates(operator)
 
     code, _, errors = bench.run("--count", str(COUNT))
@@ -144,12 +146,16 @@ def test_the_api_servers_own_count_of_writes_is_that_of_the_budget(bench: Bench,
     assert code == 0, errors
     by = bench.document["runs"][0]["requests"]["until_ran"]["by"]
     assert by["POST pods"] == 1
-    assert 1 <= by["PUT sandboxes/status"] <= 2.2 + (slow_creates(operator) - slow) / COUNT  # those of the trial go
-    assert by["PATCH pods/status"] == pytest.approx(1, abs=0.2)  # the kubelet's; other tests' Pods may be seen to go
-    assert "POST sandboxes" not in by  # our own
+    # The upper bound allows for the writes of the benchmark's trial run.
+    assert 1 <= by["PUT sandboxes/status"] <= 2.2 + (slow_creates(operator) - slow) / COUNT
+    # The kubelet sends these patches. Terminating Pods of other tests can add a few.
+    assert by["PATCH pods/status"] == pytest.approx(1, abs=0.2)
+    assert "POST sandboxes" not in by  # The benchmark leaves its own creates out of the count.
 
 
-def test_an_open_loop_with_lifetimes_and_a_neighbour(bench: Bench, is_empty: Callable[[], bool]) -> None:
+def test_bench_runs_at_a_poisson_rate_with_lifetimes_and_latency_probes(
+    bench: Bench, is_empty: Callable[[], bool]
+) -> None:
     code, _, errors = bench.run(
         *f"--count {COUNT} --rate 20 --arrivals poisson --lifetime exp:0.3 --probes 3 --cpu 100m,500m".split()
     )
@@ -163,13 +169,14 @@ def test_an_open_loop_with_lifetimes_and_a_neighbour(bench: Bench, is_empty: Cal
     loaded = [line for line in bench.lines if line["kind"] == "rate"]
     dues = [line["due"] for line in loaded]
     assert dues == sorted(dues)
-    assert all(line["submitted"] > line["due"] - 0.002 for line in loaded)  # uvloop counts whole milliseconds
+    # uvloop rounds its timers to whole milliseconds.
+    assert all(line["submitted"] > line["due"] - 0.002 for line in loaded)
     assert all(line["deleted"] > line["ready"] for line in loaded)
     assert {line["millicores"] for line in loaded} == {100, 500}
     assert is_empty()
 
 
-def test_objects_that_never_run_are_told_and_deleted(
+def test_bench_reports_and_deletes_objects_that_do_not_run_before_the_deadline(
     bench: Bench, is_empty: Callable[[], bool], tmp_path: Path
 ) -> None:
     job = a_job(tmp_path, 'kwok.sandberth.test/pending: "true"')
@@ -181,7 +188,9 @@ def test_objects_that_never_run_are_told_and_deleted(
     assert is_empty()
 
 
-def test_a_namespace_of_others_is_refused_and_left_alone(bench: Bench, objects: Objects, home: str) -> None:
+def test_bench_refuses_a_namespace_with_other_pods_and_leaves_them_alone(
+    bench: Bench, objects: Objects, home: str
+) -> None:
     pod = {"name": "theirs", "namespace": home}
     spec = {"containers": [{"name": "main", "image": "pause"}], "nodeName": "node-0"}
     objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": pod, "spec": spec})
@@ -194,7 +203,7 @@ def test_a_namespace_of_others_is_refused_and_left_alone(bench: Bench, objects: 
     objects.delete("Pod", "theirs", home)
 
 
-def test_what_an_earlier_benchmark_left_is_refused_until_told_to_clean(
+def test_bench_refuses_leftovers_of_an_earlier_run_unless_clean_is_given(
     bench: Bench, objects: Objects, home: str
 ) -> None:
     metadata = {"name": "old", "namespace": home, "labels": {"app.kubernetes.io/managed-by": "sandberth-bench"}}
@@ -209,11 +218,12 @@ def test_what_an_earlier_benchmark_left_is_refused_until_told_to_clean(
     assert "--clean" in refused[2]
     assert cleaned[0] == 0, cleaned[2]
     assert objects.get(names.SANDBOX_KIND, "old", home) is None
-    assert objects.get("Namespace", home) is not None  # it was there before
+    # The benchmark did not create the namespace, so it must not delete it.
+    assert objects.get("Namespace", home) is not None
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_benchmark_takes_everything_along(
+def test_interrupted_bench_deletes_its_objects_and_namespace(
     bench: Bench, objects: Objects, is_empty: Callable[[], bool], number: signal.Signals
 ) -> None:
     process = bench.start("--count", "200", "--rate", "10")
@@ -227,12 +237,12 @@ def test_an_interrupted_benchmark_takes_everything_along(
 
     assert process.returncode == 130, errors
     assert "interrupted" in errors
-    assert "cleaning up" not in errors  # as it says where something is left
+    assert "cleaning up" not in errors  # This message would mean that objects were left behind.
     wait_for(is_empty, what="a Pod whose create was under way goes")
     wait_for(lambda: objects.get("Namespace", bench.namespace) is None, 60, "the namespace goes")
 
 
-def test_a_template_that_the_server_refuses_is_told_by_its_field(bench: Bench, tmp_path: Path) -> None:
+def test_bench_names_the_file_and_field_of_a_template_that_the_api_server_rejects(bench: Bench, tmp_path: Path) -> None:
     path = Path(a_job(tmp_path))
     path.write_text(path.read_text().replace("restartPolicy: Never", "restartPolicy: Sometimes"))
 
@@ -244,7 +254,7 @@ def test_a_template_that_the_server_refuses_is_told_by_its_field(bench: Bench, t
     assert len(errors.splitlines()) == 1
 
 
-def test_warm_sandboxes_use_a_pool_that_cold_ones_do_not_find(
+def test_bench_uses_a_pool_for_the_warm_target_only(
     bench: Bench, objects: Objects, is_empty: Callable[[], bool]
 ) -> None:
     code, output, errors = bench.run("--compare", "warm,sandbox", "--count", "5")

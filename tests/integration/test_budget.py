@@ -1,4 +1,4 @@
-"""What a Sandbox costs in writes, as the API server's audit log counts them."""
+"""How many API writes a Sandbox costs, according to the API server's audit log."""
 
 import json
 from collections import Counter
@@ -15,7 +15,7 @@ from tests.integration.conftest import Kubectl
 pytestmark = pytest.mark.integration
 
 COUNT = 200
-NODES = ("nodecapacities", "nodecapacities/status")  # stated apart: per node, not per Sandbox
+NODES = ("nodecapacities", "nodecapacities/status")  # These writes are budgeted per node, not per Sandbox.
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def apply_all(boxes: Boxes, kubectl: Kubectl, count: int, annotations: dict[str,
 
 
 def of_sandboxes(writes: list[Write], namespace: str) -> Counter[tuple[str, str]]:
-    """Count the writes in a namespace; Events count wherever they are."""
+    """Count the writes in a namespace, and the writes of Events in any namespace."""
     return Counter(
         (write.verb, write.resource)
         for write in writes
@@ -42,18 +42,18 @@ def of_sandboxes(writes: list[Write], namespace: str) -> Counter[tuple[str, str]
 
 
 def statuses_written(audit: AuditLog, since: int, namespace: str) -> int:
-    """Return how many statuses of the Sandboxes of `apply_all` were written."""
+    """Return the number of status writes to the Sandboxes that `apply_all` created."""
     writes = [w for w in audit.writes(since) if w.namespace == namespace and w.name.startswith("box-")]
     return sum(write.resource == "sandboxes/status" for write in writes)
 
 
 def one_more_runs(boxes: Boxes, name: str) -> None:
-    """Return when another Sandbox runs: the log is a moment behind what is seen, and now has what came before."""
+    """Run one more Sandbox, which gives the audit log time to record all earlier writes."""
     boxes.apply(name)
     boxes.has_phase("Running", name)
 
 
-def test_two_hundred_sandboxes_stay_within_the_budget_of_writes(
+def test_two_hundred_sandboxes_cost_one_pod_create_and_two_status_writes_each(
     boxes: Boxes, objects: Objects, audit: AuditLog, kubectl: Kubectl, operator: OperatorProgram
 ) -> None:
     since, slow = audit.position(), slow_creates(operator)
@@ -69,7 +69,7 @@ def test_two_hundred_sandboxes_stay_within_the_budget_of_writes(
     counts = of_sandboxes(run, boxes.namespace)
     assert set(counts) == {("create", "pods"), ("update", "sandboxes/status")}
     assert counts["create", "pods"] == COUNT
-    # The garbage collector may end a Pod before the operator hears of the Sandbox's end: the status is gone by then.
+    # The operator may see a Pod's deletion before that of its Sandbox. Its status write then gets a 404.
     statuses = Counter(write.name for write in everything if write.verb == "update" and write.code != 404)
     assert len(statuses) == COUNT
     more = sum(max(0, count - 2) for count in statuses.values())
@@ -84,7 +84,7 @@ def test_two_hundred_sandboxes_stay_within_the_budget_of_writes(
         assert not any("kopf" in key for key in item["metadata"].get("annotations") or {})
 
 
-def test_a_program_that_ends_costs_one_more_status(
+def test_sandbox_whose_program_exits_costs_one_more_status_write(
     boxes: Boxes, audit: AuditLog, kubectl: Kubectl, operator: OperatorProgram
 ) -> None:
     since, slow = audit.position(), slow_creates(operator)
@@ -105,7 +105,7 @@ def test_a_program_that_ends_costs_one_more_status(
     assert counts["create", "pods"] == 52
 
 
-def test_twenty_labels_on_a_running_sandbox_cost_no_write(boxes: Boxes, audit: AuditLog) -> None:
+def test_label_changes_on_a_running_sandbox_cause_no_operator_write(boxes: Boxes, audit: AuditLog) -> None:
     one_more_runs(boxes, "box")
     one_more_runs(boxes, "other")
     since = audit.position()

@@ -1,4 +1,4 @@
-"""Requests that somebody else changes: the server at the create, and whoever resizes a Pod in place."""
+"""Pod resource requests that are changed by admission control or by an in-place resize."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -34,7 +34,7 @@ def berths(cluster: LocalCluster, objects: Objects, home: str, operator: Operato
 
 @pytest.fixture
 def hook(objects: Objects, home: str, kubectl: Kubectl, tmp_path: Path) -> Hook:
-    """A webhook that gives the first container of every Pod these resources, from when it is seen to act."""
+    """A context manager for a webhook that sets the resources of the first container of every new Pod."""
     metadata, containers = {"name": "dry", "namespace": home}, [{"name": "main", "image": "busybox"}]
     pod = json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": containers}})
 
@@ -52,10 +52,12 @@ def hook(objects: Objects, home: str, kubectl: Kubectl, tmp_path: Path) -> Hook:
     return giving
 
 
-# --- by the server, at the create ---
+# --- changed by admission control ---
 
 
-def test_what_a_webhook_makes_of_a_template_counts(berths: Berths, objects: Objects, hook: Hook) -> None:
+def test_template_sandbox_is_accounted_with_the_requests_set_by_a_mutating_webhook(
+    berths: Berths, objects: Objects, hook: Hook
+) -> None:
     node = berths.add_node(cpu="4")
 
     with hook({"requests": {"cpu": "3", "memory": "2Gi"}}):
@@ -71,7 +73,9 @@ def test_what_a_webhook_makes_of_a_template_counts(berths: Berths, objects: Obje
     views_are_the_pods(objects)
 
 
-def test_what_a_webhook_makes_of_an_image_is_requested_and_its_nominal_size_stays(berths: Berths, hook: Hook) -> None:
+def test_image_sandbox_keeps_its_nominal_size_while_webhook_requests_count_on_the_node(
+    berths: Berths, hook: Hook
+) -> None:
     berths.add_node(cpu="4")
 
     with hook({"requests": {"cpu": "3500m"}}):
@@ -83,12 +87,13 @@ def test_what_a_webhook_makes_of_an_image_is_requested_and_its_nominal_size_stay
     berths.refused("too-much", text="1 InsufficientCpu")
 
 
-def test_a_pod_that_a_webhook_made_too_large_is_refused_by_its_node_and_the_sandbox_says_so(
+def test_sandbox_reports_the_kubelet_rejection_of_a_pod_enlarged_by_a_webhook(
     berths: Berths, boxes: Boxes, history: History, hook: Hook
 ) -> None:
     berths.add_node(cpu="4")
 
-    with hook({"requests": {"cpu": "5"}}):  # kwok counts nothing, so it is told to do as a kubelet does
+    # kwok does not check capacity, so an annotation makes it reject the Pod as a kubelet would.
+    with hook({"requests": {"cpu": "5"}}):
         berths.apply("box", annotations=plays(fail_reason="OutOfcpu"))
         history.said("Placed", "NodesRefused", "OutOfcpu")
 
@@ -99,14 +104,14 @@ def test_a_pod_that_a_webhook_made_too_large_is_refused_by_its_node_and_the_sand
 
 @pytest.fixture
 def limits(objects: Objects, home: str) -> Object:
-    """A LimitRange: containers have between 100m and 1 CPU."""
+    """A LimitRange that allows between 100m and 1 CPU per container."""
     spec = {"limits": [{"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "1"}}]}
     metadata = {"name": "limits", "namespace": home}
     return objects.create({"apiVersion": "v1", "kind": "LimitRange", "metadata": metadata, "spec": spec})
 
 
 @pytest.mark.parametrize(("cpu", "bound"), [("2", "maximum cpu usage"), ("50m", "minimum cpu usage")])
-def test_a_size_that_a_limit_range_forbids_is_told_in_the_servers_words_until_it_is_corrected(
+def test_sandbox_reports_a_limit_range_rejection_and_runs_after_its_size_is_corrected(
     boxes: Boxes, history: History, limits: Object, cpu: str, bound: str
 ) -> None:
     boxes.apply(spec=an_image_spec(cpu, "64Mi"))
@@ -119,7 +124,7 @@ def test_a_size_that_a_limit_range_forbids_is_told_in_the_servers_words_until_it
     boxes.has_phase("Running")
 
 
-def test_a_size_that_a_limit_range_forbids_runs_when_the_limit_range_is_gone(
+def test_sandbox_rejected_by_a_limit_range_runs_after_the_limit_range_is_deleted(
     boxes: Boxes, objects: Objects, history: History, limits: Object
 ) -> None:
     boxes.apply(spec=an_image_spec("2", "64Mi"))
@@ -130,7 +135,7 @@ def test_a_size_that_a_limit_range_forbids_runs_when_the_limit_range_is_gone(
     boxes.has_phase("Running")
 
 
-# --- by a resize in place ---
+# --- changed by an in-place resize ---
 
 
 def resize(kubectl: Kubectl, berths: Berths, name: str, cpu: str, container: str = "main") -> None:
@@ -141,7 +146,7 @@ def resize(kubectl: Kubectl, berths: Berths, name: str, cpu: str, container: str
 
 
 def allocated(objects: Objects, berths: Berths, name: str, cpu: str, container_name: str = "main") -> None:
-    """Have the kubelet say what it has given to a container; before it has, the server refuses every resize."""
+    """Write a container's allocated resources as a kubelet would. Without them the API server rejects a resize."""
     held = {"requests": {"cpu": cpu}}
     container = {"name": container_name, "image": "busybox", "imageID": "", "ready": True, "restartCount": 0}
     container |= {"allocatedResources": {"cpu": cpu}, "resources": held}
@@ -149,7 +154,7 @@ def allocated(objects: Objects, berths: Berths, name: str, cpu: str, container_n
     objects.patch("Pod", name, body, berths.namespace, status=True)
 
 
-def test_a_pod_that_grows_in_place_takes_its_room_at_once_and_gives_it_back_when_it_has_shrunk(
+def test_in_place_resize_counts_an_increase_at_once_and_a_decrease_once_the_kubelet_applies_it(
     berths: Berths, kubectl: Kubectl, objects: Objects
 ) -> None:
     node = berths.add_node(cpu="4")
@@ -164,7 +169,7 @@ def test_a_pod_that_grows_in_place_takes_its_room_at_once_and_gives_it_back_when
     berths.refused("other", text="1 InsufficientCpu")
     allocated(objects, berths, "box", "3")
     resize(kubectl, berths, "box", "2")
-    berths.apply("probe")  # after it the operator has seen the resize
+    berths.apply("probe")  # Once this Sandbox runs, the operator has seen the resize.
     berths.running("probe")
     berths.refused("other", text="1 InsufficientCpu")
     berths.delete("probe")
@@ -177,7 +182,7 @@ def test_a_pod_that_grows_in_place_takes_its_room_at_once_and_gives_it_back_when
     views_are_the_pods(objects)
 
 
-def test_a_resize_that_the_kubelet_can_never_grant_is_not_counted(
+def test_infeasible_in_place_resize_is_not_counted_against_the_node(
     berths: Berths, kubectl: Kubectl, objects: Objects
 ) -> None:
     node = berths.add_node(cpu="4")
@@ -197,7 +202,7 @@ def test_a_resize_that_the_kubelet_can_never_grant_is_not_counted(
     wait_for(lambda: berths.status("box")["resources"]["cpu"] == "1", what="what it has is told")
 
 
-def test_the_nominal_size_of_an_image_outlives_a_resize_of_its_request(
+def test_image_sandbox_keeps_its_nominal_size_when_its_pod_is_resized(
     berths: Berths, kubectl: Kubectl, objects: Objects
 ) -> None:
     berths.add_node(cpu="4")
@@ -206,7 +211,7 @@ def test_the_nominal_size_of_an_image_outlives_a_resize_of_its_request(
     allocated(objects, berths, "box", "750m", "sandbox")
 
     resize(kubectl, berths, "box", "2500m", container="sandbox")
-    berths.apply("probe")  # when it runs, the operator has seen the resize
+    berths.apply("probe")  # Once this Sandbox runs, the operator has seen the resize.
     berths.running("probe")
     berths.apply("other", a_sized_template({"cpu": "2"}))
 

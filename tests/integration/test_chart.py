@@ -1,4 +1,4 @@
-"""The Helm chart as it renders: the objects of kustomize, what each value changes, and what is refused."""
+"""Rendering the Helm chart: parity with kustomize, the effect of each value, and the rejection of invalid values."""
 
 import json
 import os
@@ -38,7 +38,7 @@ def helm(tmp_path_factory: pytest.TempPathFactory) -> Helm:
 
 @pytest.fixture
 def kustomized(tmp_path: Path) -> Callable[..., list[Object]]:
-    """What a user's own overlay of the base and these components comes to, its Namespace apart."""
+    """A function that renders an overlay of a base and components, and returns all objects but the Namespace."""
 
     def render(base: str, *components: str) -> list[Object]:
         def place(folder: str) -> str:
@@ -51,7 +51,7 @@ def kustomized(tmp_path: Path) -> Callable[..., list[Object]]:
     return render
 
 
-# --- one source ---
+# --- parity with kustomize ---
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def kustomized(tmp_path: Path) -> Callable[..., list[Object]]:
     ],
     ids=["defaults", "certificate", "insecure", "api", "network-policy", "flow-control", "monitoring", "kind"],
 )
-def test_the_chart_makes_the_objects_of_kustomize(
+def test_chart_renders_the_same_objects_as_kustomize(
     helm: Helm,
     kustomized: Callable[..., list[Object]],
     values: dict[str, Any],
@@ -85,14 +85,14 @@ def test_the_chart_makes_the_objects_of_kustomize(
     assert {each["app.kubernetes.io/managed-by"] for each in mine.values()} == {"Helm"}
 
 
-def test_lint_finds_nothing(helm: Helm) -> None:
+def test_helm_lint_reports_no_warning_or_error(helm: Helm) -> None:
     said = helm("lint", "--strict", str(CHART)).stdout
 
     assert "[WARNING]" not in said
     assert "[ERROR]" not in said
 
 
-def test_the_package_holds_files_and_no_links_and_makes_the_same_objects(helm: Helm, tmp_path: Path) -> None:
+def test_chart_package_has_no_symlinks_and_renders_the_same_objects_as_its_source(helm: Helm, tmp_path: Path) -> None:
     helm("package", str(CHART), "--destination", str(tmp_path))
 
     (package,) = tmp_path.glob("sandberth-*.tgz")
@@ -136,14 +136,14 @@ def container(objects: list[Object], name: str) -> Object:
 
 
 def parsed(arguments: list[str]) -> dict[str, Any]:
-    """Return what the command line makes of a container's arguments. Fails where it does not know one."""
+    """Parse a container's arguments with the real command line. An unknown argument fails the test."""
     name, *rest = arguments
     command = typer.main.get_command(app).commands[name]
     parameters: dict[str, Any] = command.make_context(name, rest).params
     return parameters
 
 
-def test_every_option_of_the_values_is_one_of_the_program(helm: Helm) -> None:
+def test_chart_values_render_arguments_that_the_operator_and_reporters_accept(helm: Helm) -> None:
     objects = helm.render(EVERY_OPTION)
     api = helm.render({"reporter": {**EVERY_OPTION["reporter"], "source": "api"}})
 
@@ -167,7 +167,7 @@ def test_every_option_of_the_values_is_one_of_the_program(helm: Helm) -> None:
         ("sandberth-reporter-api", API, ("reporter", "api")),
     ],
 )
-def test_every_program_runs_where_its_values_say(
+def test_chart_applies_scheduling_and_pod_values_to_each_workload(
     helm: Helm, program: str, values: dict[str, Any], path: tuple[str, ...]
 ) -> None:
     affinity: dict[str, Any] = {
@@ -203,15 +203,13 @@ def test_every_program_runs_where_its_values_say(
 
 
 @pytest.mark.parametrize("duration", [0, "0", "0s"])
-def test_without_an_election_an_upgrade_ends_the_old_operator_before_the_new_one_places(
-    helm: Helm, duration: int | str
-) -> None:
+def test_chart_uses_the_recreate_strategy_without_leader_election(helm: Helm, duration: int | str) -> None:
     deployment = by_name(helm.render({"operator": {"replicas": 1, "leaseDuration": duration}}))[OPERATOR]
 
     assert deployment["spec"]["strategy"] == {"type": "Recreate"}
 
 
-def test_with_an_election_the_new_operator_is_warm_before_the_old_one_goes(helm: Helm) -> None:
+def test_chart_uses_a_rolling_update_with_leader_election(helm: Helm) -> None:
     deployment = by_name(helm.render({"operator": {"replicas": 1, "leaseDuration": "10s"}}))[OPERATOR]
 
     assert deployment["spec"]["strategy"]["type"] == "RollingUpdate"
@@ -225,7 +223,7 @@ def test_with_an_election_the_new_operator_is_warm_before_the_old_one_goes(helm:
         ({"digest": f"sha256:{'0' * 64}"}, f"sandberth@sha256:{'0' * 64}"),
     ],
 )
-def test_all_programs_run_the_image_of_the_values(helm: Helm, image: dict[str, str], name: str) -> None:
+def test_chart_applies_the_image_values_to_every_workload(helm: Helm, image: dict[str, str], name: str) -> None:
     objects = helm.render({"image": {**image, "pullPolicy": "Always", "pullSecrets": [{"name": "registry"}]}})
 
     pods = [each["spec"]["template"]["spec"] for each in objects if "template" in each.get("spec", {})]
@@ -234,7 +232,7 @@ def test_all_programs_run_the_image_of_the_values(helm: Helm, image: dict[str, s
     assert [pod["imagePullSecrets"] for pod in pods] == [[{"name": "registry"}]] * len(pods)
 
 
-def test_in_another_namespace_nothing_names_the_usual_one(helm: Helm) -> None:
+def test_chart_rendered_in_another_namespace_never_mentions_sandberth_system(helm: Helm) -> None:
     objects = helm.render(API, "--namespace=elsewhere")
 
     assert "sandberth-system" not in yaml.safe_dump_all(objects)
@@ -255,7 +253,7 @@ def test_in_another_namespace_nothing_names_the_usual_one(helm: Helm) -> None:
         ({"operator": {"podDisruptionBudget": {"enabled": False}}}, {"PodDisruptionBudget"}),
     ],
 )
-def test_what_is_switched_off_is_gone_and_nothing_else(helm: Helm, values: dict[str, Any], gone: set[str]) -> None:
+def test_disabling_a_chart_feature_removes_only_its_objects(helm: Helm, values: dict[str, Any], gone: set[str]) -> None:
     everything = by_name(helm.render({}))
 
     rendered = by_name(helm.render(values))
@@ -264,20 +262,20 @@ def test_what_is_switched_off_is_gone_and_nothing_else(helm: Helm, values: dict[
     assert len(rendered) < len(everything)
 
 
-def test_the_roles_of_the_cluster_can_be_left_alone(helm: Helm) -> None:
+def test_chart_renders_no_aggregated_cluster_roles_when_user_roles_are_disabled(helm: Helm) -> None:
     objects = helm.render({"userRoles": {"enabled": False}})
 
     assert not [name for name, each in labels(objects).items() if any("aggregate-to" in key for key in each)]
 
 
-def test_how_many_creates_are_worked_on_at_once_can_be_set(helm: Helm) -> None:
+def test_flow_control_shares_value_sets_the_concurrency_of_the_priority_level(helm: Helm) -> None:
     objects = by_name(helm.render({"flowControl": {"enabled": True, "shares": 7}}))
 
     level = objects["PriorityLevelConfiguration/sandberth-creates"]
     assert level["spec"]["limited"]["nominalConcurrencyShares"] == 7
 
 
-def test_who_may_ask_for_metrics_can_be_narrowed(helm: Helm) -> None:
+def test_network_policy_from_value_restricts_access_to_the_metrics_port(helm: Helm) -> None:
     peers = [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]
 
     objects = by_name(helm.render({"networkPolicy": {"enabled": True, "from": peers}}))
@@ -295,14 +293,14 @@ def test_who_may_ask_for_metrics_can_be_narrowed(helm: Helm) -> None:
         ("grafanaDashboard", "ConfigMap/sandberth-dashboard"),
     ],
 )
-def test_what_is_monitored_is_selected_by_labels_of_your_own(helm: Helm, value: str, name: str) -> None:
+def test_chart_adds_custom_labels_to_each_monitoring_object(helm: Helm, value: str, name: str) -> None:
     rendered = labels(helm.render({value: {"enabled": True, "labels": {"release": "prometheus"}}}))
 
     assert rendered[name]["release"] == "prometheus"
     assert rendered.keys() - labels(helm.render({})).keys() <= {name, "Service/sandberth-operator-metrics"}
 
 
-def test_the_kinds_stay_at_an_uninstall_unless_they_are_to_go(helm: Helm) -> None:
+def test_chart_marks_crds_to_survive_uninstall_unless_keep_is_false(helm: Helm) -> None:
     def kept(values: dict[str, Any]) -> list[str]:
         objects = helm.render(values)
         return [each["kind"] for each in objects if each["metadata"].get("annotations", {}).get(KEEP) == "keep"]
@@ -318,7 +316,7 @@ def scheduler_containers(objects: list[Object]) -> list[Object]:
     return list(by_name(objects)["Deployment/sandberth-scheduler"]["spec"]["template"]["spec"]["containers"])
 
 
-def test_on_the_oldest_kubernetes_the_scheduler_is_that_of_kustomize(
+def test_chart_scheduler_matches_kustomize_on_the_oldest_supported_kubernetes(
     helm: Helm, kustomized: Callable[..., list[Object]]
 ) -> None:
     expected = kustomized("base", "scheduler")
@@ -330,7 +328,7 @@ def test_on_the_oldest_kubernetes_the_scheduler_is_that_of_kustomize(
     assert container(rendered, "sandberth-operator")["env"] == [variable]
 
 
-def test_the_scheduler_is_off_by_default_and_adds_no_permission_or_port_to_other_programs(helm: Helm) -> None:
+def test_chart_scheduler_is_off_by_default_and_adds_no_permission_or_port_to_other_workloads(helm: Helm) -> None:
     off, on = by_name(helm.render({})), by_name(helm.render(SCHEDULER))
 
     added = [on.pop(name) for name in on.keys() - off.keys()]
@@ -343,13 +341,13 @@ def test_the_scheduler_is_off_by_default_and_adds_no_permission_or_port_to_other
     assert {port["name"] for pod in pods for each in pod["containers"] for port in each["ports"]} == {"metrics"}
 
 
-def test_kube_scheduler_has_the_version_of_the_api_server_without_its_suffix(helm: Helm) -> None:
+def test_chart_tags_the_kube_scheduler_image_with_the_api_server_version_without_its_suffix(helm: Helm) -> None:
     _, kube_scheduler = scheduler_containers(helm.render(SCHEDULER, "--kube-version=v1.35.2-eks-4f2d1c"))
 
     assert kube_scheduler["image"].endswith("/kube-scheduler:v1.35.2")
 
 
-def test_the_scheduler_follows_its_values_and_the_namespace(helm: Helm) -> None:
+def test_chart_scheduler_uses_its_values_and_the_release_namespace(helm: Helm) -> None:
     own = {"repository": "mirror/scheduler", "tag": "v1.34.1", "runAsUser": None}
     values = {"scheduler": {"enabled": True, "dashboardPort": 8090, "kubeScheduler": own}}
 
@@ -371,7 +369,7 @@ def flags_map(objects: list[Object]) -> Object:
     return by_name(objects)[f"ConfigMap/{names.FLAGS_CONFIGMAP}"]
 
 
-def test_flags_of_the_values_reach_the_configmap_as_the_operator_reads_them(helm: Helm) -> None:
+def test_chart_renders_flag_values_into_a_configmap_that_the_operator_can_parse(helm: Helm) -> None:
     flags = {"best-of-k-sample-size": "all", "max-starting-instances-per-node": 1_000_000, "best-of-k-alpha": 0}
 
     data = flags_map(helm.render({"flags": {**flags, "sandbox-placement-id-reconciliation": True}}))["data"]
@@ -380,11 +378,11 @@ def test_flags_of_the_values_reach_the_configmap_as_the_operator_reads_them(helm
     assert read(data, Flags()).problems == ()
 
 
-def test_without_flags_no_key_is_the_releases_own(helm: Helm) -> None:
+def test_chart_renders_the_flags_configmap_without_data_when_no_flags_are_set(helm: Helm) -> None:
     assert "data" not in flags_map(helm.render({}))
 
 
-def test_the_schema_knows_every_flag_and_its_bounds(helm: Helm) -> None:
+def test_values_schema_lists_every_flag_with_the_same_bounds_as_the_operator(helm: Helm) -> None:
     known = SCHEMA["properties"]["flags"]["properties"]
     bounds = {}
     for name, field in Flags.model_json_schema()["properties"].items():
@@ -401,7 +399,7 @@ def test_the_schema_knows_every_flag_and_its_bounds(helm: Helm) -> None:
     helm.render({"flags": Flags().by_key()})
 
 
-# --- what is refused ---
+# --- invalid values ---
 
 
 @pytest.mark.parametrize(
@@ -428,7 +426,7 @@ def test_the_schema_knows_every_flag_and_its_bounds(helm: Helm) -> None:
         ({"operator": {"leaseDuration": 0}}, "operator.leaseDuration: without an election"),
     ],
 )
-def test_a_wrong_value_is_refused_and_named(helm: Helm, values: dict[str, Any], complaint: str) -> None:
+def test_chart_rejects_an_invalid_value_and_names_its_path(helm: Helm, values: dict[str, Any], complaint: str) -> None:
     done = helm.with_values(("template", "sandberth", str(CHART)), values, check=False)
 
     assert done.returncode != 0
@@ -436,7 +434,7 @@ def test_a_wrong_value_is_refused_and_named(helm: Helm, values: dict[str, Any], 
 
 
 @pytest.mark.parametrize("path", [path for path in SCHEMA["properties"] if path not in ("global", "flags")])
-def test_the_schema_knows_the_values_and_no_others(path: str) -> None:
+def test_values_schema_has_exactly_the_keys_of_the_default_values(path: str) -> None:
     def check(rule: dict[str, Any], values: Any, where: str) -> None:
         if "properties" not in rule or "additionalProperties" not in rule:
             return

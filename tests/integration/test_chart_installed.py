@@ -1,6 +1,6 @@
-"""The life of a release on a real API server: installed, upgraded, removed. kwok plays the Pods of its programs.
+"""Installing, upgrading and removing a Helm release on a real API server. kwok simulates the Pods.
 
-The bed is these tests' own: an uninstall takes the kinds and policies of the whole cluster with it.
+These tests have their own cluster, because an uninstall can remove cluster-wide CRDs and policies.
 """
 
 import json
@@ -33,7 +33,7 @@ WAIT = ("--wait", "--timeout=3m")
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[LocalCluster]:
-    """Three nodes and nothing of ours."""
+    """A cluster of three nodes without Sandberth."""
     name = f"chart-{os.getpid()}"
     try:
         yield LocalCluster.up(name, nodes=3, scheduler=True)
@@ -43,7 +43,7 @@ def bed() -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def kubectl(bed: LocalCluster) -> Kubectl:
-    """Run kubectl as the bed's administrator."""
+    """Run kubectl as the administrator of this module's cluster."""
 
     def run(*arguments: str, input: str | None = None, check: bool = True) -> subprocess.CompletedProcess[str]:  # noqa: A002
         command = [str(bed.kubectl), "--kubeconfig", str(bed.kubeconfig), *arguments]
@@ -56,20 +56,20 @@ def kubectl(bed: LocalCluster) -> Kubectl:
 
 @pytest.fixture(scope="module")
 def objects(bed: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Objects:
-    """The bed's objects."""
+    """A client for the objects of this module's cluster."""
     return Objects(bed, tmp_path_factory.mktemp("discovery") / "cache.json")
 
 
 @pytest.fixture(scope="module")
 def helm(bed: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Helm:
-    """Helm with the bed as its cluster."""
+    """Helm, connected to this module's cluster."""
     return Helm(tmp_path_factory.mktemp("helm"), bed.kubeconfig)
 
 
 def ours(kubectl: Kubectl) -> list[str]:
-    """Return kind and name of all that is left of us in the cluster but for Events, or what kubectl complains of.
+    """Return the kind and name of every remaining Sandberth object except Events, or kubectl's error.
 
-    It does where a kind has gone that was there a moment ago.
+    kubectl fails if a CRD is deleted between discovery and listing.
     """
     known = kubectl("api-resources", "--verbs=list", "--output=name", check=False)
     listed = ",".join(kind for kind in known.stdout.split() if not kind.startswith("events"))
@@ -90,7 +90,7 @@ def put_flag(kubectl: Kubectl, namespace: str, **values: str) -> None:
     kubectl("patch", "configmap", names.FLAGS_CONFIGMAP, "-n", namespace, "--type=merge", "-p", patch)
 
 
-def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
+def test_helm_release_places_sandboxes_keeps_live_flags_on_upgrade_and_uninstalls_cleanly(
     bed: LocalCluster, helm: Helm, kubectl: Kubectl, objects: Objects, tmp_path: Path
 ) -> None:
     values: dict[str, Any] = {"crds": {"keep": False}, "reporter": {"source": "api"}}
@@ -100,7 +100,7 @@ def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
 
     notes = helm.with_values(("install", *upgrade[1:]), values, where, "--create-namespace", *WAIT).stdout
     assert f"kubectl label namespace {ELSEWHERE} pod-security.kubernetes.io/enforce=restricted" in notes
-    # Pods that do not keep the level would be warned of.
+    # kubectl would print a warning if a Pod violated the restricted level.
     assert not kubectl("label", "namespace", ELSEWHERE, "pod-security.kubernetes.io/enforce=restricted").stderr
     certificate = {**values, "reporter": {"kubelet": {"tls": "certificate"}}}
     refused = helm.with_values(upgrade, certificate, where, check=False)
@@ -124,7 +124,7 @@ def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
         wait_for(lambda: 'key="best-of-k-sample-size",value="5"} 1.0' in operator.metrics(), what="the flag holds")
         assert objects.get("Pod", "box", "home") == before
 
-        # What both want otherwise is nobody's by accident.
+        # If a live change and the Helm values disagree on a flag, the upgrade fails unless it is forced.
         put_flag(kubectl, ELSEWHERE, best_of_k_sample_size="7")
         values["flags"] = {"best-of-k-sample-size": 6}
         refused = helm.with_values(upgrade, values, where, check=False)
@@ -143,7 +143,7 @@ def test_a_release_places_keeps_what_is_yours_and_leaves_nothing(
     kubectl("delete", "namespace", ELSEWHERE, "home", "--wait=false")
 
 
-def test_an_uninstall_by_default_touches_no_sandbox_and_a_new_release_takes_over(
+def test_default_helm_uninstall_keeps_crds_and_sandboxes_for_the_next_install(
     bed: LocalCluster, helm: Helm, kubectl: Kubectl, objects: Objects
 ) -> None:
     install = ("install", RELEASE, str(CHART))
@@ -167,7 +167,7 @@ def test_an_uninstall_by_default_touches_no_sandbox_and_a_new_release_takes_over
 
 
 def documented(heading: str) -> list[str]:
-    """Return the commands under a heading of docs/install.md, for a registry of nobody's."""
+    """Return the commands under a heading of docs/install.md, with an example registry filled in."""
     _, _, section = (ROOT / "docs/install.md").read_text().partition(f"\n## {heading}\n")
     text = section.partition("\n## ")[0].replace("\\\n", "").replace("REGISTRY", "registry.example")
     return re.findall(r"^    ((?:helm|kubectl|make) .*)$", text, re.MULTILINE)
@@ -175,10 +175,10 @@ def documented(heading: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def shell(bed: LocalCluster, helm: Helm) -> Callable[[str], str]:
-    """Run a command as a reader does, in the checkout, with this bed's kubectl and helm."""
+    """Run a documented command in the checkout, with this cluster's kubectl and helm."""
 
     def run(command: str) -> str:
-        if command.startswith("make "):  # in this Python's environment, which is made already
+        if command.startswith("make "):  # Reuse the current virtual environment instead of building a new one.
             environment = Path(sys.executable).parent.parent
             command = f"{command.partition('#')[0]} --old-file={environment}/.complete VENV={environment}"
         path = f"{bed.kubectl.parent}:{helm.program.parent}:{os.environ['PATH']}"
@@ -193,7 +193,7 @@ def shell(bed: LocalCluster, helm: Helm) -> Callable[[str], str]:
     return run
 
 
-def test_the_one_file_is_the_base_with_the_image_asked_for(shell: Callable[[str], str]) -> None:
+def test_install_yaml_equals_the_kustomize_base_with_the_requested_image(shell: Callable[[str], str]) -> None:
     image = "registry.example:5000/team/sandberth@sha256:" + "0" * 64
 
     shell(f"make install-yaml IMAGE={image}")
@@ -203,7 +203,7 @@ def test_the_one_file_is_the_base_with_the_image_asked_for(shell: Callable[[str]
     assert list(yaml.safe_load_all(text.replace(image, DEFAULT_TAG))) == kustomize(ROOT / "manifests/base")
 
 
-def test_the_documented_commands_install_adopt_upgrade_and_remove(
+def test_documented_commands_install_adopt_upgrade_and_uninstall_sandberth(
     shell: Callable[[str], str], helm: Helm, kubectl: Kubectl
 ) -> None:
     helm("uninstall", RELEASE, "--namespace", names.NAMESPACE, "--ignore-not-found", *WAIT)

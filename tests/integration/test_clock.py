@@ -1,4 +1,4 @@
-"""The wall clock is set while the operator runs: what is due by it comes in time, and nothing else is moved by it."""
+"""Wall clock changes while the operator runs: shutdown times follow the clock, and durations ignore it."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.integration
 
 HOUR = 3600
 ENDS = plays(exit="0", exit_after="200ms")
-# The machine's clock cannot be set for one process, so this one is told another time.
+# The system clock cannot be set for one process, so this wrapper adds an offset to time.time.
 SETTABLE = """
 import runpy, sys, time
 from pathlib import Path
@@ -30,7 +30,7 @@ Step = Callable[[float], None]
 
 @pytest.fixture
 def step(operator: OperatorProgram, tmp_path: Path) -> Iterator[Step]:
-    """Set the operator's wall clock so many seconds before or after the right time; return once it has noticed."""
+    """A function that offsets the operator's wall clock by some seconds and waits until the operator notices."""
     usual, file = operator.command, tmp_path / "step"
 
     def noticed() -> int:
@@ -66,12 +66,14 @@ def berths(
 
 
 def at(seconds: float) -> str:
-    """Return the right time so many seconds from now."""
+    """Return the real time this many seconds from now, as a timestamp."""
     return (datetime.now(UTC) + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 @pytest.mark.parametrize("seconds", [HOUR, -HOUR])
-def test_what_runs_starts_and_waits_is_as_it_was_and_new_ones_run(boxes: Boxes, step: Step, seconds: float) -> None:
+def test_wall_clock_jump_leaves_existing_sandboxes_unchanged_and_new_ones_run(
+    boxes: Boxes, step: Step, seconds: float
+) -> None:
     boxes.apply("runs")
     boxes.apply("starts", annotations=plays(pending="true"))
     boxes.apply("waits", placement={"nodeSelector": {"example.com/no-such": "node"}})
@@ -82,7 +84,7 @@ def test_what_runs_starts_and_waits_is_as_it_was_and_new_ones_run(boxes: Boxes, 
 
     step(seconds)
     for name in ("runs", "starts", "waits"):
-        boxes.patch(name, metadata={"labels": {"touched": "yes"}})  # has the operator look again
+        boxes.patch(name, metadata={"labels": {"touched": "yes"}})  # This triggers another reconcile.
     boxes.apply("later")
     boxes.apply("ends", annotations=ENDS)
 
@@ -94,7 +96,7 @@ def test_what_runs_starts_and_waits_is_as_it_was_and_new_ones_run(boxes: Boxes, 
 
 
 @pytest.mark.parametrize("seconds", [HOUR, -HOUR])
-def test_a_start_deadline_is_counted_by_a_clock_that_nobody_sets(boxes: Boxes, step: Step, seconds: float) -> None:
+def test_start_deadline_ignores_wall_clock_changes(boxes: Boxes, step: Step, seconds: float) -> None:
     pending = plays(pending="true")
     for name in ("short", "long"):
         boxes.apply(name, lifetime={"startDeadlineSeconds": 600}, annotations=pending)
@@ -109,7 +111,7 @@ def test_a_start_deadline_is_counted_by_a_clock_that_nobody_sets(boxes: Boxes, s
     assert boxes.status("long")["phase"] == "Starting"
 
 
-def test_a_shutdown_time_that_has_come_when_the_clock_is_put_right_is_kept_at_once(boxes: Boxes, step: Step) -> None:
+def test_sandbox_expires_when_a_clock_correction_passes_its_shutdown_time(boxes: Boxes, step: Step) -> None:
     step(-HOUR)
     boxes.apply(lifetime={"shutdownTime": at(-60)})
     ready_pod(boxes)
@@ -121,7 +123,9 @@ def test_a_shutdown_time_that_has_come_when_the_clock_is_put_right_is_kept_at_on
 
 
 @pytest.mark.soak
-def test_a_clock_that_is_set_back_puts_a_shutdown_time_off_and_put_right_keeps_it(boxes: Boxes, step: Step) -> None:
+def test_setting_the_clock_back_postpones_the_shutdown_time_until_the_clock_is_corrected(
+    boxes: Boxes, step: Step
+) -> None:
     boxes.apply(lifetime={"shutdownTime": at(20)})
     boxes.apply("clock", annotations=plays(exit="0", exit_after="21s"))
     ready_pod(boxes)
@@ -134,14 +138,14 @@ def test_a_clock_that_is_set_back_puts_a_shutdown_time_off_and_put_right_keeps_i
     boxes.has_phase("Succeeded")
 
 
-def test_the_time_to_live_does_not_wait_for_a_kubelets_clock_that_is_ahead(boxes: Boxes, step: Step) -> None:
+def test_ttl_after_finished_is_not_delayed_by_a_kubelet_clock_that_is_ahead(boxes: Boxes, step: Step) -> None:
     step(-HOUR)
     boxes.apply(lifetime={"ttlSecondsAfterFinished": 1}, annotations=ENDS)
 
     boxes.is_gone()
 
 
-def test_a_report_is_no_older_or_younger_for_it(
+def test_node_report_age_ignores_wall_clock_changes(
     berths: Berths, objects: Objects, operator: OperatorProgram, step: Step
 ) -> None:
     node = berths.add_node()

@@ -1,4 +1,4 @@
-"""The commands that ask a cluster, on the real API server: as administrator, as a user, and as kubectl's plugin."""
+"""The CLI commands on a real API server, run as administrator, as an unprivileged user and as a kubectl plugin."""
 
 import json
 import os
@@ -25,7 +25,7 @@ Command = Callable[..., subprocess.CompletedProcess[str]]
 
 
 def command_of(kubeconfig: Path) -> Command:
-    """Return what runs `sandberth` with a kubeconfig."""
+    """Return a function that runs `sandberth` with this kubeconfig."""
 
     def run(*arguments: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "sandberth", *arguments, "--kubeconfig", str(kubeconfig)]
@@ -36,7 +36,7 @@ def command_of(kubeconfig: Path) -> Command:
 
 @pytest.fixture
 def sandberth(cluster: LocalCluster, operator: OperatorProgram) -> Command:
-    """Run the command as the administrator, beside an operator."""
+    """Run the command as the administrator, while the operator is running."""
     return command_of(cluster.kubeconfig)
 
 
@@ -50,7 +50,7 @@ def nobody(cluster: LocalCluster, home: str, tmp_path: Path) -> Command:
 
 @pytest.fixture
 def boxes(objects: Objects, operator: OperatorProgram, home: str) -> Boxes:
-    """A Sandbox that runs, one that failed, and one that no node has room for."""
+    """Three Sandboxes: one is running, one has failed, and one fits on no node."""
     boxes = Boxes(objects, home)
     boxes.apply("runs", metadata={"name": "runs", "namespace": home, "labels": {"app": "agent"}})
     boxes.apply("fails", annotations=plays(exit="3"))
@@ -61,7 +61,9 @@ def boxes(objects: Objects, operator: OperatorProgram, home: str) -> Boxes:
     return boxes
 
 
-def test_list_shows_sandboxes_with_their_reasons_and_narrows_them(sandberth: Command, boxes: Boxes, home: str) -> None:
+def test_list_command_shows_sandboxes_with_reasons_and_filters_by_phase_label_and_node(
+    sandberth: Command, boxes: Boxes, home: str
+) -> None:
     table = sandberth("list", "-n", home)
     document = json.loads(sandberth("list", "-n", home, "-o", "json", "--phase", "failed").stdout)
     by_label = sandberth("list", "-A", "-l", "app=agent", "-o", "name")
@@ -78,14 +80,14 @@ def test_list_shows_sandboxes_with_their_reasons_and_narrows_them(sandberth: Com
     assert "waits" not in on_node.stdout
 
 
-def test_an_empty_answer_says_where_there_is_nothing(sandberth: Command, boxes: Boxes, home: str) -> None:
+def test_list_command_names_the_namespace_when_no_sandbox_matches(sandberth: Command, boxes: Boxes, home: str) -> None:
     result = sandberth("list", "-n", home, "--phase", "Terminating")
 
     assert (result.returncode, result.stdout) == (0, "")
     assert f"there are no Sandboxes that match in namespace {home}" in result.stderr
 
 
-def test_wait_returns_at_the_goal_and_fails_with_the_reason_at_once_where_there_is_none(
+def test_wait_command_succeeds_at_the_target_state_and_explains_failure_timeout_or_absence(
     sandberth: Command, boxes: Boxes, home: str
 ) -> None:
     ready = sandberth("wait", "runs", "sandbox.sandberth.dev/runs", "-n", home)
@@ -101,11 +103,11 @@ def test_wait_returns_at_the_goal_and_fails_with_the_reason_at_once_where_there_
     assert {len(each.stderr.splitlines()) for each in (failed, late, missing)} == {1}
 
 
-def test_wait_sees_what_happens_meanwhile(cluster: LocalCluster, boxes: Boxes, home: str) -> None:
+def test_wait_command_notices_sandboxes_deleted_while_it_waits(cluster: LocalCluster, boxes: Boxes, home: str) -> None:
     command = [sys.executable, "-m", "sandberth", "wait", "--kubeconfig", str(cluster.kubeconfig), "-n", home]
 
     def waiting(*arguments: str, told: str) -> "subprocess.Popen[str]":
-        """Start a wait, and return once it has told of one Sandbox: the others it watches from then on."""
+        """Start `sandberth wait` and return after its first line of output. By then it watches the other Sandboxes."""
         process = subprocess.Popen(
             [*command, *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, bufsize=1
         )
@@ -133,7 +135,7 @@ def test_wait_sees_what_happens_meanwhile(cluster: LocalCluster, boxes: Boxes, h
     assert running.returncode == 1
 
 
-def test_a_refusal_names_the_right_and_a_command_that_grants_it(
+def test_forbidden_command_names_the_missing_permission_and_a_kubectl_command_that_grants_it(
     nobody: Command, sandberth: Command, kubectl: Kubectl, boxes: Boxes, home: str
 ) -> None:
     refused = nobody("list", "-n", home)
@@ -153,7 +155,7 @@ def test_a_refusal_names_the_right_and_a_command_that_grants_it(
 
 
 def finding(result: "subprocess.CompletedProcess[str]", check: str) -> list[dict[str, Any]]:
-    """Return what a check found, of an answer in JSON."""
+    """Return the findings of one check from the JSON output of `sandberth doctor`."""
     return [each for each in json.loads(result.stdout)["findings"] if each["check"] == check]
 
 
@@ -165,7 +167,7 @@ def severities(result: "subprocess.CompletedProcess[str]", *checks: str) -> set[
     return {each["severity"] for check in checks for each in finding(result, check)}
 
 
-def test_doctor_finds_the_installed_objects_as_they_were_shipped(sandberth: Command) -> None:
+def test_doctor_reports_ok_for_an_unmodified_installation(sandberth: Command) -> None:
     result = sandberth("doctor", "-o", "json")
 
     assert severities(result, "kubernetes", "crds", "admission", "rights", "flags") == {"ok"}, result.stdout
@@ -173,7 +175,7 @@ def test_doctor_finds_the_installed_objects_as_they_were_shipped(sandberth: Comm
 
 
 @pytest.mark.usefixtures("flags")
-def test_doctor_tells_illnesses_with_their_cure(
+def test_doctor_reports_misconfigurations_and_suggests_a_fix(
     sandberth: Command, objects: Objects, kubectl: Kubectl, namespace: str
 ) -> None:
     stray = f"{namespace}-stray"
@@ -202,7 +204,7 @@ def test_doctor_tells_illnesses_with_their_cure(
     assert "fix: sandberth flags set best-of-k-alpha=VALUE" in table.stdout
 
 
-def test_doctor_skips_what_it_may_not_read_and_an_inspector_may_read_all(
+def test_doctor_skips_checks_it_lacks_permission_for_and_skips_none_with_the_inspector_role(
     nobody: Command, kubectl: Kubectl, home: str, operator: OperatorProgram
 ) -> None:
     blind = nobody("doctor", "-o", "json")
@@ -226,12 +228,13 @@ def test_doctor_skips_what_it_may_not_read_and_an_inspector_may_read_all(
     assert severities(seeing, "crds", "admission", "rights") == {"ok"}
 
 
-def test_version_tells_client_server_and_what_is_served(sandberth: Command) -> None:
+def test_version_command_shows_the_server_version_and_the_served_api_versions(sandberth: Command) -> None:
     versions = json.loads(sandberth("version", "-o", "json").stdout)
 
     assert versions["server"].startswith("v1.")
     assert versions["sandberth.dev"] == ["v1alpha1"]
-    assert versions["operator"] is None  # a process of this machine, not a Deployment
+    # The operator runs as a local process, so there is no Deployment to read a version from.
+    assert versions["operator"] is None
 
 
 # --- kubectl ---
@@ -262,7 +265,9 @@ def plugin(cluster: LocalCluster, tmp_path: Path) -> Command:
     return run
 
 
-def test_kubectl_finds_the_plugin_which_speaks_as_kubectl_sandberth(plugin: Command, boxes: Boxes, home: str) -> None:
+def test_kubectl_runs_the_plugin_and_its_messages_say_kubectl_sandberth(
+    plugin: Command, boxes: Boxes, home: str
+) -> None:
     listed = plugin("sandberth", "list", "-n", home, "-o", "name")
     wrong = plugin("sandberth", "list", "--zzz")
     usage = plugin("sandberth", "wait", "--help")
@@ -275,7 +280,7 @@ def test_kubectl_finds_the_plugin_which_speaks_as_kubectl_sandberth(plugin: Comm
     assert "Usage: kubectl sandberth wait" in usage.stdout
 
 
-def test_kubectl_completes_the_plugins_words(plugin: Command) -> None:
+def test_kubectl_completes_flag_values_through_the_plugin(plugin: Command) -> None:
     result = plugin("__complete", "sandberth", "flags", "set", "best-of-k-sampler=")
 
     assert result.stdout.splitlines()[:2] == ["best-of-k-sampler=uniform", "best-of-k-sampler=deck"], result.stderr

@@ -36,7 +36,7 @@ def a_foreign_pod(namespace: str, name: str = "box") -> Object:
     }
 
 
-def test_a_sandbox_deleted_while_it_waits_never_gets_a_pod(boxes: Boxes) -> None:
+def test_sandbox_deleted_while_pending_never_gets_a_pod(boxes: Boxes) -> None:
     boxes.apply(placement=NOWHERE)
     boxes.has_reason("Placed", "NoEligibleNode")
 
@@ -48,7 +48,7 @@ def test_a_sandbox_deleted_while_it_waits_never_gets_a_pod(boxes: Boxes) -> None
     assert boxes.pod() is None
 
 
-def test_a_sandbox_deleted_while_its_pod_is_made_leaves_no_pod(boxes: Boxes) -> None:
+def test_sandbox_deleted_while_its_pod_is_being_created_leaves_no_pod(boxes: Boxes) -> None:
     def make_and_delete(number: int) -> None:
         boxes.apply(f"box-{number}")
         boxes.delete(f"box-{number}")
@@ -61,7 +61,7 @@ def test_a_sandbox_deleted_while_its_pod_is_made_leaves_no_pod(boxes: Boxes) -> 
     wait_for(boxes.one_pod_each, what="only the last one's Pod is there")
 
 
-def test_a_running_sandboxs_pod_goes_with_it_within_seconds(boxes: Boxes) -> None:
+def test_deleting_a_running_sandbox_deletes_its_pod(boxes: Boxes) -> None:
     boxes.apply()
     ready_pod(boxes)
 
@@ -70,7 +70,9 @@ def test_a_running_sandboxs_pod_goes_with_it_within_seconds(boxes: Boxes) -> Non
     boxes.is_gone()
 
 
-def test_a_name_used_again_at_once_waits_for_the_old_pod_and_adopts_nothing(boxes: Boxes, objects: Objects) -> None:
+def test_sandbox_recreated_with_the_same_name_waits_for_the_old_pod_instead_of_adopting_it(
+    boxes: Boxes, objects: Objects
+) -> None:
     old_uid = boxes.apply()
     old_pod = ready_pod(boxes)
     objects.patch("Pod", "box", {"metadata": {"finalizers": [FOREIGN_FINALIZER]}}, boxes.namespace)
@@ -99,7 +101,7 @@ def test_a_sandbox_says_that_the_pod_with_its_name_is_terminating(boxes, objects
     assert "is still terminating" in taken["message"]
 
 
-def test_a_name_used_again_twenty_times_in_a_row_ends_with_the_last_ones_pod(boxes: Boxes) -> None:
+def test_sandbox_recreated_twenty_times_ends_with_one_pod_owned_by_the_last(boxes: Boxes) -> None:
     for _ in range(20):
         uid = boxes.apply()
         boxes.delete()
@@ -140,9 +142,7 @@ def test_orphan_deletion_leaves_the_pod_running(boxes: Boxes, kubectl: Kubectl, 
         boxes.delete_pod(f"box-{number}")
 
 
-def test_a_sandbox_that_somebody_elses_finalizer_keeps_loses_its_pod_and_gets_no_other(
-    boxes: Boxes, objects: Objects
-) -> None:
+def test_deleted_sandbox_held_by_a_finalizer_loses_its_pod_and_gets_no_new_one(boxes: Boxes, objects: Objects) -> None:
     boxes.apply(metadata={"finalizers": [FOREIGN_FINALIZER]})
     ready_pod(boxes)
 
@@ -158,7 +158,7 @@ def test_a_sandbox_that_somebody_elses_finalizer_keeps_loses_its_pod_and_gets_no
     boxes.is_gone()
 
 
-def test_a_finished_sandbox_that_a_finalizer_keeps_stays_finished(boxes: Boxes) -> None:
+def test_deleted_sandbox_held_by_a_finalizer_keeps_its_succeeded_phase(boxes: Boxes) -> None:
     boxes.apply(metadata={"finalizers": [FOREIGN_FINALIZER]}, annotations=plays(exit="0", exit_after="200ms"))
     boxes.has_phase("Succeeded")
 
@@ -203,7 +203,7 @@ def test_sandboxes_deleted_while_the_operator_is_down_leave_no_pod(boxes: Boxes,
     assert owner_of(boxes.pod("box-0")) == again
 
 
-def test_a_pod_of_somebody_else_with_the_sandboxs_name_is_left_alone_and_the_sandbox_runs_once_it_is_gone(
+def test_sandbox_leaves_an_unrelated_pod_with_its_name_alone_and_runs_once_that_pod_is_gone(
     boxes: Boxes, objects: Objects
 ) -> None:
     foreign = objects.create(a_foreign_pod(boxes.namespace))
@@ -225,7 +225,7 @@ def test_a_pod_of_somebody_else_with_the_sandboxs_name_is_left_alone_and_the_san
     assert owner_of(boxes.pod()) == uid
 
 
-def test_a_copy_of_a_sandboxs_pod_under_another_name_is_somebody_elses(boxes: Boxes, objects: Objects) -> None:
+def test_sandbox_ignores_a_copy_of_its_pod_under_another_name(boxes: Boxes, objects: Objects) -> None:
     boxes.apply()
     pod = ready_pod(boxes)
 

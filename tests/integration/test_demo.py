@@ -1,4 +1,4 @@
-"""The two README commands as a stranger types them: `sandberth cluster up` and `sandberth demo`, small."""
+"""The README's commands `sandberth cluster up` and `sandberth demo`, run at a small scale."""
 
 import json
 import os
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture
 def spare() -> Iterator[str]:
-    """The name of a bed that the test makes itself."""
+    """A name for a local cluster that the test creates. The cluster is removed afterwards."""
     name = f"test-{os.getpid()}-readme"
     yield name
     LocalCluster(name).down()
@@ -49,7 +49,7 @@ def programs(name: str) -> dict[str, dict[str, Any]]:
     return {program["name"]: program for program in status["programs"]}
 
 
-def test_a_bed_comes_with_a_working_sandberth_and_leaves_nothing_behind(spare: str) -> None:
+def test_cluster_up_starts_a_working_sandberth_and_cluster_down_leaves_nothing(spare: str) -> None:
     answer = sandberth("cluster", "up", "--name", spare, "--nodes", "2", "--report-interval", "1s")
 
     assert answer.returncode == 0, answer.stderr
@@ -79,7 +79,7 @@ def test_a_bed_comes_with_a_working_sandberth_and_leaves_nothing_behind(spare: s
     assert not bed.directory.exists()
 
 
-def test_up_gives_a_bed_what_it_lacks_and_its_reporter_reports_at_once_when_told_to(spare: str) -> None:
+def test_local_cluster_restarts_only_dead_services_and_its_reporter_reports_on_demand(spare: str) -> None:
     bed = LocalCluster.up(spare, nodes=1, audit=False)
     assert services.running(bed) == set()
 
@@ -111,7 +111,7 @@ def test_up_gives_a_bed_what_it_lacks_and_its_reporter_reports_at_once_when_told
 
 
 @pytest.mark.main_path
-def test_the_demo_runs_its_bursts_and_takes_its_bed_down(spare: str, tmp_path: Path) -> None:
+def test_demo_runs_a_burst_in_each_accounting_mode_and_removes_its_cluster(spare: str, tmp_path: Path) -> None:
     parameters = Parameters(count=60, rate=30, nodes=4, interval_seconds=1, bed=spare, check=False)
     shown: list[Outcome] = []
 
@@ -123,12 +123,13 @@ def test_the_demo_runs_its_bursts_and_takes_its_bed_down(spare: str, tmp_path: P
     for outcome in outcomes:
         assert (sum(outcome.counts), outcome.running, outcome.faults) == (60, 60, ())
         assert len(outcome.counts) == 4
-    assert failures(outcomes[2:]) == [] or outcomes[2].cv_count < 0.15  # 15 a node: one more is already 7 %
+    # With 15 Sandboxes per node, one more is already a difference of 7 %.
+    assert failures(outcomes[2:]) == [] or outcomes[2].cv_count < 0.15
     assert set(results(parameters, outcomes, wrong)["settings"]) == {"off", "optimistic", "reconciled"}
     assert not LocalCluster(spare).directory.exists()
 
 
-def test_a_demo_that_is_kept_shows_every_figure_of_its_nodes(spare: str) -> None:
+def test_demo_cluster_kept_after_the_run_exports_cpu_usage_for_every_node(spare: str) -> None:
     parameters = Parameters(
         count=10, rate=10, nodes=2, interval_seconds=1, settings=("reconciled",), bed=spare, check=False, keep=True
     )
@@ -140,7 +141,7 @@ def test_a_demo_that_is_kept_shows_every_figure_of_its_nodes(spare: str) -> None
 
 
 @pytest.mark.soak
-def test_a_demo_that_fails_takes_its_bed_down_and_leaves_the_logs(spare: str) -> None:
+def test_failed_demo_removes_its_cluster_and_keeps_the_logs(spare: str) -> None:
     parameters = Parameters(count=1, nodes=1, settings=("no such setting",), bed=spare)
 
     with pytest.raises(KeyError):

@@ -18,14 +18,14 @@ pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).parents[2]
 BLOCK_SECONDS = 300
-# The demo's figures need a machine with nothing else to do; here it counts that the command works.
+# The demo's results need an idle machine, so this test only checks that the command works.
 SMALL_DEMO = "--count 60 --rate 30 --nodes 4 --interval 1s --no-check"
 START = 'make cluster\neval "$(.venv/bin/sandberth cluster env)"\n'
 
 
 @dataclass(frozen=True)
 class Answer:
-    """What a block did: its exit code, and what it printed."""
+    """The exit code and output of one code block."""
 
     code: int
     output: str
@@ -33,7 +33,7 @@ class Answer:
 
 
 class Shell:
-    """A bash that goes on from block to block and ends at the first command that fails."""
+    """A bash process that keeps its state between code blocks and exits at the first failing command."""
 
     def __init__(self, folder: Path, checkout: Path, environment: dict[str, str]) -> None:
         self._block, self._output, self._errors = (folder / name for name in ("block", "output", "errors"))
@@ -63,7 +63,7 @@ class Shell:
 
 
 def copied_checkout(folder: Path) -> Path:
-    """Copy what git knows or would take, with this test's Python as its .venv, made as `make venv` leaves it."""
+    """Copy all files that git does not ignore, and add a .venv that links to the current virtual environment."""
     checkout, venv = folder / "sandberth", folder / "sandberth" / ".venv"
     listed = subprocess.run(
         ["git", "-c", "safe.directory=*", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
@@ -82,7 +82,8 @@ def copied_checkout(folder: Path) -> Path:
             (venv / entry.name).symlink_to(entry)
     for program in (Path(sys.prefix) / "bin").iterdir():
         copy = venv / "bin" / program.name
-        if program.name in ("sandberth", "kubectl-sandberth"):  # their first line names the Python, and so the folder
+        # The shebang of these scripts names the virtual environment, so it must be rewritten.
+        if program.name in ("sandberth", "kubectl-sandberth"):
             copy.write_text(program.read_text().replace(f"{sys.prefix}/bin/", f"{venv}/bin/"))
             copy.chmod(0o755)
         else:
@@ -94,7 +95,7 @@ def copied_checkout(folder: Path) -> Path:
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    """A shell in a copy of this checkout, whose beds are its own; the programs of beds are those of this machine."""
+    """A shell in a copy of this checkout. It has its own local clusters, but shares the downloaded binaries."""
     cache = tmp_path / "cache"
     (cache / "sandberth").mkdir(parents=True)
     (cache_directory() / "programs").mkdir(parents=True, exist_ok=True)
@@ -120,11 +121,11 @@ def run_all(shell: Shell, page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES_FROM_A_CHECKOUT)
-def test_a_page_can_be_followed_from_a_fresh_checkout(shell: Shell, page: str) -> None:
+def test_commands_of_a_manual_page_work_in_a_fresh_checkout(shell: Shell, page: str) -> None:
     run_all(shell, page)
 
 
-def test_the_examples_for_a_running_cluster_do_what_they_say(shell: Shell) -> None:
+def test_manual_examples_for_a_running_cluster_print_the_documented_output(shell: Shell) -> None:
     assert shell.run(START).code == 0
 
     for page in PAGES_ON_A_CLUSTER:

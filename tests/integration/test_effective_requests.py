@@ -1,4 +1,4 @@
-"""What a Pod really asks of its node: effective requests of templates, LimitRanges, RuntimeClasses, rarer resources."""
+"""A Pod's effective requests: init containers, LimitRanges, RuntimeClasses and resources beyond CPU and memory."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,7 +21,7 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
         yield made
 
 
-def test_a_template_counts_by_its_effective_request(berths: Berths) -> None:
+def test_template_sandbox_is_accounted_by_its_effective_requests_including_init_containers(berths: Berths) -> None:
     berths.add_node(cpu="4", memory="8Gi")
     init = [
         {"name": "first", "image": "busybox", "resources": {"requests": {"cpu": "2"}}},
@@ -46,7 +46,7 @@ def test_a_template_counts_by_its_effective_request(berths: Berths) -> None:
     berths.refused("memory", text="1 InsufficientMemory")
 
 
-def test_the_nominal_size_of_a_template_is_scored_and_its_request_is_kept(berths: Berths) -> None:
+def test_template_sandbox_is_scored_by_its_nominal_size_and_its_pod_keeps_its_requests(berths: Berths) -> None:
     berths.add_node(cpu="1")
 
     berths.apply("box", a_sized_template({"cpu": "100m"}) | {"resources": {"cpu": "3", "memory": "1Gi"}})
@@ -59,7 +59,7 @@ def test_the_nominal_size_of_a_template_is_scored_and_its_request_is_kept(berths
     berths.refused("more", text="1 OvercommitLimit")
 
 
-def test_what_a_limit_range_adds_to_the_pod_counts(berths: Berths, objects: Objects) -> None:
+def test_default_requests_added_by_a_limit_range_count_against_the_node(berths: Berths, objects: Objects) -> None:
     node = berths.add_node(cpu="2", memory="8Gi")
     limits = {"type": "Container", "defaultRequest": {"cpu": "1500m", "memory": "5Gi"}}
     objects.create(
@@ -82,7 +82,9 @@ def test_what_a_limit_range_adds_to_the_pod_counts(berths: Berths, objects: Obje
     berths.refused("memory", text="1 InsufficientMemory")
 
 
-def test_a_runtime_class_adds_its_overhead_and_its_scheduling(berths: Berths, objects: Objects) -> None:
+def test_placement_honours_the_overhead_and_scheduling_rules_of_a_runtime_class(
+    berths: Berths, objects: Objects
+) -> None:
     berths.add_node(cpu="1")
     special = berths.add_node(
         cpu="1",
@@ -117,7 +119,7 @@ def test_a_runtime_class_adds_its_overhead_and_its_scheduling(berths: Berths, ob
         objects.delete("RuntimeClass", runtime_class)
 
 
-def test_a_runtime_class_that_is_missing_is_named_and_may_come_later(berths: Berths, objects: Objects) -> None:
+def test_sandbox_reports_a_missing_runtime_class_and_runs_once_it_exists(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
     runtime_class = f"late-{berths.name}"
 
@@ -133,7 +135,7 @@ def test_a_runtime_class_that_is_missing_is_named_and_may_come_later(berths: Ber
         objects.delete("RuntimeClass", runtime_class)
 
 
-# --- the rarer resources ---
+# --- resources other than CPU and memory ---
 
 
 def test_extended_resources_are_counted_on_the_nodes_that_have_them(berths: Berths) -> None:
@@ -152,8 +154,8 @@ def test_extended_resources_are_counted_on_the_nodes_that_have_them(berths: Bert
     berths.refused("more", text="2 InsufficientExtendedResource")
 
 
-def test_ephemeral_storage_is_counted(berths: Berths) -> None:
-    berths.add_node()  # 1Ti of it
+def test_ephemeral_storage_requests_limit_how_many_sandboxes_fit_on_a_node(berths: Berths) -> None:
+    berths.add_node()  # The node has 1Ti of ephemeral storage.
     large = {"resources": {"cpu": "1", "memory": "1Gi", "ephemeralStorage": "600Gi"}}
 
     berths.apply("box", {**an_image_spec(), **large})
@@ -166,7 +168,7 @@ def test_ephemeral_storage_is_counted(berths: Berths) -> None:
     assert berths.container_resources("box")["requests"]["ephemeral-storage"] == "600Gi"
 
 
-def test_no_host_port_is_given_twice(berths: Berths) -> None:
+def test_sandboxes_with_the_same_host_port_never_share_a_node(berths: Berths) -> None:
     nodes = berths.add_nodes(2)
 
     def spec(**port: Any) -> Object:
@@ -189,7 +191,7 @@ def test_no_host_port_is_given_twice(berths: Berths) -> None:
 # --- quantities ---
 
 
-def test_every_spelling_of_a_quantity_means_the_same(berths: Berths, flags: Flags) -> None:
+def test_equivalent_quantity_formats_give_the_same_pod_limits(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_max_overcommit="10000")
     berths.add_node(cpu="100")
     spellings: dict[str, tuple[object, object, dict[str, str]]] = {

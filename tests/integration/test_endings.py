@@ -1,4 +1,4 @@
-"""Programs that end, crash, or end beside others: what the Sandbox says of that, at once."""
+"""What a Sandbox's status reports when its containers exit, crash or cannot start."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def a_template(*names: str, **pod_fields: object) -> Object:
 
 
 def final_pod(boxes: Boxes) -> None:
-    """Check that the first Pod is the last."""
+    """Check that the operator has not replaced the Sandbox's first Pod."""
     boxes.apply("later")
     ready_pod(boxes, "later")
     assert attempt_of(boxes.pod() or {}) == 1
@@ -32,7 +32,7 @@ def final_pod(boxes: Boxes) -> None:
 @pytest.mark.parametrize(
     ("code", "reason"), [(1, "Error"), (137, "OOMKilled"), (139, "Error"), (128, "StartError"), (255, "Error")]
 )
-def test_a_program_that_crashes_is_final_and_its_code_and_cause_are_told(
+def test_crashed_program_fails_its_sandbox_with_exit_code_and_reason_and_is_not_retried(
     boxes: Boxes, history: History, code: int, reason: str, recovery: str
 ) -> None:
     boxes.apply(spec=a_template(MAIN), recovery=recovery)
@@ -47,7 +47,9 @@ def test_a_program_that_crashes_is_final_and_its_code_and_cause_are_told(
     final_pod(boxes)
 
 
-def test_a_program_whose_pod_ran_out_of_its_own_time_is_failed_with_that_cause(boxes: Boxes, history: History) -> None:
+def test_pod_that_exceeds_its_active_deadline_fails_its_sandbox_with_that_reason(
+    boxes: Boxes, history: History
+) -> None:
     boxes.apply(spec=a_template(MAIN, activeDeadlineSeconds=3600))
     ready_pod(boxes)
 
@@ -58,7 +60,7 @@ def test_a_program_whose_pod_ran_out_of_its_own_time_is_failed_with_that_cause(b
     final_pod(boxes)
 
 
-def test_a_program_that_crashes_and_is_started_again_and_again_says_so(boxes: Boxes, history: History) -> None:
+def test_sandbox_reports_a_crash_loop_and_keeps_its_pod(boxes: Boxes, history: History) -> None:
     boxes.apply(spec=a_template(MAIN, restartPolicy="Always"))
     uid = ready_pod(boxes)["metadata"]["uid"]
 
@@ -90,9 +92,7 @@ def test_a_sidecar_that_outlives_the_main_container_keeps_the_sandbox_running_an
     final_pod(boxes)
 
 
-def test_a_sidecar_that_is_told_to_end_with_the_main_container_does_not_decide_how_the_sandbox_ended(
-    boxes: Boxes, history: History
-) -> None:
+def test_native_sidecar_exit_code_does_not_affect_the_result_of_the_sandbox(boxes: Boxes, history: History) -> None:
     sidecar = {"name": "sidecar", "image": "busybox", "restartPolicy": "Always"}
     boxes.apply(spec=a_template(MAIN, initContainers=[sidecar]))
     ready_pod(boxes)
@@ -105,7 +105,7 @@ def test_a_sidecar_that_is_told_to_end_with_the_main_container_does_not_decide_h
     assert boxes.status()["phase"] == Phase.SUCCEEDED
 
 
-def test_a_sidecar_that_crashes_beside_a_program_that_runs_is_named(boxes: Boxes, history: History) -> None:
+def test_sandbox_names_a_crashed_sidecar_and_stays_running(boxes: Boxes, history: History) -> None:
     boxes.apply(spec=a_template(MAIN, "sidecar"))
     ready_pod(boxes)
 
@@ -130,7 +130,7 @@ def test_a_sidecar_that_crashes_beside_a_program_that_runs_is_named(boxes: Boxes
         ("CreateContainerError", "Starting"),
     ],
 )
-def test_a_program_that_cannot_start_says_why_until_its_start_deadline_and_then_for_good(
+def test_sandbox_reports_why_its_container_cannot_start_and_fails_at_the_start_deadline(
     boxes: Boxes, history: History, waits_for: str, reason: str
 ) -> None:
     boxes.apply(spec=a_template(MAIN), annotations={"kwok.sandberth.test/pending": "true"})
@@ -146,7 +146,7 @@ def test_a_program_that_cannot_start_says_why_until_its_start_deadline_and_then_
     wait_for(lambda: boxes.pod() is None, what="the Pod is gone")
 
 
-def test_an_image_that_cannot_be_had_again_at_a_restart_says_so(boxes: Boxes, history: History) -> None:
+def test_running_sandbox_reports_an_image_pull_failure_on_container_restart(boxes: Boxes, history: History) -> None:
     boxes.apply(spec=a_template(MAIN, restartPolicy="Always"))
     ready_pod(boxes)
 

@@ -1,4 +1,4 @@
-"""Events on a real API server: where a person must know, and nowhere else."""
+"""The operator records Events for problems that need a person's attention, and for nothing else."""
 
 from collections.abc import Iterator
 
@@ -14,7 +14,7 @@ from tests.integration.hand_reporter import HandReporter
 
 pytestmark = pytest.mark.integration
 
-PATIENCE_SECONDS = 60  # a wait is told after thirty
+PATIENCE_SECONDS = 60  # The operator records an Event after a Sandbox has waited for 30 seconds.
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def ours(objects: Objects, namespace: str, **about: str) -> list[Object]:
 
 
 @pytest.mark.soak
-def test_a_long_wait_and_a_lost_pod_are_told_with_their_sandbox_and_a_life_without_trouble_is_not(
+def test_warning_events_are_recorded_only_for_a_long_wait_and_a_lost_pod(
     berths: Berths, objects: Objects, kubectl: Kubectl
 ) -> None:
     home = berths.namespace
@@ -63,7 +63,7 @@ def test_a_long_wait_and_a_lost_pod_are_told_with_their_sandbox_and_a_life_witho
     assert told == {"lost", "waits"}
 
 
-def test_a_node_that_runs_what_was_force_deleted_has_an_event(
+def test_node_that_still_runs_a_force_deleted_pod_gets_a_warning_event(
     berths: Berths, objects: Objects, operator: OperatorProgram, kubectl: Kubectl
 ) -> None:
     node = berths.add_node()

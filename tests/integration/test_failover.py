@@ -1,6 +1,6 @@
-"""Two operators, one Lease: the leader is stopped, killed, frozen or cut off, and the other one goes on.
+"""Leader failover: the standby takes over when the leader is stopped, killed, frozen or disconnected.
 
-Takeover times are printed (`pytest -rP`); the bounds here leave room for a busy machine.
+`pytest -rP` prints the takeover times. The limits here are generous, to allow for a busy machine.
 """
 
 import random
@@ -21,11 +21,12 @@ from tests.integration.test_restart import apply_burst
 
 pytestmark = pytest.mark.integration
 
-LEASE_SECONDS = 10  # a leader leaves once it could not renew for four fifths of that: no stall of a busy machine
-LONG_LEASE_SECONDS = 60  # nobody takes it over before 50 seconds, unless it is given up
-BURST_LEASE_SECONDS = 15  # the default: on a busy machine a burst keeps the API server from answering for seconds
+# A leader exits after failing to renew for 80 % of this time, which is longer than a busy machine stalls.
+LEASE_SECONDS = 10
+LONG_LEASE_SECONDS = 60  # Unless the leader releases this Lease, a takeover needs at least 50 seconds.
+BURST_LEASE_SECONDS = 15  # This is the default. On a busy machine, a burst can stall the API server for seconds.
 BURST = 100
-BUSY_SECONDS = 20.0  # what a busy machine may add to each bound
+BUSY_SECONDS = 20.0  # Each time limit is extended by this much for a busy machine.
 
 
 in_a_burst = pytest.mark.parametrize("replicas", [BURST_LEASE_SECONDS], indirect=True, ids=["15s"])
@@ -50,14 +51,14 @@ class Replicas:
         self.leader()
 
     def leader(self, seconds: float = 30) -> OperatorProgram:
-        """Wait until one of them is at work; return it."""
+        """Wait until one replica leads and has started placing, and return it."""
         return wait_for(lambda: [p for p in self.programs if is_at_work(p)], seconds, "a leader")[0]
 
     def other(self, program: OperatorProgram) -> OperatorProgram:
         return next(other for other in self.programs if other is not program)
 
     def revive(self, but: OperatorProgram | None = None) -> None:
-        """Start those again that have left, as the kubelet does."""
+        """Restart the replicas that have exited, as a kubelet would."""
         for program in self.programs:
             if program is not but and program.process is not None and program.process.poll() is not None:
                 program.start()
@@ -96,7 +97,7 @@ def is_at_work(program: OperatorProgram) -> bool:
 def replicas(
     request: pytest.FixtureRequest, cluster: LocalCluster, operator: OperatorProgram, objects: Objects, tmp_path: Path
 ) -> Iterator[Replicas]:
-    """Two replicas, ready, one leading; the bed's own operator, which asks nobody, rests meanwhile."""
+    """Two ready replicas, one of which leads. The shared operator ignores the Lease, so it is stopped meanwhile."""
     operator.stop()
     pair = Replicas(cluster, tmp_path, objects, getattr(request, "param", LEASE_SECONDS))
     try:
@@ -134,7 +135,7 @@ def test_two_replicas_are_ready_and_one_of_them_leads(replicas: Replicas) -> Non
     assert replicas.lease()["holderIdentity"]
 
 
-def test_a_standby_tells_the_same_of_nodes_and_sandboxes_and_counts_no_placements(
+def test_standby_exports_the_same_node_and_sandbox_metrics_as_the_leader_but_no_placements(
     replicas: Replicas, boxes: Boxes
 ) -> None:
     leader = replicas.leader()
@@ -157,7 +158,7 @@ def test_a_standby_tells_the_same_of_nodes_and_sandboxes_and_counts_no_placement
 
 
 @pytest.mark.parametrize("replicas", [LONG_LEASE_SECONDS], indirect=True, ids=["60s"])
-def test_a_leader_that_is_stopped_gives_the_lease_up_and_the_other_goes_on_within_seconds(
+def test_leader_releases_the_lease_on_sigterm_and_the_standby_takes_over_quickly(
     replicas: Replicas, boxes: Boxes
 ) -> None:
     for _ in range(3):
@@ -166,12 +167,12 @@ def test_a_leader_that_is_stopped_gives_the_lease_up_and_the_other_goes_on_withi
         assert leader.stop() == 0
         if leader.says("The Lease is released."):
             break
-        leader.start()  # the API server took more than the second that there is for it: once more
+        leader.start()  # Releasing the Lease exceeded its one-second timeout, so try again.
 
     assert takeover_seconds(replicas, boxes, leader, "SIGTERM", began) < 3 + BUSY_SECONDS < LONG_LEASE_SECONDS / 2
 
 
-def test_after_a_kill_the_other_goes_on_when_the_lease_is_over(replicas: Replicas, boxes: Boxes) -> None:
+def test_standby_takes_over_from_a_killed_leader_when_the_lease_expires(replicas: Replicas, boxes: Boxes) -> None:
     leader = replicas.leader()
     began = time.monotonic()
 
@@ -181,7 +182,7 @@ def test_after_a_kill_the_other_goes_on_when_the_lease_is_over(replicas: Replica
     assert LEASE_SECONDS / 2 < seconds < LEASE_SECONDS + 5 + BUSY_SECONDS
 
 
-def test_a_leader_whose_network_is_cut_leaves_before_the_other_goes_on(
+def test_leader_cut_off_from_the_api_server_exits_before_the_standby_takes_over(
     cluster: LocalCluster, replicas: Replicas, boxes: Boxes, audit: AuditLog
 ) -> None:
     replicas.end()
@@ -206,7 +207,7 @@ def test_a_leader_whose_network_is_cut_leaves_before_the_other_goes_on(
 
 @pytest.mark.soak
 @in_a_burst
-def test_a_leader_that_was_frozen_writes_nothing_when_it_wakes_and_leaves(
+def test_leader_frozen_past_its_lease_exits_without_writing_when_resumed(
     replicas: Replicas, boxes: Boxes, audit: AuditLog, objects: Objects
 ) -> None:
     leader = replicas.leader()
@@ -238,7 +239,7 @@ def test_a_leader_that_was_frozen_writes_nothing_when_it_wakes_and_leaves(
 
 @pytest.mark.soak
 @in_a_burst
-def test_both_replicas_killed_again_and_again_in_a_burst_make_one_pod_for_each_sandbox(
+def test_replicas_killed_repeatedly_during_a_burst_create_one_pod_per_sandbox(
     replicas: Replicas, boxes: Boxes, objects: Objects
 ) -> None:
     rng = random.Random(5)
@@ -246,7 +247,7 @@ def test_both_replicas_killed_again_and_again_in_a_burst_make_one_pod_for_each_s
     burst.start()
 
     for turn in range(6):
-        time.sleep(rng.uniform(0.05, 1.0))  # the moment of the kill, not a wait for anything
+        time.sleep(rng.uniform(0.05, 1.0))  # This sleep only randomises the moment of the kill.
         victims = replicas.programs if turn % 3 == 2 else [rng.choice(replicas.programs)]
         for victim in victims:
             victim.kill()

@@ -1,4 +1,4 @@
-"""Each write of a pool or a claim goes wrong: the Sandbox gets one Pod, and no warm Pod is used twice or leaked."""
+"""Failed pool and claim writes: the Sandbox still gets one Pod, and no warm Pod is used twice or leaked."""
 
 import pytest
 
@@ -33,7 +33,7 @@ def interrupted_claim(boxes, faulty, **fields):
     [{"fault": Fault.CUT}, {"fault": Fault.DROP}, {"fault": Fault.STATUS}, {"fault": Fault.STATUS, "status": 409}],
     ids=["response-lost", "not-delivered", "500", "409"],
 )
-def test_every_write_fails_once(boxes, faulty, fault):
+def test_pool_fills_and_a_sandbox_claims_one_pod_when_each_kind_of_write_fails_once(boxes, faulty, fault):
     rules = faulty.proxy.rules = [Rule(**fault, **write, count=1) for write in (CREATE, STATUS, PATCH)]
     pool = Pool(boxes.objects, boxes.namespace, ready=2).full()
 
@@ -45,7 +45,7 @@ def test_every_write_fails_once(boxes, faulty, fault):
     assert [rule.fired for rule in rules] == [1, 1, 1]
 
 
-def test_a_new_leader_completes_the_claim_and_gives_that_pod_to_nobody_else(boxes, faulty):
+def test_new_leader_completes_an_interrupted_claim_and_gives_that_warm_pod_to_no_other_sandbox(boxes, faulty):
     Pool(boxes.objects, boxes.namespace, start="OnClaim").full()
     name = interrupted_claim(boxes, faulty, command=["first"])
     faulty.program.kill()
@@ -59,7 +59,7 @@ def test_a_new_leader_completes_the_claim_and_gives_that_pod_to_nobody_else(boxe
     assert settled_pod(boxes, "another")["metadata"]["labels"][names.ATTEMPT_LABEL].endswith(".1")
 
 
-def test_a_pod_that_a_deleted_sandbox_named_is_not_offered_again(boxes, faulty):
+def test_warm_pod_is_deleted_when_its_sandbox_is_deleted_in_the_middle_of_the_claim(boxes, faulty):
     Pool(boxes.objects, boxes.namespace).full()
     name = interrupted_claim(boxes, faulty)
 
@@ -68,7 +68,7 @@ def test_a_pod_that_a_deleted_sandbox_named_is_not_offered_again(boxes, faulty):
     wait_for(lambda: boxes.pod(name) is None)
 
 
-def test_a_sandbox_that_expires_before_the_hand_over_has_failed(boxes, faulty):
+def test_sandbox_that_expires_before_its_warm_pod_claim_completes_fails(boxes, faulty):
     Pool(boxes.objects, boxes.namespace).full()
     interrupted_claim(boxes, faulty)
 
@@ -77,7 +77,7 @@ def test_a_sandbox_that_expires_before_the_hand_over_has_failed(boxes, faulty):
     assert "startedAt" not in boxes.has_phase("Failed")
 
 
-def test_a_rejected_claim_starts_cold_even_without_recovery(boxes, faulty):
+def test_sandbox_whose_warm_pod_claim_is_rejected_gets_a_new_pod_even_with_recovery_never(boxes, faulty):
     Pool(boxes.objects, boxes.namespace, ready=2).full()
     faulty.proxy.rules = [Rule(Fault.STATUS, **PATCH, status=403, message="a webhook says no")]
     faulty.proxy.rules.append(Rule(Fault.STATUS, **STATUS, containing=b"PodLost", count=2))
@@ -88,7 +88,7 @@ def test_a_rejected_claim_starts_cold_even_without_recovery(boxes, faulty):
     assert "a webhook says no" in boxes.message("Placed")
 
 
-def test_a_cold_create_that_may_still_arrive_rules_out_a_claim(boxes, faulty):
+def test_sandbox_claims_no_warm_pod_while_its_own_pod_create_may_be_in_flight(boxes, faulty):
     pool = Pool(boxes.objects, boxes.namespace).full()
     faulty.program.kill()
     boxes.apply()
@@ -106,7 +106,7 @@ def test_a_cold_create_that_may_still_arrive_rules_out_a_claim(boxes, faulty):
     assert boxes.status("second")["placement"]["coldAttempt"] == 1
 
 
-def test_a_late_cold_pod_of_a_former_leader_is_deleted(boxes):
+def test_pod_created_late_by_a_former_leader_is_deleted_if_the_sandbox_has_a_warm_pod(boxes):
     Pool(boxes.objects, boxes.namespace).full()
     boxes.apply()
     claimed = settled_pod(boxes)

@@ -1,4 +1,4 @@
-"""Half of all creates go wrong for a while: what 300 Sandboxes become, and what that costs."""
+"""Half of all creates fail for a while. 300 Sandboxes must still run, with a bounded number of requests."""
 
 import os
 import threading
@@ -18,7 +18,7 @@ from tests.integration.faulty import Faulty
 pytestmark = [pytest.mark.integration, pytest.mark.soak]
 
 COUNT = 300
-STORM_SECONDS = float(os.environ.get("SANDBERTH_STORM_SECONDS", "20"))  # `make faults` takes a minute
+STORM_SECONDS = float(os.environ.get("SANDBERTH_STORM_SECONDS", "20"))  # `make faults` sets this to one minute.
 MOST_POSTS_EACH = 6.0
 MOST_REQUESTS_EACH = 16.0
 POST = ("create",)
@@ -39,7 +39,7 @@ def boxes(objects: Objects, home: str, faulty: Faulty, kubectl: Kubectl) -> Iter
 
 
 class Lookout:
-    """Looks again and again for what may not be: a phase Failed, or a probe that is red or does not answer."""
+    """Polls Sandbox phases and the operator's probes in the background, to catch short-lived failures."""
 
     def __init__(self, boxes: Boxes, faulty: Faulty) -> None:
         self.phases: Counter[str] = Counter()
@@ -63,7 +63,7 @@ class Lookout:
             self.probes.update([self._faulty.program.probe("livez"), self._faulty.program.probe("readyz")])
 
 
-def test_a_time_in_which_half_of_all_creates_go_wrong_fails_and_doubles_no_sandbox(
+def test_every_sandbox_runs_with_one_pod_when_half_of_all_creates_fail(
     boxes: Boxes, objects: Objects, faulty: Faulty
 ) -> None:
     asked = Counter(faulty.proxy.asked)
@@ -74,15 +74,15 @@ def test_a_time_in_which_half_of_all_creates_go_wrong_fails_and_doubles_no_sandb
         for number in range(COUNT):
             left = began + number * STORM_SECONDS / COUNT - time.monotonic()
             if left > 0:
-                time.sleep(left)  # the rate of the creates, not a wait for anything
+                time.sleep(left)  # This sleep only paces the creates.
             boxes.apply(f"box-{number}")
-        boxes.all_run(COUNT, 150)  # one of them may be refused a dozen times in a row
+        boxes.all_run(COUNT, 150)  # A single Sandbox's create may fail a dozen times in a row.
         wait_for(lambda: time.monotonic() - began > STORM_SECONDS, STORM_SECONDS, "the storm is over")
 
     struck = faulty.proxy.struck
     assert lookout.phases["Failed"] == 0
     assert set(lookout.probes) <= {200, None}
-    assert lookout.probes[None] < lookout.probes[200] / 10  # a busy machine may be too slow for one now and then
+    assert lookout.probes[None] < lookout.probes[200] / 10  # On a busy machine, an occasional probe may time out.
     assert boxes.one_pod_each()
     assert all(attempt_of(pod) == 1 for pod in objects.list("Pod", boxes.namespace))
     assert min(struck["status 429"], struck["status 503"], struck["status 500"], struck["cut"]) > 0

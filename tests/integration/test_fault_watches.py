@@ -1,4 +1,4 @@
-"""Streams that break in every way: nothing is missed, and the process that was started goes on."""
+"""Broken watches: the operator misses no change and recovers without a restart."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -37,7 +37,7 @@ def an_error(code: int, reason: str) -> dict[str, Any]:
 
 
 def refused(status: int) -> Callable[[Faulty], object]:
-    """Break the watches, and have the next two of each stream answered with a status."""
+    """Return a fault that resets all watches and fails the next two attempts on each resource with this status."""
 
     def strike(faulty: Faulty) -> None:
         faulty.proxy.rules = [
@@ -62,7 +62,7 @@ BREAKS: dict[str, Callable[[Faulty], object]] = {
 
 
 @pytest.mark.parametrize("how", BREAKS)
-def test_all_streams_go_on_after_a_break_in_the_process_that_was_there(boxes: Boxes, faulty: Faulty, how: str) -> None:
+def test_operator_recovers_from_broken_watches_without_a_restart(boxes: Boxes, faulty: Faulty, how: str) -> None:
     boxes.apply("before")
     ready_pod(boxes, "before")
     process = faulty.program.process
@@ -80,10 +80,10 @@ def test_all_streams_go_on_after_a_break_in_the_process_that_was_there(boxes: Bo
     assert boxes.one_pod_each()
 
 
-def test_what_vanished_while_no_watch_was_there_is_noticed_after_the_relist(
+def test_objects_deleted_during_a_watch_outage_are_noticed_after_the_relist(
     boxes: Boxes, objects: Objects, faulty: Faulty, cluster: LocalCluster
 ) -> None:
-    # Nothing is placed there: a Pod on a node that is gone takes a minute to go.
+    # The taint keeps the node empty, because a Pod on a deleted node takes a minute to be removed.
     cluster.add_node("vanishing", taints=[{"key": "example.com/empty", "effect": "NoSchedule"}])
     for name in ("stays", "deleted", "lost"):
         boxes.apply(name)
@@ -116,7 +116,7 @@ def test_what_vanished_while_no_watch_was_there_is_noticed_after_the_relist(
 
 
 @pytest.mark.soak
-def test_half_open_watches_are_healed_within_90_seconds_and_50_sandboxes_made_meanwhile_served(
+def test_half_open_watches_recover_within_90_seconds_and_sandboxes_created_meanwhile_run(
     boxes: Boxes, faulty: Faulty, kubectl: Kubectl
 ) -> None:
     began = time.monotonic()
@@ -134,7 +134,7 @@ def test_half_open_watches_are_healed_within_90_seconds_and_50_sandboxes_made_me
     kubectl("delete", "sandboxes", "--all", "-n", boxes.namespace, "--wait=false")
 
 
-def test_slow_lists_delay_readiness_and_not_liveness(
+def test_slow_list_responses_delay_operator_readiness_but_not_liveness(
     cluster: LocalCluster, tmp_path: Path, boxes: Boxes, operator: OperatorProgram, faulty: Faulty
 ) -> None:
     faulty.program.kill()
@@ -152,7 +152,7 @@ def test_slow_lists_delay_readiness_and_not_liveness(
 
 
 @pytest.mark.parametrize("program", ["kube-apiserver", "etcd"])
-def test_streams_go_on_after_a_crash_of_the_control_plane(
+def test_watches_recover_after_the_api_server_or_etcd_crashes(
     boxes: Boxes, faulty: Faulty, cluster: LocalCluster, program: str
 ) -> None:
     boxes.apply("before")

@@ -1,4 +1,4 @@
-"""Writes that go wrong, each class of answer by itself: one Pod in the end, few requests, and the reason meanwhile."""
+"""Failed writes, by kind of error: a Sandbox reports the reason, retries sparingly and ends up with one Pod."""
 
 import socket
 from collections import Counter
@@ -23,7 +23,7 @@ CREATE = {"verbs": ("create",), "resources": ("pods",)}
 STATUS = {"verbs": ("update",), "resources": ("sandboxes/status",)}
 DELETE = {"verbs": ("delete",), "resources": ("pods",)}
 TOLD_SECONDS = 20
-MOST_POSTS = 8  # of one create in that time: the pauses double, and seven of them take 19 seconds at least
+MOST_POSTS = 8  # The backoff doubles, so seven retries of one create take at least 19 seconds.
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize("answer", TRANSIENT)
-def test_a_create_that_goes_wrong_for_the_moment_is_sent_again_until_it_is_answered(
+def test_pod_create_is_retried_after_transient_errors_and_yields_one_pod(
     boxes: Boxes, faulty: Faulty, answer: dict[str, object]
 ) -> None:
     before = faulty.posts()
@@ -72,7 +72,7 @@ def test_a_create_that_goes_wrong_for_the_moment_is_sent_again_until_it_is_answe
 
 
 @pytest.mark.parametrize("answer", REFUSED)
-def test_a_refused_create_is_told_and_tried_again_later(
+def test_rejected_pod_create_is_reported_in_the_sandbox_status_and_retried(
     boxes: Boxes, faulty: Faulty, history: History, answer: tuple[int, str, str]
 ) -> None:
     status, message, reason = answer
@@ -88,7 +88,9 @@ def test_a_refused_create_is_told_and_tried_again_later(
     assert boxes.status()["placement"]["attempt"] == 1
 
 
-def test_a_create_without_any_answer_keeps_its_room_and_says_so(boxes: Boxes, faulty: Faulty) -> None:
+def test_unanswered_pod_create_keeps_its_reservation_and_is_reported_in_the_status(
+    boxes: Boxes, faulty: Faulty
+) -> None:
     faulty.proxy.rules = [Rule(Fault.STATUS, **CREATE, namespace=boxes.namespace, status=503)]
     before = faulty.posts()
     boxes.apply()
@@ -103,7 +105,9 @@ def test_a_create_without_any_answer_keeps_its_room_and_says_so(boxes: Boxes, fa
     assert faulty.metric("sandberth_creates_in_progress") == 0
 
 
-def test_a_create_that_is_under_way_for_long_is_told_meanwhile(boxes: Boxes, faulty: Faulty, history: History) -> None:
+def test_slow_pod_create_is_reported_in_the_status_while_it_is_in_flight(
+    boxes: Boxes, faulty: Faulty, history: History
+) -> None:
     before = faulty.posts()
     faulty.proxy.rules = [Rule(Fault.DELAY, **CREATE, namespace=boxes.namespace, seconds=12, count=1)]
 
@@ -117,7 +121,7 @@ def test_a_create_that_is_under_way_for_long_is_told_meanwhile(boxes: Boxes, fau
 
 
 @pytest.mark.parametrize("answer", TRANSIENT)
-def test_a_status_that_cannot_be_written_for_the_moment_is_written_later_and_costs_no_second_pod(
+def test_status_write_is_retried_after_transient_errors_without_a_second_pod_create(
     boxes: Boxes, faulty: Faulty, answer: dict[str, object]
 ) -> None:
     before = faulty.posts()
@@ -131,7 +135,7 @@ def test_a_status_that_cannot_be_written_for_the_moment_is_written_later_and_cos
 
 
 @pytest.mark.parametrize("answer", TRANSIENT)
-def test_a_delete_that_goes_wrong_for_the_moment_takes_the_pod_in_the_end(
+def test_pod_of_a_deleted_sandbox_is_removed_despite_a_transient_delete_error(
     boxes: Boxes, faulty: Faulty, answer: dict[str, object]
 ) -> None:
     boxes.apply()
@@ -144,23 +148,23 @@ def test_a_delete_that_goes_wrong_for_the_moment_takes_the_pod_in_the_end(
     wait_for(lambda: faulty.metric("sandberth_sandboxes") == 0, what="the operator knows")
 
 
-def test_a_sandbox_that_waits_costs_no_request_while_nothing_changes(boxes: Boxes, faulty: Faulty) -> None:
+def test_pending_sandbox_causes_no_repeated_writes_while_nothing_changes(boxes: Boxes, faulty: Faulty) -> None:
     boxes.apply(spec=an_image_spec("100m", "900Ti"))
     boxes.has_reason("Placed", "NoEligibleNode")
     before, slow = Counter(faulty.proxy.asked), slow_creates(faulty.program)
 
     boxes.apply("later")
     ready_pod(boxes, "later")
-    views_are_the_pods(boxes.objects)  # up to ten seconds in which nothing is due for the first
+    views_are_the_pods(boxes.objects)  # This takes up to ten seconds, in which the pending Sandbox needs no write.
 
     asked = Counter(faulty.proxy.asked) - before
     assert asked["create", "pods"] == 1
-    # Two for the later one, one for new counts of the first.
+    # The second Sandbox needs two writes, and the first may need one to update its rejection counts.
     assert asked["update", "sandboxes/status"] <= 3 + slow_creates(faulty.program) - slow
 
 
 @pytest.mark.parametrize("reason", ["", "NotFound"])
-def test_a_404_that_does_not_come_from_the_server_itself_ends_nothing(
+def test_404_from_a_proxy_does_not_make_the_operator_treat_a_sandbox_as_deleted(
     boxes: Boxes, faulty: Faulty, reason: str
 ) -> None:
     boxes.apply()
@@ -216,7 +220,7 @@ def test_a_webhook_that_is_down_or_slow_delays_a_sandbox_and_does_not_fail_it(
     with closing(socket.socket()) as listener:
         listener.bind((LOOPBACK, 0))
         if trouble == "slow":
-            listener.listen()  # it is connected to, and never says a word
+            listener.listen()  # The socket accepts connections but never responds.
         objects.create(a_webhook(boxes.namespace, listener.getsockname()[1]))
         try:
             wait_for(is_called, what="the API server calls the webhook")

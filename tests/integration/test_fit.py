@@ -1,4 +1,4 @@
-"""How much fits on a node: CPU overcommitted by R, memory never, and what the Pods of others leave."""
+"""How much fits on a node: CPU is overcommitted, memory is not, and other Pods count too."""
 
 from collections.abc import Callable, Iterator
 
@@ -22,7 +22,7 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
 # --- CPU ---
 
 
-def test_four_times_the_cpu_fits_by_default_and_not_one_millicore_more(berths: Berths) -> None:
+def test_node_fits_exactly_four_times_its_cpu_by_default(berths: Berths) -> None:
     node = berths.add_node(cpu="2")
     boxes = [f"box-{number}" for number in range(8)]
 
@@ -43,7 +43,7 @@ def test_four_times_the_cpu_fits_by_default_and_not_one_millicore_more(berths: B
     ("percent", "cpu", "request_at_node"),
     [("300", "1", "333m"), ("400", "1m", "1m"), ("150", "1500m", "1"), ("100", "1", "1"), ("50", "500m", "500m")],
 )
-def test_the_cpu_request_is_the_nominal_size_divided_by_overcommitment(
+def test_pod_cpu_request_is_the_nominal_cpu_divided_by_the_overcommit_ratio(
     berths: Berths, flags: Flags, percent: str, cpu: str, request_at_node: str
 ) -> None:
     flags(best_of_k_max_overcommit=percent)
@@ -57,7 +57,7 @@ def test_the_cpu_request_is_the_nominal_size_divided_by_overcommitment(
     assert resources["limits"]["cpu"] == cpu
 
 
-def test_less_than_a_hundred_percent_leaves_cpu_free(berths: Berths, flags: Flags) -> None:
+def test_overcommit_below_100_percent_leaves_part_of_the_node_cpu_unused(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_max_overcommit="50")
     berths.add_node(cpu="2")
 
@@ -68,7 +68,7 @@ def test_less_than_a_hundred_percent_leaves_cpu_free(berths: Berths, flags: Flag
     berths.refused("more", text="1 OvercommitLimit")
 
 
-def test_a_node_has_an_overcommitment_of_its_own(berths: Berths) -> None:
+def test_nodecapacity_overcommit_percent_overrides_the_global_flag(berths: Berths) -> None:
     node = berths.add_node(cpu="1")
     berths.limit(node, overcommitPercent=200)
 
@@ -83,7 +83,9 @@ def test_a_node_has_an_overcommitment_of_its_own(berths: Berths) -> None:
     assert berths.running("more")["placement"]["flags"]["overcommitPercent"] == 300
 
 
-def test_overcommitment_that_is_raised_wakes_what_waits_and_leaves_pods_alone(berths: Berths, flags: Flags) -> None:
+def test_raising_overcommit_places_pending_sandboxes_and_leaves_existing_pods_unchanged(
+    berths: Berths, flags: Flags
+) -> None:
     flags(best_of_k_max_overcommit="200")
     berths.add_node(cpu="1")
     berths.apply("box")
@@ -100,7 +102,7 @@ def test_overcommitment_that_is_raised_wakes_what_waits_and_leaves_pods_alone(be
     assert berths.container_resources("box")["requests"]["cpu"] == "500m"
 
 
-# --- memory, Pods, and what others hold ---
+# --- memory, the Pod limit, and Pods of other workloads ---
 
 
 def test_memory_is_never_overcommitted(berths: Berths) -> None:
@@ -115,7 +117,7 @@ def test_memory_is_never_overcommitted(berths: Berths) -> None:
     berths.refused("more", text="1 InsufficientMemory")
 
 
-def test_the_nominal_memory_of_a_template_is_not_overcommitted_either(berths: Berths) -> None:
+def test_nominal_memory_of_a_template_sandbox_is_not_overcommitted(berths: Berths) -> None:
     berths.add_node(memory="4Gi")
     spec = a_sized_template({"memory": "1Mi"}) | {"resources": {"cpu": "1", "memory": "3Gi"}}
 
@@ -126,7 +128,7 @@ def test_the_nominal_memory_of_a_template_is_not_overcommitted_either(berths: Be
     berths.refused("more", text="1 InsufficientMemory")
 
 
-def test_a_node_takes_no_more_pods_than_it_allows_own_and_foreign(berths: Berths) -> None:
+def test_node_pod_limit_counts_both_sandbox_pods_and_other_pods(berths: Berths) -> None:
     node = berths.add_node(pods=2)
     berths.foreign_pod("other", node, {})
     wait_for(lambda: berths.nodes_of(phases=["Running"]) == {node: 1}, what="the other pod runs")
@@ -138,7 +140,7 @@ def test_a_node_takes_no_more_pods_than_it_allows_own_and_foreign(berths: Berths
     berths.refused("more", text="1 TooManyPods")
 
 
-def test_foreign_pods_fill_a_node_until_they_go(berths: Berths) -> None:
+def test_pods_of_other_workloads_use_node_capacity_until_they_are_deleted(berths: Berths) -> None:
     node = berths.add_node(cpu="2", memory="4Gi")
     berths.foreign_pod("cpu", node, {"cpu": "1900m"})
     berths.foreign_pod("memory", node, {"memory": "3584Mi"})
@@ -157,7 +159,7 @@ def test_foreign_pods_fill_a_node_until_they_go(berths: Berths) -> None:
     berths.running("cpu-bound", "memory-bound")
 
 
-def test_a_pod_that_has_ended_holds_no_room(berths: Berths, objects: Objects) -> None:
+def test_succeeded_pod_uses_no_node_capacity(berths: Berths, objects: Objects) -> None:
     node = berths.add_node(memory="1Gi")
     objects.create(
         {

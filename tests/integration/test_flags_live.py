@@ -1,4 +1,4 @@
-"""The flags of the ConfigMap take effect at once, one bad value never spoils the others, and nothing is lost."""
+"""Flags in the ConfigMap take effect without a restart, and an invalid value never affects the other flags."""
 
 import itertools
 import json
@@ -28,7 +28,7 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
 
 
 class FlagEvents:
-    """The Events on the ConfigMap that came since this was made."""
+    """Lists the Events on the flags ConfigMap that were recorded after this object was created."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
@@ -56,10 +56,10 @@ def _in_force(operator: OperatorProgram) -> dict[str, str]:
     return {parts[1]: parts[3] for parts in pairs}
 
 
-# --- in force with the next placement ---
+# --- changes apply to the next placement ---
 
 
-def test_every_change_takes_effect_with_the_next_placement(berths: Berths, flags: Flags) -> None:
+def test_flag_change_takes_effect_with_the_next_placement(berths: Berths, flags: Flags) -> None:
     berths.add_nodes(3)
     optimistic = "sandbox_placement_optimistic_resource_accounting"
     reconciled = "sandbox_placement_id_reconciliation"
@@ -82,7 +82,7 @@ def test_every_change_takes_effect_with_the_next_placement(berths: Berths, flags
 
 
 @pytest.mark.parametrize("spelling", ["1", " YES ", "On", "TRUE"])
-def test_a_switch_is_understood_in_every_spelling(
+def test_boolean_flag_accepts_1_yes_on_and_true_in_any_case(
     operator: OperatorProgram, flags: Flags, objects: Objects, spelling: str
 ) -> None:
     flags(best_of_k_projected_usage="false")
@@ -92,7 +92,7 @@ def test_a_switch_is_understood_in_every_spelling(
     wait_for(lambda: _in_force(operator)["best-of-k-projected-usage"] == "true", what=f"{spelling!r} is on")
 
 
-def test_flags_that_flip_in_the_middle_of_a_burst_lose_and_double_nothing(
+def test_flag_changes_during_a_burst_still_give_each_sandbox_exactly_one_pod(
     berths: Berths, flags: Flags, audit: AuditLog, objects: Objects
 ) -> None:
     nodes = berths.add_nodes(3, cpu="16", memory="128Gi")
@@ -112,7 +112,7 @@ def test_flags_that_flip_in_the_middle_of_a_burst_lose_and_double_nothing(
             _set(objects, next(turns))
         berths.apply(box)
         if number == 11:
-            berths.placed(box)  # by then some are placed by the first settings, and the others by later ones
+            berths.placed(box)  # Waiting here ensures that early and late Sandboxes are placed with different flags.
     flags(best_of_k_max_overcommit="400", best_of_k_too_many_starting="false")
     wait_for(lambda: berths.phases() == {"Running": 60}, 60, "all run")
 
@@ -124,10 +124,10 @@ def test_flags_that_flip_in_the_middle_of_a_burst_lose_and_double_nothing(
     assert len(views) > 1
 
 
-# --- what is wrong is said, and changes nothing ---
+# --- invalid values are reported and ignored ---
 
 
-def test_bad_values_keep_the_last_good_ones_and_each_is_named_in_an_event(
+def test_invalid_flag_values_keep_the_last_valid_ones_and_each_gets_an_event(
     operator: OperatorProgram, objects: Objects, flags: Flags
 ) -> None:
     flags(best_of_k_sample_size="2", best_of_k_alpha="70", best_of_k_max_overcommit="300")
@@ -146,7 +146,7 @@ def test_bad_values_keep_the_last_good_ones_and_each_is_named_in_an_event(
     told = sorted(f"{key}={value}" for key, value in bad.items())
 
     def named() -> list[str]:
-        """The values that Events name, without late ones about another test's."""
+        """Return the values that the Events name, ignoring late Events from other tests."""
         found = (message.partition(":")[0] for message in events.messages("InvalidFlag"))
         return sorted(value for value in found if value in told)
 
@@ -163,7 +163,9 @@ def test_bad_values_keep_the_last_good_ones_and_each_is_named_in_an_event(
         assert event["involvedObject"]["uid"]
 
 
-def test_an_unknown_key_is_warned_of_once(operator: OperatorProgram, objects: Objects, flags: Flags) -> None:
+def test_unknown_flag_key_causes_only_one_warning_event(
+    operator: OperatorProgram, objects: Objects, flags: Flags
+) -> None:
     events = FlagEvents(objects)
     try:
         _set(objects, {"best-of-k-sampel-size": "5"})
@@ -178,7 +180,7 @@ def test_an_unknown_key_is_warned_of_once(operator: OperatorProgram, objects: Ob
         _set(objects, {"best-of-k-sampel-size": None})
 
 
-def test_a_key_that_goes_returns_to_its_default_and_says_so(
+def test_removed_flag_returns_to_its_default_with_an_event(
     operator: OperatorProgram, objects: Objects, flags: Flags
 ) -> None:
     flags(best_of_k_alpha="70")
@@ -191,7 +193,7 @@ def test_a_key_that_goes_returns_to_its_default_and_says_so(
     assert events.messages("FlagReturnedToDefault") == ["best-of-k-alpha is not set any more and is back at 50"]
 
 
-def test_installed_values_apply_while_the_configmap_is_deleted(
+def test_installed_flag_values_apply_while_the_flags_configmap_is_deleted(
     cluster: LocalCluster, operator: OperatorProgram, objects: Objects, flags: Flags, berths: Berths
 ) -> None:
     berths.add_node()
@@ -232,7 +234,7 @@ def test_installed_values_apply_while_the_configmap_is_deleted(
 
 @pytest.mark.usefixtures("flags")
 @pytest.mark.parametrize("operator_runs", [True, False])
-def test_replacing_the_configmap_with_one_key_changes_only_that_flag(
+def test_replacing_the_flags_configmap_with_one_key_changes_only_that_flag(
     cluster, kubectl, objects, operator, operator_runs
 ):
     before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
@@ -285,14 +287,14 @@ def _flags_command(cluster: LocalCluster, *arguments: str) -> "subprocess.Comple
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_sandberth_flags_shows_every_value_its_source_and_what_is_wrong(
+def test_flags_command_shows_each_value_its_source_and_any_problem(
     cluster: LocalCluster, objects: Objects, operator: OperatorProgram, flags: Flags
 ) -> None:
     flags(best_of_k_sample_size="all", best_of_k_alpha="70", best_of_k_max_overcommit="300")
     events = FlagEvents(objects)
     _set(objects, {"best-of-k-max-overcommit": "lots", "best-of-k-sampel-size": "5", "best-of-k-sampler": None})
     wait_for(lambda: events.messages("InvalidFlag"), what="the Event about the invalid value")
-    for event in events.new():  # the value must come from the published flags, because Events expire
+    for event in events.new():  # The value must come from the published flags, because Events expire.
         objects.delete("Event", event["metadata"]["name"], names.NAMESPACE)
 
     try:
@@ -335,7 +337,7 @@ def test_flags_set_and_unset_take_effect_and_a_dry_run_changes_nothing(
     assert undone.stdout == "best-of-k-alpha: 65 -> 50 (default)\n"
 
 
-def test_flags_set_makes_the_configmap_where_there_is_none(
+def test_flags_set_creates_the_configmap_if_it_is_missing(
     cluster: LocalCluster, objects: Objects, operator: OperatorProgram, flags: Flags
 ) -> None:
     before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
@@ -362,7 +364,7 @@ def test_flags_set_makes_the_configmap_where_there_is_none(
         (("--namespace", "x", "set", "best-of-k-alpha=10"), "write --namespace after set"),
     ],
 )
-def test_what_the_operator_would_not_take_is_not_written(
+def test_flags_set_rejects_invalid_arguments_without_changing_the_configmap(
     cluster: LocalCluster, objects: Objects, arguments: tuple[str, ...], text: str
 ) -> None:
     before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
@@ -375,7 +377,7 @@ def test_what_the_operator_would_not_take_is_not_written(
     assert objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE) == before
 
 
-def test_flags_set_where_nothing_is_installed_says_so(cluster: LocalCluster) -> None:
+def test_flags_set_reports_a_namespace_that_does_not_exist(cluster: LocalCluster) -> None:
     result = _flags_command(cluster, "set", "best-of-k-alpha=10", "--namespace", "nowhere")
 
     assert result.returncode == 1

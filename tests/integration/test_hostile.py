@@ -1,4 +1,4 @@
-"""One user's Sandbox must not stop the others', whatever the API server lets in."""
+"""One user's Sandbox must not block the others, whatever the API server accepts."""
 
 import json
 from typing import Any
@@ -21,7 +21,7 @@ def _sandbox(namespace: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
 
 
 def _create_deep(kubectl: Kubectl, namespace: str, name: str, levels: int) -> None:
-    """Create a Sandbox whose template is nested so deeply that no client's model could be used for it."""
+    """Create a Sandbox with a deeply nested template, as raw JSON because client libraries cannot handle it."""
     body = json.dumps(_sandbox(namespace, name, a_template_spec(x="HERE")))
     nested = '{"a":' * levels + "1" + "}" * levels
     path = f"/apis/sandberth.dev/v1alpha1/namespaces/{namespace}/sandboxes"
@@ -40,14 +40,14 @@ def _runs(objects: Objects, namespace: str, name: str) -> bool:
 
 
 @pytest.mark.parametrize("levels", [300, 1500])
-def test_a_deeply_nested_template_stops_nobody_also_over_a_restart(
+def test_deeply_nested_template_does_not_block_other_sandboxes_even_after_a_restart(
     operator: OperatorProgram, objects: Objects, home: str, kubectl: Kubectl, levels: int
 ) -> None:
     _create_deep(kubectl, home, "abyss", levels)
 
     try:
         assert _runs(objects, home, "good")
-        if levels < 900:  # the official client cannot read the deeper one
+        if levels < 900:  # The official client cannot parse the more deeply nested Sandbox.
             wait_for(lambda: _placed_reason(objects, home, "abyss") == "InvalidPod")
         operator.kill()
         operator.restart()

@@ -1,4 +1,4 @@
-"""A ConfigMap with every wrong spelling: each value keeps its last good one, is named, and stops no other."""
+"""Invalid flags in the ConfigMap: each is reported, keeps its last valid value, and affects no other flag."""
 
 import base64
 import json
@@ -21,7 +21,7 @@ WITNESS = "best-of-k-max-overcommit"
 
 
 class FlagEvents:
-    """The Warning Events on the ConfigMap that came since this was made."""
+    """Lists the Warning Events on the flags ConfigMap that were recorded after this object was created."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
@@ -44,7 +44,7 @@ def events(objects: Objects) -> FlagEvents:
 
 @pytest.fixture
 def configmap(objects: Objects, flags: Flags) -> Iterator[Callable[..., None]]:
-    """Patch the ConfigMap; what is added to it goes with the test."""
+    """A function that patches the flags ConfigMap. Keys that it adds are removed after the test."""
     before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
     assert before is not None
 
@@ -57,8 +57,8 @@ def configmap(objects: Objects, flags: Flags) -> Iterator[Callable[..., None]]:
     added = {key: None for key in now.get("data") or {} if key not in (before.get("data") or {})}
     patch(data=added or None, binaryData=None)
     if not now["metadata"].get("managedFields"):
-        # So many keys that the server gave up its account of who owns which: kubectl would take all for its own.
-        # The flags are at their defaults first: that one returned to it would be told to the next test.
+        # With this many keys the API server drops managedFields, so recreate the ConfigMap to reset ownership.
+        # Set the defaults first, or the next test would see FlagReturnedToDefault Events.
         flags(**{key.replace("-", "_"): value for key, value in FlagValues().by_key().items()})
         kept = {"name", "namespace", "labels", "annotations"}
         metadata = {key: value for key, value in before["metadata"].items() if key in kept}
@@ -75,7 +75,7 @@ def _in_force(operator: OperatorProgram) -> dict[str, str]:
 
 
 def _rounds() -> Iterator[dict[str, str]]:
-    """Return every wrong value once, as few ConfigMaps as there must be; one good value stands in each."""
+    """Yield ConfigMap data that covers every invalid value in few rounds. Each round also has one valid value."""
     left = dict(WRONG.values())
     while left:
         data = {WITNESS: "7"}
@@ -87,7 +87,7 @@ def _rounds() -> Iterator[dict[str, str]]:
         yield data
 
 
-def test_a_wrong_value_changes_no_flag_and_is_named_while_the_others_apply(
+def test_invalid_flag_value_is_ignored_with_an_event_while_valid_flags_apply(
     operator: OperatorProgram, objects: Objects, flags: Flags, configmap: Callable[..., None]
 ) -> None:
     before = _in_force(operator)
@@ -125,7 +125,7 @@ MISSPELT = {
 
 
 @pytest.mark.parametrize("key", MISSPELT.values(), ids=MISSPELT.keys())
-def test_a_misspelt_key_sets_nothing_and_is_named(
+def test_misspelt_flag_key_is_ignored_and_named_in_an_event(
     operator: OperatorProgram, events: FlagEvents, flags: Flags, configmap: Callable[..., None], key: str
 ) -> None:
     before = _in_force(operator)
@@ -138,7 +138,7 @@ def test_a_misspelt_key_sets_nothing_and_is_named(
 
 
 @pytest.mark.parametrize("key", ["best of k alpha", "best-of-k-älpha", "best-of-k-alpha:", "a" * 254])
-def test_a_key_that_no_configmap_can_hold_is_refused_by_name(kubectl: Kubectl, key: str) -> None:
+def test_api_server_rejects_and_names_a_flag_key_that_is_invalid_in_a_configmap(kubectl: Kubectl, key: str) -> None:
     body = json.dumps({"data": {key: "7"}})
 
     result = kubectl("-n", names.NAMESPACE, "patch", "configmap", names.FLAGS_CONFIGMAP, "-p", body, check=False)
@@ -147,7 +147,7 @@ def test_a_key_that_no_configmap_can_hold_is_refused_by_name(kubectl: Kubectl, k
 
 
 @pytest.mark.parametrize("value", [7, 1.5, True, None, ["7"], {"a": "7"}], ids=lambda value: type(value).__name__)
-def test_a_value_that_is_no_text_is_refused_or_absent(
+def test_non_string_flag_value_changes_no_flag(
     operator: OperatorProgram, objects: Objects, flags: Flags, kubectl: Kubectl, value: object
 ) -> None:
     before = _in_force(operator)
@@ -155,7 +155,7 @@ def test_a_value_that_is_no_text_is_refused_or_absent(
 
     result = kubectl("-n", names.NAMESPACE, "patch", "configmap", names.FLAGS_CONFIGMAP, "-p", body, check=False)
 
-    if value is None:  # in a patch, this takes the key away
+    if value is None:  # In a patch, null removes the key.
         assert result.returncode == 0
     else:
         assert "The request is invalid" in result.stderr
@@ -163,7 +163,7 @@ def test_a_value_that_is_no_text_is_refused_or_absent(
     assert _in_force(operator) == before
 
 
-def test_ten_thousand_unknown_keys_are_one_warning_and_the_good_key_applies(
+def test_ten_thousand_unknown_flag_keys_cause_one_warning_and_the_valid_key_applies(
     operator: OperatorProgram, events: FlagEvents, flags: Flags, configmap: Callable[..., None]
 ) -> None:
     unknown = {f"unknown-{number:05}": "x" for number in range(10_000)}
@@ -176,7 +176,7 @@ def test_ten_thousand_unknown_keys_are_one_warning_and_the_good_key_applies(
     assert message.endswith("unknown-00000, unknown-00001, unknown-00002, unknown-00003, unknown-00004 and 9995 more")
 
 
-def test_binary_data_sets_nothing_and_is_named(
+def test_binary_data_in_the_flags_configmap_is_ignored_and_named_in_an_event(
     operator: OperatorProgram, events: FlagEvents, flags: Flags, configmap: Callable[..., None]
 ) -> None:
     flags(best_of_k_alpha="7")
@@ -197,7 +197,7 @@ def test_binary_data_sets_nothing_and_is_named(
     assert events.messages("FlagReturnedToDefault") == ["best-of-k-alpha is not set any more and is back at 50"]
 
 
-def test_sandboxes_are_placed_while_every_flag_is_wrong_also_after_a_restart(
+def test_sandboxes_are_placed_while_every_flag_is_invalid_even_after_a_restart(
     operator: OperatorProgram, objects: Objects, home: str, flags: Flags, configmap: Callable[..., None]
 ) -> None:
     flags(best_of_k_alpha="7")
@@ -212,5 +212,5 @@ def test_sandboxes_are_placed_while_every_flag_is_wrong_also_after_a_restart(
     boxes.apply("after")
     boxes.has_phase("Running", "after")
 
-    assert _in_force(operator) == installed()  # it has never known another good value
+    assert _in_force(operator) == installed()  # The restarted operator has not seen any earlier valid value.
     assert operator.says("best-of-k-alpha=¿?", "it stays at 50")

@@ -1,4 +1,4 @@
-"""Nodes that are strange or broken: never chosen, or used as they are, and no other node pays for them."""
+"""Unusual or broken Nodes are either used normally or never chosen, and do not affect other nodes."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -42,7 +42,7 @@ NAMES = {
 
 
 @pytest.mark.parametrize("name", NAMES.values(), ids=NAMES.keys())
-def test_a_node_with_a_strange_name_takes_sandboxes(berths: Berths, objects: Objects, name: str) -> None:
+def test_sandbox_runs_on_a_node_with_an_unusual_name(berths: Berths, objects: Objects, name: str) -> None:
     _add(berths, objects, name, {"capacity": ROOM, "allocatable": ROOM})
 
     berths.apply("box", an_image_spec(placement={"preferredNode": name}))
@@ -64,7 +64,7 @@ BROKEN: dict[str, Object | None] = {
 
 
 @pytest.mark.parametrize("status", BROKEN.values(), ids=BROKEN.keys())
-def test_a_node_that_offers_nothing_that_makes_sense_is_never_chosen_and_says_so(
+def test_node_with_missing_zero_or_negative_allocatable_is_never_chosen_and_reported_full(
     berths: Berths, objects: Objects, status: Object | None
 ) -> None:
     name = f"{berths.name}-broken"
@@ -100,7 +100,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("status", WRONG.values(), ids=WRONG.keys())
-def test_amounts_that_are_none_are_refused_by_the_server(
+def test_api_server_rejects_a_node_whose_allocatable_is_not_a_quantity(
     berths: Berths, objects: Objects, operator: OperatorProgram, status: Object
 ) -> None:
     with pytest.raises(ApiException) as refusal:
@@ -110,7 +110,7 @@ def test_amounts_that_are_none_are_refused_by_the_server(
     assert objects.get(names.NODECAPACITY_KIND, f"{berths.name}-wrong") is None
 
 
-def test_a_node_with_thousands_of_labels_and_taints_is_one_node_among_others(berths: Berths, objects: Objects) -> None:
+def test_placement_handles_a_node_with_thousands_of_labels_and_taints(berths: Berths, objects: Objects) -> None:
     labels = {f"example.com/label-{number}": "v" * 60 for number in range(3000)}
     crowded = f"{berths.name}-crowded"
     _add(berths, objects, crowded, {"capacity": ROOM, "allocatable": ROOM}, labels=labels)

@@ -1,4 +1,4 @@
-"""Pods that carry our labels and annotations without being ours, or not as we wrote them."""
+"""Pods with Sandberth's labels and annotations that are forged or corrupted."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ from tests.integration.berths import VIEW_SECONDS, Berths, berths_in
 pytestmark = pytest.mark.integration
 RECONCILED = "sandbox_placement_id_reconciliation"
 
-# Name of the Pod -> its labels and annotations below sandberth.dev/.
+# Each Pod name maps to its labels and annotations, without the sandberth.dev/ prefix.
 MARKS: dict[str, tuple[dict[str, str], dict[str, str]]] = {
     "attempt": ({"attempt": "00000000-0000-0000-0000-000000000001.1"}, {}),
     "empty": ({"attempt": ""}, {"nominal-cpu": "", "nominal-memory": "", "generation": "", "node-uid": ""}),
@@ -68,7 +68,7 @@ def _owner(name: str, uid: str) -> Object:
     return {**owner, "controller": True}
 
 
-def test_foreign_pods_with_broken_marks_of_ours_count_by_their_requests_and_stop_nobody(
+def test_unrelated_pods_with_malformed_sandberth_metadata_count_by_their_requests(
     berths: Berths, objects: Objects, flags: Callable[..., None], operator: OperatorProgram
 ) -> None:
     node = berths.add_node()
@@ -85,7 +85,7 @@ def test_foreign_pods_with_broken_marks_of_ours_count_by_their_requests_and_stop
     assert operator.probe("livez") == 200
 
 
-def test_marks_that_are_broken_on_a_sandboxs_own_pod_cost_it_nothing_also_over_a_restart(
+def test_sandbox_keeps_its_pod_across_a_restart_when_the_pod_metadata_is_corrupted(
     berths: Berths, objects: Objects, operator: OperatorProgram
 ) -> None:
     node = berths.add_node(cpu="16", memory="64Gi")
@@ -95,7 +95,8 @@ def test_marks_that_are_broken_on_a_sandboxs_own_pod_cost_it_nothing_also_over_a
     uids = {name: berths.pod(name)["metadata"]["uid"] for name in MARKS}
 
     for name, (labels, annotations) in MARKS.items():
-        kept = {key: value for key, value in annotations.items() if key != "node-uid"}  # it tells which Node is meant
+        # Leave node-uid unchanged, because it identifies the Pod's Node.
+        kept = {key: value for key, value in annotations.items() if key != "node-uid"}
         body = {"metadata": {"labels": _ours(labels), "annotations": _ours(kept)}}
         objects.patch("Pod", name, body, berths.namespace)
     operator.kill()
@@ -105,12 +106,12 @@ def test_marks_that_are_broken_on_a_sandboxs_own_pod_cost_it_nothing_also_over_a
 
     assert berths.phases() == {"Running": len(MARKS) + 1}
     assert {name: berths.pod(name)["metadata"]["uid"] for name in MARKS} == uids
-    # Those whose annotation cannot be read count by their requests, a quarter of the nominal size.
+    # A Pod with an unreadable annotation counts by its requests, which are a quarter of its nominal size.
     wait_for(lambda: berths.view(node).get("sandboxes") == 1, VIEW_SECONDS, "one ID is whole")
     assert operator.probe("livez") == 200
 
 
-def test_a_pod_that_names_another_namespaces_sandbox_as_its_owner_is_not_its_pod(
+def test_sandbox_ignores_a_pod_in_another_namespace_that_names_it_as_owner(
     berths: Berths, objects: Objects, operator: OperatorProgram, abroad: str
 ) -> None:
     elsewhere = berths.add_node()
@@ -119,7 +120,7 @@ def test_a_pod_that_names_another_namespaces_sandbox_as_its_owner_is_not_its_pod
     uid = (objects.get(names.SANDBOX_KIND, "victim", berths.namespace) or {})["metadata"]["uid"]
 
     forged = {"labels": _ours({"attempt": f"{uid}.1"}), "ownerReferences": [_owner("victim", uid)]}
-    for _ in range(3):  # the garbage collector takes each of them
+    for _ in range(3):  # The garbage collector deletes each of these Pods.
         objects.create(_a_pod(abroad, "victim", elsewhere, **forged))
         wait_for(lambda: operator.says(f"Pod {abroad}/victim", "another namespace"), what="it is told")
         assert berths.status("victim")["phase"] == "Pending"
@@ -133,7 +134,7 @@ def test_a_pod_that_names_another_namespaces_sandbox_as_its_owner_is_not_its_pod
     assert json.dumps(berths.status("victim")).count("PodLost") == 0
 
 
-def test_an_attempt_id_of_another_sandbox_on_ones_own_pod_takes_nothing_from_it(
+def test_sandbox_is_unaffected_when_another_sandboxs_pod_carries_its_attempt_id(
     berths: Berths, objects: Objects, operator: OperatorProgram
 ) -> None:
     taken, free = berths.add_nodes(2)

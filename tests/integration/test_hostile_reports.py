@@ -1,4 +1,4 @@
-"""Reports that are wrong, absurd or lies: refused or told by name and field, and no other node pays for them."""
+"""Invalid or false node reports are rejected or logged with the faulty field, and do not affect other nodes."""
 
 import json
 from collections.abc import Callable, Iterator, Mapping
@@ -39,7 +39,7 @@ def _a_report(node_uid: str, **fields: Any) -> Object:
 
 
 def _candidate(berths: Berths, name: str) -> Object:
-    """Apply one Sandbox more and return how its node was seen."""
+    """Run one more Sandbox, and return the best candidate node from its placement record."""
     berths.apply(name)
     candidate: Object = berths.running(name)["placement"]["candidates"][0]
     return candidate
@@ -91,10 +91,11 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize(("fields", "message"), REFUSED.values(), ids=REFUSED.keys())
-def test_a_report_against_the_schema_is_refused_by_field(
+def test_node_report_that_violates_the_schema_is_rejected_with_the_field_name(
     operator: OperatorProgram, objects: Objects, fields: dict[str, Any], message: str
 ) -> None:
-    node = objects.list("Node")[0]["metadata"]  # the first NodeCapacity may be about to go, after a test's own Node
+    # Start from a Node, because the first NodeCapacity could be a leftover of another test.
+    node = objects.list("Node")[0]["metadata"]
     wait_for(lambda: objects.get(names.NODECAPACITY_KIND, node["name"]), what="its NodeCapacity")
     report = _a_report(node["uid"], **fields)
 
@@ -104,7 +105,7 @@ def test_a_report_against_the_schema_is_refused_by_field(
     assert message in str(json.loads(refusal.value.body or "")["message"])
 
 
-# --- let through, and then told by the operator ---
+# --- accepted by the API server, but rejected and logged by the operator ---
 
 UNREADABLE: dict[str, tuple[dict[str, Any], str]] = {
     "negative CPU": ({"allocated": {"cpu": "-1", "memory": "1Gi"}}, "status.report.allocated.cpu: '-1' is below zero"),
@@ -137,7 +138,7 @@ UNREADABLE: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize(("fields", "message"), UNREADABLE.values(), ids=UNREADABLE.keys())
-def test_a_report_that_the_schema_cannot_judge_is_told_by_node_and_field_and_the_last_one_holds(
+def test_unparsable_node_report_is_logged_with_node_and_field_and_the_previous_report_stays(
     berths: Berths, reporter: HandReporter, operator: OperatorProgram, fields: dict[str, Any], message: str
 ) -> None:
     node = berths.add_node()
@@ -155,7 +156,7 @@ TIMES = ["2999-12-31T23:59:59Z", "1970-01-01T00:00:00Z", "0001-01-01T00:00:00+14
 
 
 @pytest.mark.parametrize("time", TIMES)
-def test_no_time_of_a_report_keeps_it_from_being_taken(berths: Berths, reporter: HandReporter, time: str) -> None:
+def test_node_report_is_accepted_whatever_its_timestamp(berths: Berths, reporter: HandReporter, time: str) -> None:
     node = berths.add_node()
 
     reporter.report(node, 1, 1, "2", reportedAt=time)
@@ -166,13 +167,13 @@ def test_no_time_of_a_report_keeps_it_from_being_taken(berths: Berths, reporter:
 # --- epochs and sequences ---
 
 
-def test_an_equal_report_a_later_epoch_never_heard_of_and_one_that_goes_back(
+def test_operator_accepts_any_newer_report_version_and_ignores_equal_or_older_ones(
     berths: Berths, reporter: HandReporter, flags
 ) -> None:
     flags(sandbox_placement_optimistic_resource_accounting="false")
     node = berths.add_node(cpu="16", memory="64Gi")
     steps = [
-        ((3, 7, "2"), "taken", "2"),  # an operator that has seen no report takes any epoch
+        ((3, 7, "2"), "taken", "2"),  # The first report may have any epoch.
         ((1000, 0, "3"), "taken", "3"),
         ((999, LARGEST, "4"), "outdated", "3"),
         ((1000, 0, "4"), None, "3"),
@@ -194,7 +195,7 @@ def test_an_equal_report_a_later_epoch_never_heard_of_and_one_that_goes_back(
     assert seen == [expected for _, _, expected in steps]
 
 
-def test_the_largest_epoch_locks_the_reporter_out_until_the_nodecapacity_is_deleted(
+def test_report_with_the_maximum_epoch_blocks_later_reports_until_the_nodecapacity_is_deleted(
     berths: Berths, reporter: HandReporter, objects: Objects
 ) -> None:
     node = berths.add_node()
@@ -209,10 +210,10 @@ def test_the_largest_epoch_locks_the_reporter_out_until_the_nodecapacity_is_dele
     assert _candidate(berths, "box")["accounted"] == "2"
 
 
-# --- lies ---
+# --- false reports ---
 
 
-def test_a_reporter_that_lists_another_nodes_sandboxes_moves_and_frees_none(
+def test_node_report_listing_a_sandbox_of_another_node_changes_the_accounting_of_neither(
     berths: Berths, reporter: HandReporter, flags: Flags
 ) -> None:
     honest = berths.add_node()
@@ -228,14 +229,14 @@ def test_a_reporter_that_lists_another_nodes_sandboxes_moves_and_frees_none(
     wait_for(lambda: berths.view(liar).get("sandboxes") == 0, VIEW_SECONDS, "the liar's view")
     assert berths.view(honest)["accounted"]["cpu"] == "1"
     assert berths.view(liar)["accounted"]["cpu"] == "0"
-    reporter.report(liar, 1, 2, "0", sandboxes=[])  # that it lists it no more is no word about the other node
+    reporter.report(liar, 1, 2, "0", sandboxes=[])  # Dropping the entry again must not affect the other node.
     assert berths.status("box")["nodeName"] == honest
     berths.apply("next")
     candidates = berths.running("next")["placement"]["candidates"]
     assert {each["node"]: each["accounted"] for each in candidates} == {honest: "1", liar: "0"}
 
 
-def test_2000_foreign_ids_count_on_the_node_that_reports_them_and_nowhere_else(
+def test_2000_unknown_attempt_ids_count_only_on_the_node_that_reports_them(
     berths: Berths, reporter: HandReporter, flags: Flags
 ) -> None:
     crowded, other = berths.add_nodes(2)
@@ -252,7 +253,7 @@ def test_2000_foreign_ids_count_on_the_node_that_reports_them_and_nowhere_else(
     wait_for(lambda: berths.view(crowded).get("sandboxes") == 0, VIEW_SECONDS, "nothing of them is left")
 
 
-def test_absurd_usage_of_one_node_moves_no_other_nodes_score(
+def test_absurd_usage_reported_by_one_node_does_not_change_the_score_of_another(
     berths: Berths, reporter: HandReporter, flags: Flags, operator: OperatorProgram
 ) -> None:
     liar, honest = berths.add_nodes(2)
@@ -277,9 +278,10 @@ def _score(berths: Berths, name: str, node: str) -> float:
     return next(float(each["score"]) for each in candidates if each["node"] == node)
 
 
-# --- stored against the schema ---
+# --- stored objects that violate the schema ---
 
-REWRITTEN = {"text", "conditions", "view"}  # the operator's own part, which it has written anew by then
+# The operator owns these parts of the status, and overwrites them before the restart.
+REWRITTEN = {"text", "conditions", "view"}
 STORED: dict[str, tuple[Mapping[str, Any], str]] = {
     "text": ({"status": "gone"}, "status: "),
     "report-list": ({"status": {"report": [1, 2]}}, "status.report: "),
@@ -303,7 +305,7 @@ STORED: dict[str, tuple[Mapping[str, Any], str]] = {
 }
 
 
-def test_nodecapacities_stored_against_the_schema_are_told_by_field_over_a_restart_and_their_nodes_go_on(
+def test_stored_nodecapacity_that_violates_the_schema_is_logged_by_field_and_its_node_stays_usable(
     berths: Berths, operator: OperatorProgram, objects: Objects, kubectl: Kubectl, reporter: HandReporter
 ) -> None:
     nodes = dict(zip(STORED, berths.add_nodes(len(STORED)), strict=True))
@@ -326,7 +328,7 @@ def test_nodecapacities_stored_against_the_schema_are_told_by_field_over_a_resta
         if kind in REWRITTEN:
             continue
         wait_for(lambda n=node, k=kind: operator.says(f"NodeCapacity {n}", STORED[k][1]), what=f"{kind} is told again")
-    # What could be read holds, and the others take Sandboxes.
+    # The readable maxSandboxes of 0 still applies to two nodes. All other nodes accept Sandboxes.
     full = {nodes["overcommit"], nodes["starting"]}
     boxes = {node: f"on-{kind}" for kind, node in nodes.items() if node not in full}
     for node, box in boxes.items():
@@ -335,5 +337,5 @@ def test_nodecapacities_stored_against_the_schema_are_told_by_field_over_a_resta
     for node in full:
         berths.apply(f"not-{node}", an_image_spec(placement={"nodeSelector": {"kubernetes.io/hostname": node}}))
         berths.refused(f"not-{node}", text="TooManySandboxes")
-    # A report that is right again is taken.
+    # A later valid report is accepted.
     reporter.report(nodes["text-epoch"], 1, 3, "1")

@@ -1,4 +1,4 @@
-"""Sandboxes that are huge, strange, at the limits, or stored against the schema: served or told, stopping no other."""
+"""Huge, unusual or invalid Sandboxes either run or report an error, and never block other Sandboxes."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -41,7 +41,7 @@ HUGE: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("spec", HUGE.values(), ids=HUGE.keys())
-def test_a_huge_spec_runs_whole_and_its_lifetime_may_change(
+def test_sandbox_with_a_huge_spec_runs_untruncated_and_its_lifetime_can_change(
     boxes: Boxes, kubectl: Kubectl, spec: dict[str, Any]
 ) -> None:
     kubectl("create", "-f", "-", input=a_sandbox(boxes.namespace, spec, "huge"))
@@ -55,10 +55,11 @@ def test_a_huge_spec_runs_whole_and_its_lifetime_may_change(
     assert [len(json.dumps(c.get("args") or c.get("env") or "")) for c in pod["spec"]["containers"]] == [
         len(json.dumps(c.get("args") or c.get("env") or "")) for c in wanted
     ]
-    boxes.patch("huge", spec={"lifetime": {"ttlSecondsAfterFinished": 60}})  # compared with the spec before, all of it
+    # This makes the API server compare the whole spec with the old one.
+    boxes.patch("huge", spec={"lifetime": {"ttlSecondsAfterFinished": 60}})
 
 
-def test_thousands_of_labels_and_annotations_go_to_the_pod(boxes: Boxes) -> None:
+def test_thousands_of_sandbox_labels_and_annotations_are_copied_to_the_pod(boxes: Boxes) -> None:
     labels = {f"team-{number}.example.com/label": f"value-{number}" for number in range(3000)}
     annotations = {f"note-{number}": "n" * 40 for number in range(3000)}
 
@@ -73,7 +74,7 @@ def test_thousands_of_labels_and_annotations_go_to_the_pod(boxes: Boxes) -> None
     assert pod["metadata"]["annotations"].items() >= annotations.items()
 
 
-def test_annotations_that_leave_no_room_for_ours_are_told_in_the_servers_words(boxes: Boxes) -> None:
+def test_sandbox_reports_the_api_error_when_its_pod_annotations_exceed_the_size_limit(boxes: Boxes) -> None:
     boxes.apply("full", metadata={"annotations": {"note": "n" * (256 * 1024 - 4)}})
     boxes.apply("other")
 
@@ -82,7 +83,7 @@ def test_annotations_that_leave_no_room_for_ours_are_told_in_the_servers_words(b
     assert "metadata.annotations: Too long" in boxes.message("Placed", "full")
 
 
-def test_a_sandbox_larger_than_the_server_stores_is_refused_and_stops_nobody(
+def test_sandbox_too_large_to_store_is_rejected_and_others_still_run(
     boxes: Boxes, kubectl: Kubectl, operator: OperatorProgram
 ) -> None:
     spec = an_image_spec("100m", "64Mi", args=["x" * 4_000_000])
@@ -97,7 +98,7 @@ def test_a_sandbox_larger_than_the_server_stores_is_refused_and_stops_nobody(
 # --- unicode ---
 
 
-def test_unicode_goes_to_the_pod_unchanged(boxes: Boxes) -> None:
+def test_unicode_in_args_env_and_annotations_reaches_the_pod_unchanged(boxes: Boxes) -> None:
     text = UNICODE
     spec = an_image_spec("100m", "64Mi", args=[text], env=[{"name": "TEXT", "value": text}])
 
@@ -122,7 +123,7 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize(("fields", "field"), REFUSED.values(), ids=REFUSED.keys())
-def test_unicode_where_none_belongs_is_refused_by_field(
+def test_non_ascii_placement_or_quantity_is_rejected_with_the_field_name(
     objects: Objects, home: str, fields: dict[str, Any], field: str
 ) -> None:
     message = refusal_of(objects, home, an_image_spec() | fields)
@@ -130,7 +131,7 @@ def test_unicode_where_none_belongs_is_refused_by_field(
     assert f"{field}: Invalid value" in message or f"{field} in body should match" in message
 
 
-def test_a_template_with_keys_in_another_script_is_told_by_field(boxes: Boxes) -> None:
+def test_sandbox_reports_non_ascii_template_keys_as_unknown_fields(boxes: Boxes) -> None:
     boxes.apply("box", a_template_spec(contaíners=[], containers=[{**CONTAINERS[0], "imäge": "x"}]))
 
     boxes.has_reason("Placed", "InvalidPod")
@@ -166,7 +167,7 @@ AT_THE_LIMIT: dict[str, tuple[dict[str, Any], str, str]] = {
 
 
 @pytest.mark.parametrize(("spec", "reason", "text"), AT_THE_LIMIT.values(), ids=AT_THE_LIMIT.keys())
-def test_a_quantity_at_or_beyond_the_limit_waits_with_its_reason_and_takes_no_room(
+def test_sandbox_with_an_extreme_quantity_stays_pending_with_a_reason_and_reserves_nothing(
     berths: Berths, spec: dict[str, Any], reason: str, text: str
 ) -> None:
     berths.add_node(extended={"a.b/c": "1"})
@@ -178,13 +179,13 @@ def test_a_quantity_at_or_beyond_the_limit_waits_with_its_reason_and_takes_no_ro
     berths.running("other")
 
 
-def test_the_smallest_sandbox_runs(boxes: Boxes) -> None:
+def test_sandbox_with_the_minimum_cpu_and_memory_runs(boxes: Boxes) -> None:
     boxes.apply("least", an_image_spec("1m", "1Mi"))
 
     assert boxes.has_phase("Running", "least")["resources"] == {"cpu": "1m", "memory": "1Mi"}
 
 
-# --- stored against the schema ---
+# --- stored objects that violate the schema ---
 
 IMAGE = an_image_spec("100m", "64Mi")
 STORED_SPECS: dict[str, tuple[object, str]] = {
@@ -229,9 +230,11 @@ STORED_STATUSES: dict[str, tuple[object, str]] = {
 }
 
 
-MENDED = {"status-text", "conditions", "condition-number", "condition-typeless"}  # telling puts conditions in place
-MENDED |= {"attempt", "view"}  # a decision that cannot be read is none
-UNWRITABLE = {"spec-text", "image-number", "cpu-boolean"}  # types at which the CRD's own rules fail: no status is taken
+# Reporting the error overwrites the broken conditions, which repairs these Sandboxes.
+MENDED = {"status-text", "conditions", "condition-number", "condition-typeless"}
+MENDED |= {"attempt", "view"}  # An unreadable placement record is treated as absent.
+# The CRD's own rules fail on these types, so the API server rejects every status write.
+UNWRITABLE = {"spec-text", "image-number", "cpu-boolean"}
 
 
 def _stored(namespace: str, name: str, fields: Mapping[str, object]) -> str:
@@ -240,7 +243,7 @@ def _stored(namespace: str, name: str, fields: Mapping[str, object]) -> str:
     return json.dumps({**body, **fields})
 
 
-def test_sandboxes_stored_against_the_schema_are_told_by_field_over_a_restart_and_stop_nobody(
+def test_stored_sandboxes_that_violate_the_schema_are_reported_by_field_and_block_no_others(
     boxes: Boxes, operator: OperatorProgram, kubectl: Kubectl, audit: AuditLog
 ) -> None:
     boxes.apply("runs")
@@ -279,7 +282,8 @@ def test_sandboxes_stored_against_the_schema_are_told_by_field_over_a_restart_an
         boxes.is_gone(name)
     ours = [write for write in audit.writes(position) if write.namespace == boxes.namespace]
     taken = {(write.verb, write.resource) for write in ours if write.code < 400 and write.name not in MENDED}
-    assert taken <= {("delete", "pods"), ("create", "events")}  # the Event of one that has waited for 30 seconds
+    # A Sandbox that has waited for 30 seconds gets an Event.
+    assert taken <= {("delete", "pods"), ("create", "events")}
     assert "Traceback" not in operator.log.read_text()[operator.started_at :]
 
 
@@ -322,7 +326,7 @@ MISTYPED: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize(("fields", "field"), MISTYPED.values(), ids=MISTYPED.keys())
-def test_a_template_field_of_the_wrong_type_is_refused_or_told_by_name(
+def test_template_field_of_the_wrong_type_is_named_in_the_rejection_or_the_status(
     boxes: Boxes, kubectl: Kubectl, fields: dict[str, Any], field: str
 ) -> None:
     manifest = a_sandbox(boxes.namespace, a_template_spec(**fields), "mistyped")

@@ -1,4 +1,4 @@
-"""`top`, `explain` and `what-if` on a real API server: what they foretell is what then happens."""
+"""`top`, `explain` and `what-if` on a real API server: their predictions match what the operator then does."""
 
 import json
 import signal
@@ -44,7 +44,7 @@ def inspector(cluster: LocalCluster, objects: Objects, home: str, tmp_path: Path
 
 @pytest.fixture
 def ask(inspector: Path) -> Ask:
-    """Run a command of Sandberth as one who may only read, and return what its JSON says."""
+    """Run a Sandberth command as a read-only user, and return its parsed JSON output."""
 
     def run(*arguments: str, input: str | None = None, codes: tuple[int, ...] = (0,)) -> Any:  # noqa: A002
         result = subprocess.run(
@@ -79,7 +79,7 @@ def _apply(berths: Berths, prefix: str, count: int, cpu: str, memory: str, **lab
 
 
 def _settled(berths: Berths, prefix: str, count: int) -> int:
-    """Wait until each of the Sandboxes runs or has been told that no node can take it; return how many run."""
+    """Wait until each Sandbox is running or reports NoEligibleNode, and return how many are running."""
 
     def states() -> list[str]:
         found = []
@@ -93,7 +93,7 @@ def _settled(berths: Berths, prefix: str, count: int) -> int:
 
 
 def _mixed_nodes(berths: Berths, objects: Objects, operator: OperatorProgram) -> None:
-    """Nodes that differ in all that limits what fits: limits, foreign Pods, taints, reports, and none to be used."""
+    """Add nodes that cover everything that restricts placement: limits, other Pods, taints, reports and a cordon."""
     pods, sandboxes, generous, foreign, tainted, cordoned, stale = (
         berths.add_node(cpu="4", memory="16Gi", pods=3, labels={"zone": "a"}),
         berths.add_node(cpu="4", memory="16Gi", labels={"zone": "a"}),
@@ -105,7 +105,7 @@ def _mixed_nodes(berths: Berths, objects: Objects, operator: OperatorProgram) ->
     )
     reporter = HandReporter(berths, objects, operator)
     reporter.report(pods, 1, 1, "1")
-    reporter.report(stale, 1, 1, "1")  # it says that it was written long ago
+    reporter.report(stale, 1, 1, "1")  # The report's timestamp is old, which makes it stale.
     berths.limit(sandboxes, maxSandboxes=4)
     berths.limit(generous, overcommitPercent=800)
     berths.foreign_pod("foreign", foreign, {"cpu": "1500m", "memory": "5Gi"})
@@ -117,7 +117,7 @@ def _mixed_nodes(berths: Berths, objects: Objects, operator: OperatorProgram) ->
     berths.closed(tainted)
 
 
-def test_as_many_as_what_if_says_are_placed_and_the_rest_waits(
+def test_what_if_command_predicts_exactly_how_many_sandboxes_are_placed(
     berths: Berths, objects: Objects, operator: OperatorProgram, ask: Ask
 ) -> None:
     _mixed_nodes(berths, objects, operator)
@@ -127,7 +127,8 @@ def test_as_many_as_what_if_says_are_placed_and_the_rest_waits(
     foretold: dict[str, int] = {}
     placed: dict[str, int] = {}
 
-    for prefix, cpu, memory, count, labels in sizes:  # each on what the one before has left
+    # Each size is placed on the capacity that the previous sizes left.
+    for prefix, cpu, memory, count, labels in sizes:
         foretold[prefix] = _what_if(ask, berths, cpu, memory, count, **labels)["fit"]
         _apply(berths, prefix, count, cpu, memory, **labels)
         placed[prefix] = _settled(berths, prefix, count)
@@ -136,11 +137,11 @@ def test_as_many_as_what_if_says_are_placed_and_the_rest_waits(
     assert all(0 < foretold[prefix] < count for prefix, _, _, count, _ in sizes), foretold
 
 
-def test_with_a_cap_on_starting_it_says_how_many_fit_at_once_and_in_the_end(
+def test_what_if_command_predicts_the_immediate_and_final_counts_under_a_starting_limit(
     berths: Berths, objects: Objects, flags: Flags, ask: Ask
 ) -> None:
     flags(best_of_k_too_many_starting="true", max_starting_instances_per_node="2")
-    own_cap, _ = berths.add_node(cpu="1"), berths.add_node(cpu="1")  # four Sandboxes of 1 CPU fit on each
+    own_cap, _ = berths.add_node(cpu="1"), berths.add_node(cpu="1")  # Four Sandboxes of 1 CPU fit on each node.
     berths.limit(own_cap, maxStarting=1)
 
     answer = _what_if(ask, berths, "1", "1Gi", 10)
@@ -156,7 +157,7 @@ def test_with_a_cap_on_starting_it_says_how_many_fit_at_once_and_in_the_end(
 
 
 def _all_start(berths: Berths, objects: Objects) -> Counter[str]:
-    """Let every Pod start that was told to stay Pending; return the phases of the Sandboxes."""
+    """Start every Pod that an annotation keeps Pending, and return the phases of the Sandboxes."""
     for pod in objects.list("Pod", berths.namespace):
         if PENDING.keys() & (pod["metadata"].get("annotations") or {}).keys():
             body = {"metadata": {"annotations": dict.fromkeys(PENDING)}}
@@ -164,7 +165,7 @@ def _all_start(berths: Berths, objects: Objects) -> Counter[str]:
     return berths.phases()
 
 
-def test_a_manifest_is_counted_as_it_would_be_applied(berths: Berths, objects: Objects, ask: Ask) -> None:
+def test_what_if_command_predicts_how_many_copies_of_a_manifest_fit(berths: Berths, objects: Objects, ask: Ask) -> None:
     berths.add_node(cpu="4", memory="8Gi")
     berths.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     tolerant: dict[str, Any] = {"tolerations": [{"key": "team", "operator": "Exists"}], "nodeSelector": berths.selector}
@@ -182,7 +183,7 @@ def test_a_manifest_is_counted_as_it_would_be_applied(berths: Berths, objects: O
     assert answer["fit"] == _settled(berths, "box", 20) == 8, "4 CPU each by requests, which a template does not divide"
 
 
-def test_top_shows_what_each_node_holds_and_would_score(
+def test_top_command_shows_the_accounted_resources_and_score_of_each_node(
     berths: Berths, objects: Objects, operator: OperatorProgram, ask: Ask, flags
 ) -> None:
     flags(best_of_k_projected_usage="false")
@@ -208,7 +209,7 @@ def test_top_shows_what_each_node_holds_and_would_score(
     assert answer["summary"]["sandboxes"] == 2
 
 
-def test_a_user_who_may_read_no_node_is_told_what_was_recorded(
+def test_explain_command_shows_the_recorded_decision_to_a_user_who_cannot_read_nodes(
     berths: Berths, cluster: LocalCluster, objects: Objects, tmp_path: Path
 ) -> None:
     berths.apply("waits")
@@ -231,7 +232,7 @@ def test_a_user_who_may_read_no_node_is_told_what_was_recorded(
     assert "the ClusterRole sandberth-inspector allows it" in result.stdout
 
 
-def test_explain_tells_the_decision_and_what_would_have_to_change(berths: Berths, ask: Ask) -> None:
+def test_explain_command_shows_the_placement_decision_and_why_nodes_were_rejected(berths: Berths, ask: Ask) -> None:
     small, tainted = berths.add_node(memory="4Gi"), berths.add_node()
     berths.set_node(tainted, taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     berths.closed(tainted)
@@ -254,7 +255,7 @@ def test_explain_tells_the_decision_and_what_would_have_to_change(berths: Berths
     berths.running("waits")
 
 
-def test_top_follows_the_cluster_until_ctrl_c(berths: Berths, inspector: Path) -> None:
+def test_top_watch_prints_updates_until_ctrl_c(berths: Berths, inspector: Path) -> None:
     berths.add_node()
     command = [sys.executable, "-m", "sandberth", "top", "--watch", "--interval", "0.2"]
     command += ["--kubeconfig", str(inspector), "--selector", _selector(berths)]

@@ -35,7 +35,7 @@ def shutdown_time(sandbox):
 
 
 @pytest.mark.parametrize(("count", "seconds"), [(10, 15), pytest.param(500, 30, marks=pytest.mark.soak)])
-def test_sandboxes_end_after_their_script_is_killed_and_not_earlier(cluster, client, objects, count, seconds):
+def test_keep_alive_sandboxes_are_deleted_only_after_their_script_is_killed(cluster, client, objects, count, seconds):
     argv = [sys.executable, "-c", SCRIPT, cluster.kubeconfig, client.namespace, str(count), str(seconds)]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script:
         assert script.stdout.readline()
@@ -58,7 +58,7 @@ def test_sandboxes_end_after_their_script_is_killed_and_not_earlier(cluster, cli
     print(f"deleted {ends[0]:.1f} to {ends[-1]:.1f} s after the kill; no Pod after {time.time() - killed:.1f} s")
 
 
-def test_kubectl_sees_that_a_renewed_sandbox_has_finished(client, kubectl, home):
+def test_kubectl_wait_sees_the_finished_condition_after_the_shutdown_time_is_renewed(client, kubectl, home):
     client.create(name="box", **SMALL, annotations=plays(exit="0")).wait("finished")
     renewal = '{"spec": {"lifetime": {"shutdownTime": "2999-01-01T00:00:00Z"}}}'
 
@@ -67,7 +67,7 @@ def test_kubectl_sees_that_a_renewed_sandbox_has_finished(client, kubectl, home)
     kubectl("wait", "sandbox/box", "-n", home, "--for=condition=Finished", "--timeout=20s")
 
 
-def test_a_slow_clock_does_not_shorten_the_time_and_a_given_end_does(client, monkeypatch):
+def test_keep_alive_period_is_shortened_by_an_explicit_shutdown_time_but_not_by_a_slow_clock(client, monkeypatch):
     with client.open("busybox", shutdown_after=60) as box:
         assert shutdown_time(box) <= time.time() + 60
     client.close()
@@ -85,7 +85,7 @@ def test_a_slow_clock_does_not_shorten_the_time_and_a_given_end_does(client, mon
         assert shutdown_time(box) == end.timestamp()
 
 
-def test_keep_alive_without_permission_creates_nothing(cluster, client, kubectl, home, tmp_path):
+def test_keep_alive_without_patch_permission_raises_and_creates_no_sandbox(cluster, client, kubectl, home, tmp_path):
     kubectl("create", "role", "r", "-n", home, "--verb=create,get,list,watch,delete", "--resource=sandboxes")
     kubectl("create", "rolebinding", "r", "-n", home, "--role=r", f"--serviceaccount={home}:default")
     kubeconfig = service_account_kubeconfig(cluster, home, "default", tmp_path / "config")
@@ -99,7 +99,7 @@ def test_keep_alive_without_permission_creates_nothing(cluster, client, kubectl,
     assert client.list() == []
 
 
-def test_a_change_never_reaches_a_later_sandbox_of_the_same_name(client):
+def test_client_handle_never_modifies_a_recreated_sandbox_of_the_same_name(client):
     first = client.create(name="box", **SMALL)
     first.delete()
     client.create(name="box", **SMALL)
@@ -108,7 +108,7 @@ def test_a_change_never_reaches_a_later_sandbox_of_the_same_name(client):
         first.suspend()
 
 
-def test_map_keeps_the_limit_and_the_order_and_shows_progress(client, capsys, monkeypatch):
+def test_client_map_limits_concurrency_keeps_the_result_order_and_shows_progress(client, capsys, monkeypatch):
     together, counts = threading.Barrier(3, timeout=60), []
 
     def job(box, number):
@@ -125,7 +125,7 @@ def test_map_keeps_the_limit_and_the_order_and_shows_progress(client, capsys, mo
     assert re.search(r"6/6\S* 1 failed", capsys.readouterr().err)
 
 
-def test_the_first_error_ends_map_and_leaves_nothing(client, capsys):
+def test_client_map_stops_at_the_first_error_and_deletes_its_sandboxes(client, capsys):
     over = threading.Event()
 
     with pytest.raises(ZeroDivisionError, match="item 0"):

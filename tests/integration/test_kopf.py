@@ -34,7 +34,9 @@ async def running_kopf(access, streams):
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_the_handler_gets_only_versions_that_the_operator_does_not_have(cluster, objects, home, no_operator):
+async def test_kopf_handler_receives_only_resource_versions_that_the_operator_has_not_seen(
+    cluster, objects, home, no_operator
+):
     boxes, streams = Boxes(objects, home), Streams()
     boxes.apply("known")
     for sandbox in objects.list("Sandbox"):
@@ -43,7 +45,7 @@ async def test_the_handler_gets_only_versions_that_the_operator_does_not_have(cl
 
     async with running_kopf(cluster_access(cluster.kubeconfig), streams):
         await asyncio.to_thread(wait_for, lambda: listed in streams.sandboxes)
-        # The event loop does not run between these two lines, so the answer comes before the event.
+        # The event loop does not run between these two lines, so the response is seen before the watch event.
         answer = objects.patch("Sandbox", "known", {"status": {"phase": "Pending"}}, home, status=True)
         streams.observe_sandbox(answer)
         added = boxes.apply("added")

@@ -1,6 +1,6 @@
-"""The kubelet reporter as a process on the bed's API server: what a token that is bound to a Pod on a node may write.
+"""The kubelet reporter on a real API server, with a token that is bound to a Pod on one node.
 
-The bed's nodes have no kubelets, so one is faked; the token, its node claim, RBAC and the policy are real.
+The local cluster has no kubelets, so one is faked. The token, its node claim, RBAC and the policy are real.
 """
 
 import sys
@@ -86,7 +86,7 @@ def access(cluster: LocalCluster, objects: Objects, namespace: str, tmp_path: Pa
 
 @pytest.fixture
 def start(access: Path, kubelet: HttpFake, pair: Pair, tmp_path: Path) -> Iterator[Start]:
-    """Start the reporter of a node, with the token of the one that it is bound to."""
+    """A function that starts a reporter for any node, always with the token that is bound to the node OWN."""
     started: list[Program] = []
 
     def run(node: str) -> Program:
@@ -102,7 +102,9 @@ def start(access: Path, kubelet: HttpFake, pair: Pair, tmp_path: Path) -> Iterat
     assert not any(program.stop() for program in started)
 
 
-def test_a_node_is_reported_with_the_token_of_a_pod_on_it(bed: Bed, kubelet: HttpFake, start: Start) -> None:
+def test_kubelet_reporter_reports_its_node_with_a_token_bound_to_a_pod_on_that_node(
+    bed: Bed, kubelet: HttpFake, start: Start
+) -> None:
     bed.ensure_capacity(OWN)
 
     start(OWN)
@@ -117,12 +119,14 @@ def test_a_node_is_reported_with_the_token_of_a_pod_on_it(bed: Bed, kubelet: Htt
     assert (later.capacity.cpu, later.capacity.memory) == ("192", "512Gi")
     assert later.used is not None
     assert (later.used.cpu, later.used.memory) == ("1235m", "1Gi")
-    # Other tests hold this node's view against its real Pods, and what the last report lists counts.
+    # Clear the report, because other tests compare this node's view with its real Pods.
     kubelet.answers["/pods"] = Reply(a_pod_list(), chunked=True)
     bed.report_when(OWN, lambda report: not report.sandboxes)
 
 
-def test_another_node_is_refused_by_the_policy(bed: Bed, start: Start, objects: Objects) -> None:
+def test_admission_policy_rejects_a_kubelet_reporter_that_reports_another_node(
+    bed: Bed, start: Start, objects: Objects
+) -> None:
     bed.ensure_capacity(OTHER)
     before = objects.get(names.NODECAPACITY_KIND, OTHER)
 
@@ -137,7 +141,7 @@ def test_another_node_is_refused_by_the_policy(bed: Bed, start: Start, objects: 
     assert program.log.read_text().count(text) == 1
 
 
-def test_the_account_may_read_kubelets_and_capacities_and_patch_their_status(kubectl: Kubectl) -> None:
+def test_reporter_account_may_only_read_kubelets_and_nodecapacities_and_patch_their_status(kubectl: Kubectl) -> None:
     listed = kubectl(
         *("auth", "can-i", "--list", "--no-headers"),
         *("--as", f"system:serviceaccount:{names.NAMESPACE}:{names.REPORTER_SERVICE_ACCOUNT}"),

@@ -1,4 +1,4 @@
-"""A Sandbox's life: starting, running, and the five ways in which it ends by plan."""
+"""The normal lifecycle of a Sandbox: starting, running, exiting, expiring and being cleaned up."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -26,7 +26,7 @@ def in_seconds(seconds: float) -> str:
 
 
 @pytest.mark.main_path
-def test_a_sandbox_runs_with_address_start_time_and_ready_condition(boxes: Boxes) -> None:
+def test_running_sandbox_has_a_pod_ip_a_start_time_and_a_ready_condition(boxes: Boxes) -> None:
     boxes.apply()
 
     status = boxes.has_phase("Running")
@@ -45,9 +45,7 @@ def test_a_sandbox_runs_with_address_start_time_and_ready_condition(boxes: Boxes
 
 
 @pytest.mark.main_path
-def test_what_was_applied_still_belongs_to_who_applied_it_after_its_status_is_written(
-    boxes: Boxes, kubectl: Kubectl
-) -> None:
+def test_status_write_preserves_the_field_ownership_of_a_server_side_apply(boxes: Boxes, kubectl: Kubectl) -> None:
     def apply(labels: dict[str, str], annotations: dict[str, str]) -> None:
         manifest = a_sandbox(boxes.namespace, an_image_spec("100m", "64Mi"), labels=labels, annotations=annotations)
         kubectl("apply", "--server-side", "--field-manager=team", "-f", "-", input=manifest)
@@ -67,7 +65,7 @@ def test_what_was_applied_still_belongs_to_who_applied_it_after_its_status_is_wr
 
 
 @pytest.mark.main_path
-def test_a_client_side_apply_keeps_its_labels_and_annotations_after_a_status_write(boxes, kubectl) -> None:
+def test_status_write_preserves_the_metadata_ownership_of_a_client_side_apply(boxes, kubectl) -> None:
     manifest = a_sandbox(boxes.namespace, an_image_spec("100m", "64Mi"), labels={"team": "red"}, annotations={"n": "1"})
     kubectl("apply", "-f", "-", input=manifest)
 
@@ -82,7 +80,7 @@ def test_a_client_side_apply_keeps_its_labels_and_annotations_after_a_status_wri
     assert owned["f:annotations"].keys() == {".", "f:n", "f:kubectl.kubernetes.io/last-applied-configuration"}
 
 
-def test_a_pod_that_is_still_pending_makes_its_sandbox_starting(boxes: Boxes) -> None:
+def test_sandbox_is_starting_while_its_pod_is_pending(boxes: Boxes) -> None:
     boxes.apply(annotations=plays(pending="true"))
 
     status = boxes.has_phase("Starting")
@@ -94,7 +92,7 @@ def test_a_pod_that_is_still_pending_makes_its_sandbox_starting(boxes: Boxes) ->
 
 
 @pytest.mark.main_path
-def test_a_program_that_ends_with_0_makes_its_sandbox_succeeded(boxes: Boxes) -> None:
+def test_sandbox_succeeds_when_its_program_exits_with_0(boxes: Boxes) -> None:
     boxes.apply(annotations=plays(exit="0", exit_after="300ms"))
 
     status = boxes.has_phase("Succeeded")
@@ -105,7 +103,7 @@ def test_a_program_that_ends_with_0_makes_its_sandbox_succeeded(boxes: Boxes) ->
     assert boxes.pod() is not None, "the logs of a finished program stay readable"
 
 
-def test_a_program_that_ends_with_another_code_makes_its_sandbox_failed_and_names_the_code(boxes: Boxes) -> None:
+def test_sandbox_fails_and_reports_the_exit_code_when_its_program_exits_nonzero(boxes: Boxes) -> None:
     boxes.apply(annotations=plays(exit="3", exit_after="300ms"))
 
     status = boxes.has_phase("Failed")
@@ -117,7 +115,7 @@ def test_a_program_that_ends_with_another_code_makes_its_sandbox_failed_and_name
 
 
 @pytest.mark.main_path
-def test_a_finished_sandbox_gives_its_room_back(boxes: Boxes, objects: Objects) -> None:
+def test_finished_sandbox_frees_its_node_capacity(boxes: Boxes, objects: Objects) -> None:
     boxes.apply("short", an_image_spec("500", "1Gi"), annotations=plays(exit="0", exit_after="200ms"))
     node = boxes.has_phase("Succeeded", "short")["nodeName"]
 
@@ -133,7 +131,7 @@ def test_a_finished_sandbox_never_gets_another_pod(boxes: Boxes) -> None:
 
     boxes.delete_pod()
     wait_for(lambda: boxes.pod() is None, what="the Pod is gone")
-    boxes.patch(metadata={"labels": {"touched": "yes"}})  # has the operator look again
+    boxes.patch(metadata={"labels": {"touched": "yes"}})  # This triggers another reconcile.
     boxes.apply("later")
     boxes.has_phase("Running", "later")
 
@@ -171,7 +169,7 @@ def test_the_shutdown_time_ends_a_sandbox_that_waits_for_a_node(boxes: Boxes) ->
     assert boxes.reason("Finished") == "Expired"
 
 
-def test_a_shutdown_time_set_while_it_runs_takes_effect_at_once(boxes: Boxes) -> None:
+def test_shutdown_time_set_on_a_running_sandbox_takes_effect_at_once(boxes: Boxes) -> None:
     boxes.apply()
     boxes.has_phase("Running")
 
@@ -184,7 +182,7 @@ def test_a_shutdown_time_set_while_it_runs_takes_effect_at_once(boxes: Boxes) ->
     assert status["observedGeneration"] == 3
 
 
-def test_a_finished_sandbox_goes_when_its_time_to_live_is_over(boxes: Boxes, history: History) -> None:
+def test_finished_sandbox_is_deleted_when_its_ttl_expires(boxes: Boxes, history: History) -> None:
     ended = plays(exit="0", exit_after="200ms")
     boxes.apply("at-once", lifetime={"ttlSecondsAfterFinished": 0}, annotations=ended)
     boxes.apply("soon", lifetime={"ttlSecondsAfterFinished": 6}, annotations=ended)
@@ -197,7 +195,7 @@ def test_a_finished_sandbox_goes_when_its_time_to_live_is_over(boxes: Boxes, his
     assert boxes.status("later")["phase"] == "Succeeded"
 
 
-def test_a_pod_that_does_not_start_in_time_fails_its_sandbox_and_goes(boxes: Boxes) -> None:
+def test_pod_that_misses_the_start_deadline_fails_its_sandbox_and_is_deleted(boxes: Boxes) -> None:
     boxes.apply(annotations=plays(pending="true"))
     boxes.has_phase("Starting")
     boxes.patch(spec={"lifetime": {"startDeadlineSeconds": 2}})
@@ -210,17 +208,17 @@ def test_a_pod_that_does_not_start_in_time_fails_its_sandbox_and_goes(boxes: Box
     assert boxes.status()["phase"] == "Failed"
 
 
-def test_the_start_deadline_does_not_count_while_a_sandbox_waits_for_room(boxes: Boxes) -> None:
+def test_start_deadline_does_not_run_while_a_sandbox_waits_for_a_node(boxes: Boxes) -> None:
     boxes.apply(placement=NOWHERE, lifetime={"startDeadlineSeconds": 1})
     boxes.has_reason("Placed", "NoEligibleNode")
 
     boxes.apply("clock", lifetime={"startDeadlineSeconds": 1}, annotations=plays(pending="true"))
-    boxes.has_phase("Failed", "clock")  # a deadline that began later has passed
+    boxes.has_phase("Failed", "clock")  # This Sandbox was created later, and its equal deadline has already passed.
 
     assert boxes.status()["phase"] == "Pending"
 
 
-def test_what_was_changed_of_a_running_sandbox_is_observed_and_its_pod_stays(boxes: Boxes) -> None:
+def test_lifetime_change_of_a_running_sandbox_updates_observed_generation_and_keeps_the_pod(boxes: Boxes) -> None:
     boxes.apply()
     pod = ready_pod(boxes)
 
@@ -232,7 +230,7 @@ def test_what_was_changed_of_a_running_sandbox_is_observed_and_its_pod_stays(box
     assert (boxes.pod() or {})["metadata"]["uid"] == pod["metadata"]["uid"]
 
 
-def test_a_ready_condition_follows_the_pod(boxes: Boxes, objects: Objects) -> None:
+def test_sandbox_becomes_not_ready_when_its_pod_does(boxes: Boxes, objects: Objects) -> None:
     boxes.apply()
     ready_pod(boxes)
 

@@ -1,4 +1,4 @@
-"""The local bed itself: two beds side by side on one machine."""
+"""The local cluster itself, tested with two clusters side by side on one machine."""
 
 import json
 import os
@@ -33,7 +33,7 @@ PODS = "/api/v1/namespaces/default/pods"
 
 
 class SpokenProgress:
-    """Remembers what a user would have read."""
+    """Records the progress messages that a user would see."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -67,7 +67,7 @@ def bed(beds: tuple[LocalCluster, LocalCluster]) -> LocalCluster:
 
 @pytest.fixture
 def spare() -> Iterator[str]:
-    """The name of a bed that the test makes itself."""
+    """A name for a local cluster that the test creates. The cluster is removed afterwards."""
     name = f"test-{os.getpid()}-spare"
     yield name
     LocalCluster(name).down()
@@ -88,7 +88,7 @@ def create_pod(bed: LocalCluster, pod: dict[str, Any]) -> None:
 
 
 def read(bed: LocalCluster, path: str) -> Any:
-    """Return the object, None when there is none."""
+    """Return the object at this path, or None if it does not exist."""
     try:
         with bed.api() as api:
             return api.get(path)
@@ -130,14 +130,14 @@ def processes_naming(directory: Path) -> list[str]:
 
 
 def target_of(link: Path) -> str:
-    """Return what the descriptor is; "" for one that was closed meanwhile."""
+    """Return the target of a file descriptor, or "" if it has been closed in the meantime."""
     try:
         return str(link.readlink())
     except FileNotFoundError:
         return ""
 
 
-def test_two_beds_started_at_once_share_no_port(beds: tuple[LocalCluster, LocalCluster]) -> None:
+def test_two_local_clusters_started_at_once_share_no_port(beds: tuple[LocalCluster, LocalCluster]) -> None:
     states = [ClusterState.read(bed.directory / "state.json") for bed in beds]
 
     ports = [port for state in states if state for port in state.ports.values()]
@@ -145,7 +145,9 @@ def test_two_beds_started_at_once_share_no_port(beds: tuple[LocalCluster, LocalC
     wait_for(lambda: all(bed.healthy() for bed in beds), 60)
 
 
-def test_nodes_are_ready_untainted_and_as_big_as_asked(beds: tuple[LocalCluster, LocalCluster]) -> None:
+def test_local_cluster_nodes_are_ready_untainted_and_have_the_requested_size(
+    beds: tuple[LocalCluster, LocalCluster],
+) -> None:
     many, few = (read(bed, "/api/v1/nodes")["items"] for bed in beds)
 
     assert [node["metadata"]["name"] for node in many] == ["node-0", "node-1", "node-2"]
@@ -155,7 +157,7 @@ def test_nodes_are_ready_untainted_and_as_big_as_asked(beds: tuple[LocalCluster,
     assert few[0]["status"]["capacity"] == few[0]["status"]["allocatable"]
 
 
-def test_every_program_listens_on_loopback_alone(bed: LocalCluster) -> None:
+def test_local_cluster_processes_listen_only_on_loopback(bed: LocalCluster) -> None:
     descriptors = (link for pid in bed.pids.values() for link in Path(f"/proc/{pid}/fd").iterdir())
     sockets = {target for target in map(target_of, descriptors) if target.startswith("socket:")}
     listening = set()
@@ -168,7 +170,7 @@ def test_every_program_listens_on_loopback_alone(bed: LocalCluster) -> None:
     assert listening == {"0100007F"}
 
 
-def test_a_pod_with_a_node_name_runs(bed: LocalCluster) -> None:
+def test_local_cluster_runs_a_pod_with_a_node_name(bed: LocalCluster) -> None:
     create_pod(bed, a_pod("runs"))
 
     status = reaches_phase(bed, "runs", "Running")
@@ -177,21 +179,21 @@ def test_a_pod_with_a_node_name_runs(bed: LocalCluster) -> None:
     assert {each["type"] for each in status["conditions"] if each["status"] == "True"} >= {"Ready", "PodScheduled"}
 
 
-def test_the_scheduler_binds_a_pod_without_a_node_name(bed: LocalCluster) -> None:
+def test_local_cluster_scheduler_binds_a_pod_without_a_node_name(bed: LocalCluster) -> None:
     create_pod(bed, a_pod("scheduled", node=None))
 
     reaches_phase(bed, "scheduled", "Running")
 
 
 @pytest.mark.parametrize(("code", "phase"), [("0", "Succeeded"), ("3", "Failed")])
-def test_a_pod_ends_with_the_exit_code_it_announces(bed: LocalCluster, code: str, phase: str) -> None:
+def test_simulated_pod_exits_with_the_code_in_its_annotation(bed: LocalCluster, code: str, phase: str) -> None:
     create_pod(bed, a_pod(f"exits-{code}", **{EXIT: code, EXIT_AFTER: "100ms"}))
 
     status = reaches_phase(bed, f"exits-{code}", phase)
     assert status["containerStatuses"][0]["state"]["terminated"]["exitCode"] == int(code)
 
 
-def test_a_refused_pod_fails_with_its_reason_and_never_runs(bed: LocalCluster) -> None:
+def test_simulated_pod_with_a_fail_reason_annotation_fails_without_running(bed: LocalCluster) -> None:
     create_pod(bed, a_pod("refused", **{FAIL_REASON: "OutOfcpu"}))
 
     status = reaches_phase(bed, "refused", "Failed")
@@ -200,7 +202,7 @@ def test_a_refused_pod_fails_with_its_reason_and_never_runs(bed: LocalCluster) -
     assert "containerStatuses" not in status
 
 
-def test_a_pod_that_shall_stay_pending_does(bed: LocalCluster) -> None:
+def test_simulated_pod_with_the_pending_annotation_stays_pending(bed: LocalCluster) -> None:
     create_pod(bed, a_pod("pending", **{PENDING: "true"}))
     create_pod(bed, a_pod("after-pending"))
     reaches_phase(bed, "after-pending", "Running")
@@ -208,7 +210,7 @@ def test_a_pod_that_shall_stay_pending_does(bed: LocalCluster) -> None:
     assert pod_status(bed, "pending")["phase"] == "Pending"
 
 
-def test_a_deletion_takes_as_long_as_asked(bed: LocalCluster) -> None:
+def test_terminate_after_annotation_delays_the_deletion_of_a_simulated_pod(bed: LocalCluster) -> None:
     create_pod(bed, a_pod("slow", **{TERMINATE_AFTER: "6s"}))
     create_pod(bed, a_pod("quick"))
     for name in ("slow", "quick"):
@@ -234,7 +236,7 @@ def test_an_added_node_has_the_labels_and_taints_it_was_given(bed: LocalCluster)
     assert node["status"]["allocatable"]["example.com/gpu"] == "2"
 
 
-def test_a_node_loses_ready_for_as_long_as_its_annotation_says(bed: LocalCluster) -> None:
+def test_simulated_node_is_not_ready_until_its_ready_annotation_is_removed(bed: LocalCluster) -> None:
     bed.add_node("fails")
     kubectl(bed, bed.kubeconfig, "annotate", "node", "fails", f"{READY}=Unknown")
     wait_for(lambda: not is_usable(read(bed, "/api/v1/nodes/fails")), 60)
@@ -244,7 +246,7 @@ def test_a_node_loses_ready_for_as_long_as_its_annotation_says(bed: LocalCluster
     wait_for(lambda: is_usable(read(bed, "/api/v1/nodes/fails")), 60)
 
 
-def test_the_admin_kubeconfig_may_do_everything(bed: LocalCluster) -> None:
+def test_local_cluster_admin_kubeconfig_has_all_permissions(bed: LocalCluster) -> None:
     answer = kubectl(bed, bed.kubeconfig, "auth", "can-i", "*", "*", "--all-namespaces")
 
     assert (answer.stdout.strip(), answer.returncode) == ("yes", 0)
@@ -285,7 +287,7 @@ def test_a_service_account_may_do_only_what_rbac_allows_and_its_writes_are_audit
     ]
 
 
-def test_a_token_for_an_account_that_is_not_there_is_refused(bed: LocalCluster, tmp_path: Path) -> None:
+def test_token_request_for_a_missing_service_account_fails_with_404(bed: LocalCluster, tmp_path: Path) -> None:
     with pytest.raises(ClusterApiError) as refused:
         service_account_kubeconfig(bed, "default", "nobody", tmp_path / "config")
 
@@ -294,7 +296,7 @@ def test_a_token_for_an_account_that_is_not_there_is_refused(bed: LocalCluster, 
 
 @pytest.mark.parametrize("program", ["kube-apiserver", "etcd"])
 @pytest.mark.parametrize("crash", [False, True], ids=["stopped", "crashed"])
-def test_a_restarted_server_keeps_its_address_and_data(
+def test_restarted_api_server_or_etcd_keeps_its_address_and_data(
     beds: tuple[LocalCluster, LocalCluster], program: str, crash: bool
 ) -> None:
     bed = beds[1]
@@ -313,7 +315,7 @@ def test_a_restarted_server_keeps_its_address_and_data(
     assert read(bed, f"/api/v1/namespaces/{name}")
 
 
-def test_up_reuses_a_healthy_bed_and_says_where_it_differs(bed: LocalCluster) -> None:
+def test_cluster_up_reuses_a_healthy_cluster_and_reports_options_that_differ(bed: LocalCluster) -> None:
     progress = SpokenProgress()
     wait_for(bed.healthy, 60)
     pids = bed.pids
@@ -325,7 +327,7 @@ def test_up_reuses_a_healthy_bed_and_says_where_it_differs(bed: LocalCluster) ->
     assert not any("scheduler" in line for line in progress.lines)
 
 
-def test_up_starts_what_has_stopped_and_keeps_what_is_stored(spare: str) -> None:
+def test_cluster_up_restarts_stopped_processes_and_keeps_stored_objects(spare: str) -> None:
     bed = LocalCluster.up(spare, nodes=1)
     with bed.api() as api:
         api.post("/api/v1/namespaces", {"metadata": {"name": "kept"}})
@@ -338,11 +340,11 @@ def test_up_starts_what_has_stopped_and_keeps_what_is_stored(spare: str) -> None
     assert read(bed, "/api/v1/namespaces/kept")
 
 
-def test_up_replaces_a_bed_that_does_not_start_any_more_and_down_leaves_nothing(spare: str) -> None:
+def test_cluster_up_replaces_a_cluster_that_cannot_start_and_down_leaves_nothing(spare: str) -> None:
     bed = LocalCluster.up(spare, nodes=0)
     before = set(bed.pids.values())
     bed.stop_program("kwok", crash=True)
-    shutil.rmtree(bed.directory / "programs")  # as when somebody has emptied the cache
+    shutil.rmtree(bed.directory / "programs")  # This simulates a cleared cache.
 
     bed = LocalCluster.up(spare, nodes=1)
 
@@ -354,7 +356,7 @@ def test_up_replaces_a_bed_that_does_not_start_any_more_and_down_leaves_nothing(
     bed.down()
 
 
-def test_an_up_that_fails_names_the_log_and_leaves_no_process(spare: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_cluster_up_names_the_log_and_leaves_no_process(spare: str, monkeypatch: pytest.MonkeyPatch) -> None:
     arguments = controlplane.arguments
 
     def broken(program: str, *rest: Any, **options: Any) -> list[str]:
@@ -374,7 +376,9 @@ def test_an_up_that_fails_names_the_log_and_leaves_no_process(spare: str, monkey
     assert LocalCluster.find(spare) is None
 
 
-def test_a_port_that_is_taken_at_the_last_moment_is_replaced(spare: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_up_picks_another_port_if_its_port_is_taken_just_before_the_start(
+    spare: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     taken = socket.socket()
     release = HeldPorts.release
 

@@ -1,4 +1,4 @@
-"""An operator that loses its rights, or the definition of what it serves: it says so, and heals when they are back."""
+"""An operator that loses its permissions or a CRD reports this in its readiness probe, and recovers later."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 ACCOUNT = "locked-out"
 DEFINITION = str(ROOT / "crds/sandboxes.sandberth.dev.yaml")
 
-# The look for what streams missed comes every second instead of every minute.
+# This script runs the operator with a resync every second instead of every minute.
 QUICK_LOOKS = """
 import sys
 from pathlib import Path
@@ -47,7 +47,7 @@ def a_lease_of_somebody_else() -> Object:
 def standby(
     cluster: LocalCluster, operator: OperatorProgram, objects: Objects, tmp_path: Path
 ) -> Iterator[OperatorProgram]:
-    """An operator that stands by beside the bed's, with a user of its own whose rights a test may take away."""
+    """A standby operator with its own service account, whose permissions a test can revoke."""
     account = {
         "apiVersion": "v1",
         "kind": "ServiceAccount",
@@ -69,12 +69,14 @@ def standby(
 
 
 def not_ready(program: OperatorProgram, text: str) -> str:
-    """Return the answer of /readyz once it is red and says this."""
+    """Return the body of /readyz if the probe fails and contains this text, and "" otherwise."""
     code, answer = program.ask("readyz")
     return answer if code == 503 and text in answer else ""
 
 
-def test_a_standby_whose_lease_is_refused_is_not_ready_and_says_why(standby: OperatorProgram, objects: Objects) -> None:
+def test_standby_that_loses_access_to_the_lease_is_not_ready_and_says_why(
+    standby: OperatorProgram, objects: Objects
+) -> None:
     objects.delete("RoleBinding", ACCOUNT, names.NAMESPACE)
 
     text = wait_for(lambda: not_ready(standby, "Lease"), 60, "not ready")
@@ -99,7 +101,7 @@ def test_an_operator_without_rights_to_the_lease_never_becomes_ready_and_says_wh
     objects.create(binding("Role", "sandberth-operator"))
 
 
-def test_an_operator_that_is_locked_out_after_its_start_is_not_ready_and_says_why(
+def test_operator_that_loses_its_cluster_role_is_not_ready_and_says_why(
     standby: OperatorProgram, objects: Objects
 ) -> None:
     objects.delete("ClusterRoleBinding", ACCOUNT)
@@ -122,7 +124,7 @@ def test_an_operator_whose_token_is_refused_after_its_start_is_not_ready_and_say
     assert standby.probe("livez") == 200
 
 
-def test_an_operator_waits_for_a_definition_that_is_deleted_and_goes_on_when_it_is_installed_again(
+def test_operator_is_not_ready_while_the_sandbox_crd_is_deleted_and_recovers_when_it_returns(
     operator: OperatorProgram, objects: Objects, home: str, kubectl: Kubectl
 ) -> None:
     boxes = Boxes(objects, home)

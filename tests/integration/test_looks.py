@@ -1,4 +1,4 @@
-"""What the operator's looks beside its streams ask a real API server for, and what they get."""
+"""What the operator's periodic resync requests from a real API server, and what it receives."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ PATHS = (pod_path(), sandbox_path())
 
 
 class NotingClient(Client):
-    """A client that notes which objects each list has brought, and when all of PATHS were asked for."""
+    """A client that records the result of each list, and sets an event once all PATHS have been listed."""
 
     def __init__(self, access: ClusterAccess) -> None:
         super().__init__(access)

@@ -1,4 +1,4 @@
-"""Pods that somebody or something takes away: the Sandbox says who, and then does what its recovery says."""
+"""Pods that are evicted or deleted: the Sandbox reports the cause and then follows its recovery policy."""
 
 from collections.abc import Iterator
 
@@ -13,9 +13,10 @@ from tests.integration.history import History
 
 pytestmark = pytest.mark.integration
 
-SLOWLY = plays(terminate_after="4s")  # what a Pod says of its end would else be over before anybody can read it
+# Without a delay, the Pod would be gone before the operator could see why it is terminating.
+SLOWLY = plays(terminate_after="4s")
 TAINT = {"key": "example.com/away", "effect": "NoExecute"}
-TOLD_SECONDS = 40  # of a busy machine, and Kubernetes' own controllers may take a while
+TOLD_SECONDS = 40  # This allows for a busy machine and for slow Kubernetes controllers.
 ENDED_BY_THE_KUBELET: dict[str, Object] = {
     "Evicted": {"reason": "Evicted", "message": "The node was low on resource: memory."},
     "Preempting": {"reason": "Preempting", "message": "Preempted in order to admit critical pod"},
@@ -38,9 +39,9 @@ def berths(cluster: LocalCluster, objects: Objects, home: str, operator: Operato
 
 
 def two_on_one_of_two_nodes(boxes: Boxes, berths: Berths) -> str:
-    """Have Sandboxes of both policies run, named after these, on one of two nodes; return that node.
+    """Run one Sandbox per recovery policy on one node, add a second node, and return the first.
 
-    The other one comes later: a node that the operator has yet to see Ready is passed over, preferred or not.
+    The second node is added last, because the operator would choose it if it had not yet seen the first as Ready.
     """
     node = berths.add_node()
     for recovery in ("Recreate", "Never"):
@@ -53,7 +54,7 @@ def two_on_one_of_two_nodes(boxes: Boxes, berths: Berths) -> str:
 
 
 def each_did_as_its_policy_says(boxes: Boxes, history: History, cause: str) -> None:
-    """Check that both told the cause while they had no Pod, and what came of them."""
+    """Check that both Sandboxes reported the cause, and that one got a new Pod while the other failed."""
     for name in ("recreate", "never"):
         history.said("Ready", "PodLost", cause, name, TOLD_SECONDS)
     assert cause in history.said("Finished", "Failed", "recovery is Never", "never", TOLD_SECONDS)
@@ -63,12 +64,12 @@ def each_did_as_its_policy_says(boxes: Boxes, history: History, cause: str) -> N
     assert boxes.status("never")["phase"] == "Failed"
 
 
-# --- by the kubelet ---
+# --- terminated by the kubelet ---
 
 
 @pytest.mark.parametrize("cause", ENDED_BY_THE_KUBELET)
 @pytest.mark.parametrize("recovery", ["Recreate", "Never"])
-def test_a_pod_that_its_kubelet_ends_is_lost_for_that_reason(
+def test_pod_terminated_by_the_kubelet_is_reported_as_lost_with_the_kubelets_reason(
     boxes: Boxes, objects: Objects, history: History, cause: str, recovery: str
 ) -> None:
     boxes.apply(recovery=recovery)
@@ -88,11 +89,13 @@ def test_a_pod_that_its_kubelet_ends_is_lost_for_that_reason(
         assert attempt_of(boxes.pod() or {}) == 2
 
 
-# --- by the API ---
+# --- deleted through the API ---
 
 
 @pytest.mark.parametrize("recovery", ["Recreate", "Never"])
-def test_a_pod_deleted_by_hand_is_lost_and_said_to_be_gone(boxes: Boxes, history: History, recovery: str) -> None:
+def test_manually_deleted_pod_is_reported_as_lost_and_the_recovery_policy_applies(
+    boxes: Boxes, history: History, recovery: str
+) -> None:
     boxes.apply(recovery=recovery, annotations=SLOWLY)
     node = ready_pod(boxes)["spec"]["nodeName"]
 
@@ -107,7 +110,7 @@ def test_a_pod_deleted_by_hand_is_lost_and_said_to_be_gone(boxes: Boxes, history
         assert boxes.has_phase("Running")["placement"]["attempt"] == 2
 
 
-def test_a_taint_that_executes_moves_sandboxes_as_their_recovery_says_and_leaves_those_that_tolerate_it(
+def test_no_execute_taint_triggers_the_recovery_policy_of_sandboxes_that_do_not_tolerate_it(
     boxes: Boxes, berths: Berths, history: History
 ) -> None:
     node = two_on_one_of_two_nodes(boxes, berths)
@@ -123,7 +126,7 @@ def test_a_taint_that_executes_moves_sandboxes_as_their_recovery_says_and_leaves
     assert boxes.status("stays")["phase"] == "Running"
 
 
-def test_a_drain_moves_sandboxes_as_their_recovery_says(
+def test_node_drain_recreates_or_fails_sandboxes_according_to_their_recovery_policy(
     boxes: Boxes, berths: Berths, history: History, kubectl: Kubectl
 ) -> None:
     node = two_on_one_of_two_nodes(boxes, berths)
@@ -168,7 +171,7 @@ def test_a_sandbox_that_kube_scheduler_preempts_says_so_and_runs_elsewhere(
     assert boxes.status("recreate")["nodeName"] != node
 
 
-# --- with its node ---
+# --- lost with the node ---
 
 
 @pytest.mark.parametrize("recovery", ["Recreate", "Never"])
@@ -199,7 +202,7 @@ def an_image() -> Object:
 
 
 @pytest.mark.parametrize("recovery", ["Recreate", "Never"])
-def test_a_sandbox_of_a_nodes_earlier_life_is_lost_and_says_so(
+def test_sandbox_reports_its_pod_as_lost_when_its_node_is_recreated_with_the_same_name(
     boxes: Boxes, berths: Berths, history: History, recovery: str
 ) -> None:
     node = berths.add_node()

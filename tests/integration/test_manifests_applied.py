@@ -1,4 +1,4 @@
-"""The shipped manifests on a real API server: who may do what, examples, columns, explanations."""
+"""The shipped manifests on a real API server: permissions, examples, printer columns and `kubectl explain`."""
 
 import json
 import re
@@ -48,20 +48,20 @@ def capacity(objects: Objects, namespace: str) -> Iterator[str]:
 
 
 def write_status(objects: Objects, capacity: str, status: dict[str, Any], user: str, node: str | None = None) -> str:
-    """Return why this user may not write this status; "" when it is written."""
+    """Write a NodeCapacity status as this user, and return the error message, or "" on success."""
     writer = objects.impersonating(user, node)
     return refusal(lambda: writer.patch("NodeCapacity", capacity, {"status": status}, status=True))
 
 
 def flow_schema(kubectl: Kubectl, manifest: str, user: str) -> str:
-    """Return the name of the FlowSchema by which the API server takes a create of this user."""
+    """Return the name of the FlowSchema that matches a create by this user."""
     said = kubectl("create", "-f", "-", "--validate=false", "-v=8", "--as", user, input=manifest, check=False).stderr
     uid = re.findall(r"X-Kubernetes-Pf-Flowschema-Uid: (\S+)", said)[-1]
     schemas = json.loads(kubectl("get", "flowschemas", "-o", "json").stdout)["items"]
     return next(str(each["metadata"]["name"]) for each in schemas if each["metadata"]["uid"] == uid)
 
 
-def test_creates_of_sandboxes_alone_wait_in_a_line_of_their_own(kubectl: Kubectl, home: str) -> None:
+def test_only_sandbox_creates_match_the_dedicated_flow_schema(kubectl: Kubectl, home: str) -> None:
     sandbox = a_sandbox(home, an_image_spec())
     pod = json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "box", "namespace": home}})
 
@@ -70,7 +70,7 @@ def test_creates_of_sandboxes_alone_wait_in_a_line_of_their_own(kubectl: Kubectl
     assert flow_schema(kubectl, pod, "somebody") == "global-default"
 
 
-def test_reporter_writes_the_report_of_its_own_node(objects: Objects, capacity: str) -> None:
+def test_reporter_may_write_the_report_of_its_own_node_only(objects: Objects, capacity: str) -> None:
     assert write_status(objects, capacity, REPORT, REPORTER, node=capacity) == ""
     for node in ("another", None):
         message = write_status(objects, capacity, REPORT, REPORTER, node)
@@ -79,7 +79,7 @@ def test_reporter_writes_the_report_of_its_own_node(objects: Objects, capacity: 
 
 @pytest.mark.parametrize(("status", "part"), [(VIEW, "view"), (CONDITIONS, "conditions")])
 @pytest.mark.parametrize("user", [REPORTER, API_REPORTER])
-def test_reporter_writes_nothing_but_the_report(
+def test_reporter_may_not_write_nodecapacity_status_fields_other_than_the_report(
     objects: Objects, capacity: str, status: dict[str, Any], part: str, user: str
 ) -> None:
     message = write_status(objects, capacity, status, user, node=capacity)
@@ -87,7 +87,9 @@ def test_reporter_writes_nothing_but_the_report(
     assert f"a reporter writes status.report only, not status.{part}" in message
 
 
-def test_api_reporter_reports_any_node_and_the_operator_writes_its_view(objects: Objects, capacity: str) -> None:
+def test_api_reporter_may_report_any_node_and_the_operator_may_write_view_and_conditions(
+    objects: Objects, capacity: str
+) -> None:
     assert write_status(objects, capacity, REPORT, API_REPORTER) == ""
     assert write_status(objects, capacity, {**VIEW, **CONDITIONS}, OPERATOR) == ""
 
@@ -96,7 +98,7 @@ def can(kubectl: Kubectl, user: str, *question: str) -> bool:
     return kubectl("auth", "can-i", *question, "--as", user, check=False).stdout.strip() == "yes"
 
 
-def test_service_accounts_can_do_their_work_and_no_more(kubectl: Kubectl, home: str) -> None:
+def test_service_accounts_have_the_permissions_they_need_and_no_others(kubectl: Kubectl, home: str) -> None:
     allowed = [
         can(kubectl, OPERATOR, "create", "pods", "-n", home),
         can(kubectl, OPERATOR, "update", "sandboxes.sandberth.dev", "--subresource", "status", "-n", home),
@@ -112,7 +114,8 @@ def test_service_accounts_can_do_their_work_and_no_more(kubectl: Kubectl, home: 
         can(kubectl, OPERATOR, "get", f"namespaces/{home}", "-n", home),
         can(kubectl, OPERATOR, "update", "sandboxes.sandberth.dev", "-n", home),
         can(kubectl, OPERATOR, "list", "events", "-n", home),
-        can(kubectl, OPERATOR, "update", "pods", "-n", home),  # test_pools.py has the limits of its patches
+        # test_pools.py checks which Pod patches the operator may send.
+        can(kubectl, OPERATOR, "update", "pods", "-n", home),
         can(kubectl, OPERATOR, "patch", "configmaps", "-n", home),
         can(kubectl, API_REPORTER, "delete", "pods", "-n", home),
         can(kubectl, REPORTER, "list", "pods", "-n", home),
@@ -122,7 +125,7 @@ def test_service_accounts_can_do_their_work_and_no_more(kubectl: Kubectl, home: 
     assert not any(refused), refused
 
 
-def test_view_and_edit_include_sandboxes(kubectl: Kubectl, home: str) -> None:
+def test_built_in_view_and_edit_roles_cover_sandboxes(kubectl: Kubectl, home: str) -> None:
     for role in ("view", "edit"):
         kubectl("-n", home, "create", "rolebinding", role, "--clusterrole", role, "--user", f"user-{role}")
     resource = "sandboxes.sandberth.dev"
@@ -136,7 +139,7 @@ def test_view_and_edit_include_sandboxes(kubectl: Kubectl, home: str) -> None:
 
 
 @pytest.mark.parametrize("example", sorted((ROOT / "manifests/examples").glob("*.yaml")), ids=lambda path: path.stem)
-def test_example_applies(kubectl: Kubectl, home: str, example: Path) -> None:
+def test_example_manifest_applies_with_strict_validation(kubectl: Kubectl, home: str, example: Path) -> None:
     result = kubectl("-n", home, "apply", "--validate=strict", "-f", str(example), check=False)
 
     assert result.returncode == 0, result.stderr
@@ -151,14 +154,14 @@ def test_manifests_applied_again_change_nothing(kubectl: Kubectl, home: str) -> 
     assert [line for line in result.stdout.splitlines() if not line.endswith("unchanged")] == []
 
 
-def test_full_installation_is_accepted(kubectl: Kubectl, home: str) -> None:
+def test_base_manifests_pass_a_server_side_dry_run_without_warnings(kubectl: Kubectl, home: str) -> None:
     result = kubectl("apply", "--dry-run=server", "-k", str(ROOT / "manifests/base"), check=False)
 
     assert result.returncode == 0, result.stderr
     assert "Warning" not in result.stderr
 
 
-def test_defaults_stand_in_the_stored_object_but_for_a_lifetime_that_nobody_set(kubectl: Kubectl, home: str) -> None:
+def test_stored_sandbox_has_a_default_recovery_but_no_default_lifetime(kubectl: Kubectl, home: str) -> None:
     kubectl("create", "-f", "-", input=a_sandbox(home, an_image_spec()))
 
     stored = yaml.safe_load(kubectl("-n", home, "get", "sandboxes.sandberth.dev", "box", "-o", "yaml").stdout)["spec"]
@@ -167,7 +170,9 @@ def test_defaults_stand_in_the_stored_object_but_for_a_lifetime_that_nobody_set(
     assert "lifetime" not in stored
 
 
-def test_columns_read_well(kubectl: Kubectl, home: str, operator: OperatorProgram) -> None:
+def test_kubectl_get_wide_shows_the_columns_of_a_running_sandbox(
+    kubectl: Kubectl, home: str, operator: OperatorProgram
+) -> None:
     kubectl("create", "-f", "-", input=a_sandbox(home, an_image_spec()))
     kubectl("-n", home, "wait", "--for=condition=Ready", "sandboxes.sandberth.dev/box", "--timeout=50s")
 
@@ -183,14 +188,14 @@ def test_columns_read_well(kubectl: Kubectl, home: str, operator: OperatorProgra
     assert float(score) > 0
 
 
-def test_kubectl_explain_describes_the_size(kubectl: Kubectl, home: str) -> None:
+def test_kubectl_explain_describes_the_valid_cpu_range_of_a_sandbox(kubectl: Kubectl, home: str) -> None:
     text = " ".join(kubectl("explain", "sandboxes.spec.resources", "--api-version", API_VERSION).stdout.split())
 
     assert 'CPUs, from 1m to 99999, such as 2, 500m or "0.5" (fractions in quotes)' in text
 
 
-def test_applying_the_manifests_again_takes_no_setting_back(kubectl: Kubectl) -> None:
-    """An upgrade must neither turn accounting off nor shut out templates that were allowed."""
+def test_reapplying_the_manifests_keeps_changed_flags_and_allowed_host_features(kubectl: Kubectl) -> None:
+    """An upgrade must not turn accounting off, or reject templates that were allowed before."""
 
     flags = ("-n", NAMESPACE, "configmap", FLAGS_CONFIGMAP)
     alpha = json.dumps({"data": {"best-of-k-alpha": "50"}})

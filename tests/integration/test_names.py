@@ -20,7 +20,7 @@ def boxes(objects: Objects, home: str, operator: OperatorProgram) -> Boxes:
 
 @pytest.fixture
 def long_home(objects: Objects, namespace: str) -> Iterator[Boxes]:
-    """The Sandboxes of a namespace whose name is as long as it may be."""
+    """The Sandboxes of a namespace whose name has the maximum length."""
     with existing(namespace + "n" * (63 - len(namespace)), objects) as home:
         yield Boxes(objects, home)
 
@@ -33,12 +33,14 @@ def neighbours(objects: Objects, home: str, operator: OperatorProgram) -> Iterat
 
 
 def long_name(length: int) -> str:
-    """Return a name of parts that are as long as they may be."""
+    """Return a name of this length, made of DNS labels of the maximum length."""
     return ".".join("x" * 63 for _ in range(4))[: length - 1] + "x"
 
 
 @pytest.mark.parametrize("length", [1, 63, 64, 253])
-def test_a_sandbox_has_a_name_as_long_as_a_pods_may_be(boxes: Boxes, long_home: Boxes, length: int) -> None:
+def test_sandbox_with_a_name_of_up_to_253_characters_runs_recovers_and_is_deleted(
+    boxes: Boxes, long_home: Boxes, length: int
+) -> None:
     name = long_name(length)
     assert len(name) == length
 
@@ -58,14 +60,16 @@ def test_a_sandbox_has_a_name_as_long_as_a_pods_may_be(boxes: Boxes, long_home: 
 
 
 @pytest.mark.parametrize("name", ["x" * 254, "Box", "box_1", "-box"])
-def test_a_name_that_no_pod_could_have_is_refused_at_once(boxes: Boxes, name: str) -> None:
+def test_sandbox_name_that_is_invalid_for_a_pod_is_rejected_on_create(boxes: Boxes, name: str) -> None:
     with pytest.raises(ApiException) as refusal:
         boxes.apply(name)
 
     assert refusal.value.status == 422
 
 
-def test_a_long_name_is_told_in_full_when_it_is_taken(boxes: Boxes, objects: Objects) -> None:
+def test_sandbox_with_the_longest_name_reports_a_pod_name_conflict_and_runs_once_it_is_resolved(
+    boxes: Boxes, objects: Objects
+) -> None:
     name = long_name(253)
     objects.create(
         {
@@ -83,7 +87,7 @@ def test_a_long_name_is_told_in_full_when_it_is_taken(boxes: Boxes, objects: Obj
     boxes.has_phase("Running", name)
 
 
-def test_labels_near_their_limits_go_to_the_pod(boxes: Boxes) -> None:
+def test_sandbox_labels_of_maximum_length_are_copied_to_the_pod(boxes: Boxes) -> None:
     labels = {f"{long_name(253)}/{'k' * 63}": "v" * 63, "empty": ""}
 
     boxes.apply(metadata={"labels": labels})
@@ -93,7 +97,7 @@ def test_labels_near_their_limits_go_to_the_pod(boxes: Boxes) -> None:
     assert stored == labels
 
 
-def test_labels_that_change_while_it_runs_leave_the_pod_alone(boxes: Boxes) -> None:
+def test_label_changes_on_a_running_sandbox_leave_its_pod_unchanged(boxes: Boxes) -> None:
     boxes.apply(metadata={"labels": {"tier": "one"}})
     before = ready_pod(boxes)
 
@@ -106,7 +110,7 @@ def test_labels_that_change_while_it_runs_leave_the_pod_alone(boxes: Boxes) -> N
     assert after["metadata"]["labels"] == before["metadata"]["labels"]
 
 
-def test_a_pod_that_loses_our_labels_is_still_the_sandboxs(boxes: Boxes, objects: Objects) -> None:
+def test_sandbox_keeps_its_pod_when_the_pod_loses_its_labels_and_annotations(boxes: Boxes, objects: Objects) -> None:
     boxes.apply()
     before = ready_pod(boxes)
 
@@ -120,7 +124,7 @@ def test_a_pod_that_loses_our_labels_is_still_the_sandboxs(boxes: Boxes, objects
     boxes.is_gone()
 
 
-def test_one_name_in_two_namespaces_means_two_sandboxes(neighbours: tuple[Boxes, Boxes]) -> None:
+def test_sandboxes_with_the_same_name_in_two_namespaces_are_independent(neighbours: tuple[Boxes, Boxes]) -> None:
     one, other = neighbours
     uids = [each.apply(annotations=plays(terminate_after="300ms")) for each in neighbours]
     pods = [ready_pod(each) for each in neighbours]
@@ -138,7 +142,7 @@ def test_one_name_in_two_namespaces_means_two_sandboxes(neighbours: tuple[Boxes,
     assert other.status()["placement"]["attempt"] == 1
 
 
-def test_a_pod_that_has_the_name_in_another_namespace_is_in_nobodys_way(
+def test_pod_with_the_same_name_in_another_namespace_does_not_block_a_sandbox(
     neighbours: tuple[Boxes, Boxes], objects: Objects
 ) -> None:
     one, other = neighbours

@@ -1,4 +1,4 @@
-"""A namespace that is being deleted: its Sandboxes get no new Pods, say why, and go with it."""
+"""The Sandboxes of a terminating namespace get no new Pods, report why, and are deleted with it."""
 
 from collections.abc import Iterator
 
@@ -34,11 +34,12 @@ def is_gone(boxes: Boxes) -> None:
     wait_for(lambda: boxes.objects.get("Namespace", boxes.namespace) is None, 90, "the namespace is gone")
 
 
-def test_a_sandbox_whose_pod_goes_first_is_told_that_its_namespace_ends_and_gets_no_other(
+def test_sandbox_in_a_terminating_namespace_gets_no_replacement_pod_and_says_why(
     boxes: Boxes, objects: Objects, history: History, audit: AuditLog
 ) -> None:
     boxes.apply("quick")
-    boxes.apply("slow", annotations=plays(terminate_after="4s"))  # keeps the namespace, and with it the Sandboxes
+    # This slow Pod delays the deletion of the namespace and its Sandboxes.
+    boxes.apply("slow", annotations=plays(terminate_after="4s"))
     boxes.apply("waits", placement=NOWHERE)
     for name in ("quick", "slow"):
         ready_pod(boxes, name)
@@ -58,7 +59,7 @@ def test_a_sandbox_whose_pod_goes_first_is_told_that_its_namespace_ends_and_gets
     views_are_the_pods(objects)
 
 
-def test_sandboxes_in_every_phase_go_with_their_namespace(boxes: Boxes, objects: Objects) -> None:
+def test_deleting_a_namespace_removes_sandboxes_in_every_phase(boxes: Boxes, objects: Objects) -> None:
     boxes.apply("pending", placement=NOWHERE)
     boxes.apply("starting", annotations=plays(pending="true"))
     boxes.apply("running")

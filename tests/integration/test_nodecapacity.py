@@ -1,4 +1,4 @@
-"""NodeCapacities: one for each Node, with the operator's view of it."""
+"""The operator keeps one NodeCapacity for each Node, and publishes its view of the node there."""
 
 import json
 import subprocess
@@ -37,7 +37,7 @@ def _claims(berths: Berths, node: str) -> dict[str, tuple[str, str]]:
 
 
 @pytest.mark.main_path
-def test_every_node_has_one_that_it_owns_by_uid(berths: Berths, objects: Objects) -> None:
+def test_every_node_owns_a_nodecapacity_by_uid(berths: Berths, objects: Objects) -> None:
     berths.add_node()
 
     owners = {
@@ -50,7 +50,7 @@ def test_every_node_has_one_that_it_owns_by_uid(berths: Berths, objects: Objects
         assert owners[name] == [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}]
 
 
-def test_one_that_is_deleted_by_hand_is_made_again_without_its_settings(berths: Berths, objects: Objects) -> None:
+def test_deleted_nodecapacity_is_recreated_without_its_settings(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
     berths.bar(node, unschedulable=True)
     berths.apply("box")
@@ -66,7 +66,7 @@ def test_one_that_is_deleted_by_hand_is_made_again_without_its_settings(berths: 
     assert berths.running("box")["nodeName"] == node
 
 
-def test_one_that_belongs_to_another_uid_is_remade(berths: Berths, objects: Objects) -> None:
+def test_nodecapacity_owned_by_another_node_uid_is_recreated(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
     right = berths.capacity(node)
     assert right is not None
@@ -80,7 +80,7 @@ def test_one_that_belongs_to_another_uid_is_remade(berths: Berths, objects: Obje
 
 
 @pytest.mark.main_path
-def test_the_view_is_the_sum_over_the_pods_and_what_only_the_report_knows(
+def test_nodecapacity_view_sums_the_pods_and_the_sandboxes_known_only_from_the_report(
     berths: Berths, kubectl: Kubectl, objects: Objects, operator: OperatorProgram, flags
 ) -> None:
     flags(sandbox_placement_id_reconciliation="true")
@@ -103,7 +103,8 @@ def test_the_view_is_the_sum_over_the_pods_and_what_only_the_report_knows(
     HandReporter(berths, objects, operator).report(node, 1, 1, "3", capacity=capacity, sandboxes=listed)
 
     expected = {
-        "accounted": {"cpu": "7860m", "memory": "15872Mi"},  # the Pods' 7760m and 14.5Gi, and the unknown one
+        # The Pods add up to 7760m and 14.5Gi. The rest is the Sandbox that only the report lists.
+        "accounted": {"cpu": "7860m", "memory": "15872Mi"},
         "inProgress": 0,
         "unconfirmed": 3,
         "sandboxes": 5,
@@ -117,7 +118,7 @@ def test_the_view_is_the_sum_over_the_pods_and_what_only_the_report_knows(
     assert _claims(berths, node) == {"Fresh": ("True", "Reported"), "Schedulable": ("True", "Schedulable")}
 
 
-def test_accounted_is_the_sum_of_the_next_placement_everywhere_also_after_a_restart(
+def test_accounted_cpu_agrees_in_nodecapacity_metrics_top_and_placement_after_a_restart(
     berths, cluster, objects, operator, flags
 ):
     node = berths.add_node(cpu="16")
@@ -140,7 +141,7 @@ def test_accounted_is_the_sum_of_the_next_placement_everywhere_also_after_a_rest
 
 
 @pytest.mark.main_path
-def test_the_conditions_say_why_a_node_takes_nothing(berths: Berths, objects: Objects) -> None:
+def test_nodecapacity_conditions_say_why_a_node_is_unschedulable(berths: Berths, objects: Objects) -> None:
     good, cordoned, tainted, disabled, full, down, sated = berths.add_nodes(7)
     berths.set_node(cordoned, unschedulable=True)
     berths.set_node(tainted, taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
@@ -168,7 +169,7 @@ def test_the_conditions_say_why_a_node_takes_nothing(berths: Berths, objects: Ob
 
 
 @pytest.mark.main_path
-def test_it_goes_with_its_node(berths: Berths, objects: Objects) -> None:
+def test_nodecapacity_is_deleted_with_its_node(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
 
     objects.delete("Node", node)

@@ -1,4 +1,4 @@
-"""What a Node says of itself decides at once: taints, cordon, Ready, its coming and going."""
+"""Placement reacts at once to Node changes: taints, cordons, readiness, and added or recreated Nodes."""
 
 from collections.abc import Iterator
 
@@ -20,7 +20,7 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
 
 
 @pytest.mark.parametrize("effect", ["NoSchedule", "NoExecute"])
-def test_a_tainted_node_takes_only_what_tolerates_the_taint(berths: Berths, effect: str) -> None:
+def test_tainted_node_accepts_only_sandboxes_that_tolerate_the_taint(berths: Berths, effect: str) -> None:
     node = berths.add_node(taints=[{"key": "team", "value": "a", "effect": effect}])
     tolerations = {
         "equal": {"key": "team", "value": "a"},
@@ -41,7 +41,7 @@ def test_a_tainted_node_takes_only_what_tolerates_the_taint(berths: Berths, effe
         berths.refused(name, text="1 Tainted")
 
 
-def test_a_taint_that_goes_wakes_what_waits(berths: Berths) -> None:
+def test_pending_sandbox_is_placed_when_the_taint_is_removed(berths: Berths) -> None:
     node = berths.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     berths.apply("box")
     berths.refused("box", text="1 Tainted")
@@ -51,7 +51,7 @@ def test_a_taint_that_goes_wakes_what_waits(berths: Berths) -> None:
     assert berths.running("box")["nodeName"] == node
 
 
-def test_a_taint_for_preferences_keeps_nobody_away_and_is_named(berths: Berths) -> None:
+def test_prefer_no_schedule_taint_allows_placement_and_is_named_in_the_message(berths: Berths) -> None:
     node = berths.add_node(taints=[{"key": "slow", "effect": "PreferNoSchedule"}])
 
     berths.apply("box")
@@ -63,7 +63,7 @@ def test_a_taint_for_preferences_keeps_nobody_away_and_is_named(berths: Berths) 
     )
 
 
-def test_a_taint_for_preferences_that_is_tolerated_is_not_named(berths: Berths) -> None:
+def test_tolerated_prefer_no_schedule_taint_is_not_listed_as_unscored(berths: Berths) -> None:
     berths.add_node(taints=[{"key": "slow", "effect": "PreferNoSchedule"}])
 
     berths.apply("box", a_template_spec(tolerations=[{"key": "slow", "operator": "Exists"}]))
@@ -71,7 +71,7 @@ def test_a_taint_for_preferences_that_is_tolerated_is_not_named(berths: Berths) 
     assert "not scored" not in condition(berths.running("box"), "Placed")["message"]
 
 
-def test_a_cordoned_node_takes_nothing_until_it_is_uncordoned(berths: Berths) -> None:
+def test_cordoned_node_gets_no_sandboxes_until_it_is_uncordoned(berths: Berths) -> None:
     node = berths.add_node()
     berths.apply("early")
     berths.running("early")
@@ -87,7 +87,7 @@ def test_a_cordoned_node_takes_nothing_until_it_is_uncordoned(berths: Berths) ->
     assert berths.status("early")["phase"] == "Running"
 
 
-def test_a_node_that_is_not_ready_takes_nothing_until_it_is(berths: Berths, objects: Objects) -> None:
+def test_not_ready_node_gets_no_sandboxes_until_it_is_ready_again(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
     berths.apply("early")
     berths.running("early")
@@ -108,7 +108,7 @@ def test_a_node_that_is_not_ready_takes_nothing_until_it_is(berths: Berths, obje
     assert berths.status("early")["phase"] == "Running"
 
 
-def test_a_node_that_is_added_wakes_what_waits(berths: Berths) -> None:
+def test_pending_sandbox_is_placed_when_a_node_is_added(berths: Berths) -> None:
     berths.apply("box")
     berths.refused("box", text="NodeSelectorMismatch")
 
@@ -117,7 +117,7 @@ def test_a_node_that_is_added_wakes_what_waits(berths: Berths) -> None:
     assert berths.running("box")["nodeName"] == node
 
 
-def test_allocatable_that_grows_wakes_what_waits(berths: Berths, objects: Objects) -> None:
+def test_pending_sandbox_is_placed_when_node_allocatable_grows(berths: Berths, objects: Objects) -> None:
     node = berths.add_node(memory="1Gi")
     berths.apply("box", an_image_spec(memory="2Gi"))
     berths.refused("box", text="1 InsufficientMemory")
@@ -137,7 +137,7 @@ def test_a_node_that_offers_no_cpu_is_never_chosen(berths: Berths, objects: Obje
     assert berths.running("box")["nodeName"] == node
 
 
-def test_absurd_amounts_on_a_node_and_a_foreign_pod_are_counted_as_they_are(
+def test_huge_quantities_on_a_node_and_its_pods_are_accounted_without_overflow(
     berths: Berths, operator: OperatorProgram, objects: Objects
 ) -> None:
     node = berths.add_node(cpu="1E", memory="1E", extended={"example.com/grain": "9E"})
@@ -158,7 +158,7 @@ def test_absurd_amounts_on_a_node_and_a_foreign_pod_are_counted_as_they_are(
     assert operator.probe("livez") == 200
 
 
-def test_a_node_made_anew_under_its_name_is_another_node(berths: Berths) -> None:
+def test_node_recreated_with_the_same_name_is_treated_as_a_new_empty_node(berths: Berths) -> None:
     node = berths.add_node(cpu="1")
     old = berths.node(node)["metadata"]["uid"]
     boxes = [f"box-{number}" for number in range(4)]
@@ -181,7 +181,7 @@ def test_a_node_made_anew_under_its_name_is_another_node(berths: Berths) -> None
 # --- limits that the administrator sets for one node ---
 
 
-def test_a_node_takes_no_more_sandboxes_than_its_maximum(berths: Berths) -> None:
+def test_node_gets_no_more_sandboxes_than_its_max_sandboxes_setting(berths: Berths) -> None:
     node = berths.add_node()
     berths.limit(node, maxSandboxes=2)
     boxes = [f"box-{number}" for number in range(3)]
@@ -196,7 +196,7 @@ def test_a_node_takes_no_more_sandboxes_than_its_maximum(berths: Berths) -> None
     berths.running(*boxes)
 
 
-def test_a_node_that_is_disabled_takes_nothing_until_it_is_enabled(berths: Berths) -> None:
+def test_node_with_an_unschedulable_nodecapacity_gets_no_sandboxes_until_it_is_enabled(berths: Berths) -> None:
     node = berths.add_node()
     berths.bar(node, unschedulable=True)
 
@@ -207,7 +207,7 @@ def test_a_node_that_is_disabled_takes_nothing_until_it_is_enabled(berths: Berth
     assert berths.running("box")["nodeName"] == node
 
 
-def test_a_foreign_pod_does_not_count_towards_the_maximum_of_sandboxes(berths: Berths) -> None:
+def test_pod_of_another_workload_does_not_count_towards_max_sandboxes(berths: Berths) -> None:
     node = berths.add_node()
     berths.limit(node, maxSandboxes=1)
     berths.foreign_pod("other", node, {"cpu": "1"})

@@ -1,4 +1,4 @@
-"""The files of `make release` are complete. The Python packages run the main job outside the checkout."""
+"""The files of `make release` are complete, and the Python packages can run a Sandbox outside the checkout."""
 
 import os
 import subprocess
@@ -68,7 +68,7 @@ def test_the_source_archive_has_every_file_of_the_repository(release):
 
 
 @pytest.mark.parametrize("source", [SOURCE_ARCHIVE, WHEEL, pytest.param("git", marks=pytest.mark.soak)])
-def test_an_installed_package_does_the_main_job(source, release, tmp_path):
+def test_installed_python_package_starts_a_cluster_and_runs_a_sandbox(source, release, tmp_path):
     package = f"git+{ROOT.as_uri()}" if source == "git" else release / source
     site = tmp_path / "site"
     python("-m", "pip", "install", "--no-deps", "--no-index", "--no-build-isolation", "--target", site, package)

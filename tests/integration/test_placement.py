@@ -25,7 +25,9 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
 # --- Best-of-K and its record ---
 
 
-def test_the_decision_stands_in_the_status_with_all_its_numbers(berths: Berths, flags: Flags) -> None:
+def test_sandbox_status_records_the_placement_decision_with_flags_candidates_and_scores(
+    berths: Berths, flags: Flags
+) -> None:
     flags(best_of_k_sample_size="all", best_of_k_max_overcommit="200", best_of_k_alpha="70")
     light, busy, full = berths.add_nodes(3, cpu="4")
     berths.foreign_pod("load", busy, {"cpu": "2"})
@@ -51,7 +53,7 @@ def test_the_decision_stands_in_the_status_with_all_its_numbers(berths: Berths, 
     }
 
 
-def test_k_nodes_are_compared_and_those_that_cannot_take_it_use_up_none(berths: Berths, flags: Flags) -> None:
+def test_placement_samples_k_nodes_without_counting_ineligible_ones(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_sample_size="2")
     berths.add_nodes(3)
 
@@ -63,7 +65,7 @@ def test_k_nodes_are_compared_and_those_that_cannot_take_it_use_up_none(berths: 
     assert record["node"] == record["candidates"][0]["node"]
 
 
-def test_ten_candidates_at_most_are_listed_of_all_that_were_compared(
+def test_placement_record_lists_at_most_ten_candidates_sorted_by_score(
     berths: Berths, flags: Flags, objects: Objects, home: str
 ) -> None:
     flags(best_of_k_sample_size="all")
@@ -87,7 +89,7 @@ def test_ten_candidates_at_most_are_listed_of_all_that_were_compared(
     assert record["score"] == scores[0]
 
 
-def test_sandboxes_spread_evenly_where_all_nodes_are_compared(berths: Berths, flags: Flags) -> None:
+def test_sandboxes_spread_evenly_when_the_sample_size_is_all(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_sample_size="all", sandbox_placement_id_reconciliation="true")
     berths.add_nodes(3)
     boxes = [f"box-{number}" for number in range(12)]
@@ -99,7 +101,7 @@ def test_sandboxes_spread_evenly_where_all_nodes_are_compared(berths: Berths, fl
     assert berths.nodes_of() == Counter(dict.fromkeys(berths.nodes, 4))
 
 
-def test_a_node_without_reports_is_second_choice_and_the_message_says_so(berths: Berths) -> None:
+def test_placed_message_says_when_the_chosen_node_has_no_fresh_report(berths: Berths) -> None:
     (node,) = berths.add_nodes(1)
 
     berths.apply("box")
@@ -111,7 +113,9 @@ def test_a_node_without_reports_is_second_choice_and_the_message_says_so(berths:
     assert "no fresh report" in placed["message"]
 
 
-def test_kubectl_shows_node_reason_and_message(berths: Berths, kubectl: Kubectl, home: str) -> None:
+def test_kubectl_get_and_describe_show_the_node_reason_and_message_of_a_sandbox(
+    berths: Berths, kubectl: Kubectl, home: str
+) -> None:
     (node,) = berths.add_nodes(1)
     berths.apply("box", an_image_spec(cpu="500m", memory="512Mi"))
     berths.apply("giant", an_image_spec(cpu="90000"))
@@ -136,7 +140,7 @@ def test_kubectl_shows_node_reason_and_message(berths: Berths, kubectl: Kubectl,
 # --- selectors ---
 
 
-def test_the_selector_of_a_template_is_honoured(berths: Berths) -> None:
+def test_placement_honours_the_node_selector_of_a_pod_template(berths: Berths) -> None:
     berths.add_node(labels={"disk": "hdd"})
     fast = berths.add_node(labels={"disk": "ssd"})
 
@@ -145,7 +149,7 @@ def test_the_selector_of_a_template_is_honoured(berths: Berths) -> None:
     assert berths.running("box")["nodeName"] == fast
 
 
-def test_selectors_that_contradict_are_an_invalid_pod_until_corrected(berths: Berths) -> None:
+def test_conflicting_node_selectors_are_reported_as_invalid_pod_until_corrected(berths: Berths) -> None:
     node = berths.add_node(labels={"disk": "ssd"})
     spec = a_template_spec(nodeSelector={"disk": "ssd"}) | {"placement": {"nodeSelector": {"disk": "hdd"}}}
 
@@ -157,7 +161,7 @@ def test_selectors_that_contradict_are_an_invalid_pod_until_corrected(berths: Be
     assert berths.running("box")["nodeName"] == node
 
 
-def test_a_node_label_that_appears_wakes_what_waits_for_it(berths: Berths, objects: Objects) -> None:
+def test_pending_sandbox_is_placed_when_a_node_gets_the_selected_label(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
     berths.apply("box", an_image_spec(placement={"nodeSelector": {"disk": "ssd"}}))
     berths.refused("box", text=f"{NODES + 1} NodeSelectorMismatch")
@@ -176,7 +180,7 @@ def _expressions(*expressions: tuple[Any, ...]) -> dict[str, Any]:
     return {"matchExpressions": [{"key": e[0], "operator": e[1], "values": list(e[2:])} for e in expressions]}
 
 
-def test_required_node_affinity_is_honoured_with_every_operator(berths: Berths, flags: Flags) -> None:
+def test_required_node_affinity_is_honoured_for_every_match_operator(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_sample_size="all")
     east = berths.add_node(labels={"zone": "east", "gen": "1"})
     west = berths.add_node(labels={"zone": "west", "gen": "5"})
@@ -207,7 +211,7 @@ def test_required_node_affinity_is_honoured_with_every_operator(berths: Berths, 
     berths.refused("none", text="3 NodeAffinityMismatch")
 
 
-def test_the_architecture_is_honoured(berths: Berths) -> None:
+def test_placement_honours_the_requested_cpu_architecture(berths: Berths) -> None:
     berths.add_node()
     arm = berths.add_node(labels={"kubernetes.io/arch": "arm64"})
 
@@ -218,7 +222,7 @@ def test_the_architecture_is_honoured(berths: Berths) -> None:
     berths.refused("none", text="2 ArchitectureMismatch")
 
 
-def test_wishes_that_are_not_scored_are_named(berths: Berths) -> None:
+def test_placed_message_names_scheduling_preferences_that_are_not_scored(berths: Berths) -> None:
     berths.add_node(taints=[{"key": "slow", "effect": "PreferNoSchedule"}])
     wish = {"weight": 1, "preference": {"matchExpressions": [{"key": "zone", "operator": "Exists"}]}}
     affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [wish]}}
@@ -233,7 +237,7 @@ def test_wishes_that_are_not_scored_are_named(berths: Berths) -> None:
 # --- the preferred node ---
 
 
-def test_the_preferred_node_is_taken_though_others_are_less_loaded(berths: Berths) -> None:
+def test_preferred_node_is_chosen_even_if_others_are_less_loaded(berths: Berths) -> None:
     preferred, _ = berths.add_nodes(2)
     berths.foreign_pod("load", preferred, {"cpu": "2"})
     berths.counted("accounted_cpu_cores", {preferred: 2.0})
@@ -245,7 +249,7 @@ def test_the_preferred_node_is_taken_though_others_are_less_loaded(berths: Berth
     assert condition(status, "Placed")["message"].startswith(f"{preferred} is the preferred node and has capacity")
 
 
-def test_another_node_is_taken_where_the_preferred_one_is_full_or_unknown(berths: Berths) -> None:
+def test_another_node_is_chosen_if_the_preferred_node_is_full_or_missing(berths: Berths) -> None:
     full, other = berths.add_nodes(2)
     berths.foreign_pod("filler", full, {"cpu": "4"})
     berths.counted("accounted_cpu_cores", {full: 4.0})

@@ -1,4 +1,4 @@
-"""The Pod that a Sandbox becomes: secured by default, labelled, and refused with the server's own words."""
+"""The Pod of a Sandbox: its secure defaults, its metadata, and the status when the API server rejects it."""
 
 import json
 import time
@@ -24,7 +24,7 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
         yield made
 
 
-def test_a_bare_image_is_secured_and_keeps_what_was_asked_for(berths: Berths) -> None:
+def test_pod_of_an_image_sandbox_has_secure_defaults_and_the_requested_fields(berths: Berths) -> None:
     berths.add_node()
     field = {"fieldRef": {"fieldPath": "spec.nodeName"}}
 
@@ -57,7 +57,7 @@ def test_a_bare_image_is_secured_and_keeps_what_was_asked_for(berths: Berths) ->
     assert container["ports"] == [{"containerPort": 8080, "name": "http", "protocol": "TCP"}]
 
 
-def test_in_a_template_only_what_is_absent_is_filled_in(berths: Berths) -> None:
+def test_secure_defaults_fill_in_only_the_fields_that_a_pod_template_omits(berths: Berths) -> None:
     berths.add_node()
     own = {"allowPrivilegeEscalation": True, "runAsUser": 0, "capabilities": {"add": ["NET_ADMIN"]}}
     containers = [{"name": "own", "image": "busybox", "securityContext": own}, {"name": "bare", "image": "busybox"}]
@@ -87,7 +87,7 @@ def test_in_a_template_only_what_is_absent_is_filled_in(berths: Berths) -> None:
     assert spec["initContainers"][0]["securityContext"] == restricted
 
 
-def test_in_a_restricted_namespace_an_image_runs_and_a_template_must_name_its_user(
+def test_restricted_namespace_runs_an_image_sandbox_but_requires_run_as_non_root_in_a_template(
     berths: Berths, objects: Objects
 ) -> None:
     objects.patch(
@@ -109,7 +109,7 @@ def test_in_a_restricted_namespace_an_image_runs_and_a_template_must_name_its_us
     assert "capabilities" not in message
 
 
-def test_labels_and_annotations_go_to_the_pod_and_those_of_kubectl_do_not(
+def test_sandbox_labels_and_annotations_are_copied_to_the_pod_except_those_of_kubectl(
     berths: Berths, kubectl: Kubectl, home: str
 ) -> None:
     node = berths.add_node()
@@ -135,7 +135,7 @@ def test_labels_and_annotations_go_to_the_pod_and_those_of_kubectl_do_not(
     assert owner["controller"] is True
 
 
-def test_the_nominal_size_stands_on_the_pod_of_an_image(berths: Berths) -> None:
+def test_pod_of_an_image_sandbox_is_annotated_with_the_nominal_size(berths: Berths) -> None:
     berths.add_node()
 
     berths.apply("box", an_image_spec(cpu="1500m", memory="0.5Gi"))
@@ -146,7 +146,7 @@ def test_the_nominal_size_stands_on_the_pod_of_an_image(berths: Berths) -> None:
     assert annotations[names.NOMINAL_MEMORY_ANNOTATION] == "512Mi"
 
 
-def test_a_typo_in_a_template_is_refused_in_the_words_of_the_server_until_corrected(
+def test_sandbox_with_a_template_typo_shows_the_api_error_and_reserves_nothing_until_corrected(
     berths: Berths, audit: AuditLog
 ) -> None:
     node = berths.add_node(pods=1)
@@ -156,7 +156,7 @@ def test_a_typo_in_a_template_is_refused_in_the_words_of_the_server_until_correc
     berths.apply("box", a_template_spec(containers=[{**container, "comand": ["sleep"]}]))
     message = berths.refused("box", "InvalidPod")
     berths.apply("other")
-    berths.running("other")  # the only place is free again
+    berths.running("other")  # The rejected Sandbox has released the node's only Pod slot.
     berths.delete("other")
     wait_for(lambda: not berths.nodes_of(), what="the place is free again")
     berths.correct("box", podTemplate={"spec": {"containers": [{**container, "command": ["sleep"]}]}})
@@ -168,7 +168,7 @@ def test_a_typo_in_a_template_is_refused_in_the_words_of_the_server_until_correc
     assert set(pod_creates(audit, berths.namespace, position)) == {400, 201}
 
 
-def test_what_the_server_refuses_is_not_sent_again_in_a_hot_loop(berths: Berths, audit: AuditLog) -> None:
+def test_pod_create_rejected_as_invalid_is_retried_with_backoff(berths: Berths, audit: AuditLog) -> None:
     berths.add_node()
     position = audit.position()
     began = time.monotonic()
@@ -176,14 +176,14 @@ def test_what_the_server_refuses_is_not_sent_again_in_a_hot_loop(berths: Berths,
     berths.apply("box", a_template_spec(containers=[{"name": "Main", "image": "busybox"}]))
     wait_for(lambda: len(pod_creates(audit, berths.namespace, position)) >= 3, what="it is sent a third time")
 
-    # Two pauses, of 1 and 2 s but for a fifth, lie before it; a busy machine only makes them longer.
+    # The third try follows backoffs of 1 s and 2 s, less up to 20 % jitter. A busy machine only adds time.
     assert time.monotonic() - began > 0.8 + 1.6
     writes = [w for w in audit.writes(position) if (w.resource, w.namespace) == ("sandboxes/status", berths.namespace)]
     assert 1 <= len(writes) <= 2, "the refusal, and before it that the first create takes long, where it does"
     assert "spec.containers[0].name" in berths.refused("box", "InvalidPod")
 
 
-def test_one_bad_sandbox_stops_no_other(berths: Berths) -> None:
+def test_sandboxes_with_unknown_template_fields_do_not_block_valid_ones(berths: Berths) -> None:
     berths.add_node()
     good = [f"good-{number}" for number in range(5)]
 
@@ -196,7 +196,7 @@ def test_one_bad_sandbox_stops_no_other(berths: Berths) -> None:
         assert 'unknown field "spec.containers[0].imagee"' in berths.refused(f"bad-{number}", "InvalidPod")
 
 
-def test_a_quota_that_is_used_up_is_named_and_room_in_it_is_taken_at_once(berths: Berths, objects: Objects) -> None:
+def test_sandbox_names_the_exhausted_quota_and_runs_when_quota_is_freed(berths: Berths, objects: Objects) -> None:
     node = berths.add_node()
     objects.create(
         {
@@ -225,7 +225,7 @@ def _container(**fields: Any) -> dict[str, Any]:
     return {"containers": [{**CONTAINERS[0], **fields}]}
 
 
-# Name of the Sandbox -> what its template says, and what the status must name.
+# Each Sandbox name maps to its template fields and the text that its status must contain.
 MALFORMED: dict[str, tuple[dict[str, Any], str]] = {
     "selector": ({"nodeSelector": ["disk"]}, "nodeSelector"),
     "affinity": ({"affinity": "near"}, "affinity"),
@@ -248,7 +248,7 @@ MALFORMED: dict[str, tuple[dict[str, Any], str]] = {
 }
 
 
-def test_every_malformed_template_is_an_invalid_pod_that_names_the_fault(berths: Berths) -> None:
+def test_malformed_pod_template_is_reported_as_invalid_pod_with_the_faulty_field(berths: Berths) -> None:
     berths.add_node()
 
     for name, (fields, _) in MALFORMED.items():

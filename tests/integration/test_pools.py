@@ -1,4 +1,4 @@
-"""SandboxPools on a real API server: claims, refill, replacement, giving way, and the limits of the new permissions."""
+"""SandboxPools on a real API server: claims, refills, replacement, yielding capacity, and permissions."""
 
 from collections import Counter
 
@@ -55,7 +55,7 @@ def test_a_matching_sandbox_gets_a_warm_pod_and_the_pool_refills(boxes, audit, s
     wait_for(lambda: boxes.pod(name) is None, what="a used Pod is not returned")
 
 
-def test_a_warm_sandbox_outlives_its_pool_and_ends_with_its_own_result(boxes, objects, home):
+def test_sandbox_with_a_warm_pod_survives_pool_deletion_and_reports_its_exit_code(boxes, objects, home):
     pool = Pool(objects, home).full()
     born = next(iter(pool.pods().values()))["status"]["startTime"]
     boxes.apply()
@@ -69,7 +69,7 @@ def test_a_warm_sandbox_outlives_its_pool_and_ends_with_its_own_result(boxes, ob
     assert "exit code 3" in boxes.message("Finished")
 
 
-def test_a_cold_start_says_why(boxes, objects, home):
+def test_sandbox_that_gets_no_warm_pod_says_why(boxes, objects, home):
     pool = Pool(objects, home, ready=0).full()
     boxes.apply("image", image="alpine")
     boxes.apply("label", metadata={"labels": {"team": "a"}})
@@ -81,7 +81,7 @@ def test_a_cold_start_says_why(boxes, objects, home):
     pool.shows(hits=0, misses=3)
 
 
-def test_a_lost_warm_pod_is_replaced_like_any_other(boxes, objects, home):
+def test_sandbox_that_loses_its_warm_pod_follows_its_recovery_policy(boxes, objects, home):
     Pool(objects, home, ready=3).full()
     boxes.apply()
     boxes.apply("once", recovery="Never")
@@ -107,7 +107,7 @@ def test_kubectl_scales_and_shows_a_pool(objects, home, kubectl):
     assert row[:8] == ["pool", "2", "2", "0", "0", "0", "0", "Full"]
 
 
-def test_old_pods_stay_usable_until_their_replacements_are_ready(boxes, objects, home):
+def test_outdated_warm_pods_stay_claimable_until_their_replacements_are_ready(boxes, objects, home):
     pool = Pool(objects, home, ready=5).full()
     old = set(pool.pods())
 
@@ -120,7 +120,7 @@ def test_old_pods_stay_usable_until_their_replacements_are_ready(boxes, objects,
     assert [pod["spec"]["containers"][0]["image"] for pod in pool.full().pods().values()] == ["alpine"] * 5
 
 
-def test_a_pool_that_fills_its_node_is_replaced_and_leaves_a_cordoned_node(berths, objects, home):
+def test_pool_replaces_its_pods_on_a_full_node_and_removes_them_from_a_cordoned_node(berths, objects, home):
     node = berths.add_node(memory="2Gi")
     pool = Pool(objects, home, on(berths), ready=2).full()
     old = set(pool.pods())
@@ -134,7 +134,7 @@ def test_a_pool_that_fills_its_node_is_replaced_and_leaves_a_cordoned_node(berth
     assert "1 Cordoned" in pool.shows(ready=0, reason="NoEligibleNode").status()["message"]
 
 
-def test_pods_are_replaced_when_they_are_too_old_or_have_ended(objects, home):
+def test_pool_replaces_warm_pods_that_exceed_max_age_and_reports_those_that_exit(objects, home):
     pool = Pool(objects, home).full()
     (first,) = pool.pods()
 
@@ -145,7 +145,7 @@ def test_pods_are_replaced_when_they_are_too_old_or_have_ended(objects, home):
     wait_for(lambda: "needs a command that keeps running" in pool.status().get("message", ""))
 
 
-def test_warm_pods_give_way_to_sandboxes_and_to_other_pods(berths, objects, home):
+def test_warm_pods_are_deleted_to_free_capacity_for_sandboxes_and_other_pods(berths, objects, home):
     berths.add_node(memory="6Gi")
     pool = Pool(objects, home, on(berths), ready=6).full()
     warm = set(pool.pods())
@@ -165,7 +165,7 @@ def test_warm_pods_give_way_to_sandboxes_and_to_other_pods(berths, objects, home
     wait_for(lambda: len(pool.pods()) == 3)
 
 
-def test_warm_pods_give_way_within_a_quota(boxes, objects, home):
+def test_warm_pods_are_deleted_to_free_quota_for_a_sandbox(boxes, objects, home):
     metadata, spec = {"name": "quota", "namespace": home}, {"hard": {"limits.cpu": "600m"}}
     objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": spec})
     wait_for(lambda: objects.get("ResourceQuota", "quota", home)["status"].get("used"))
@@ -193,7 +193,7 @@ def test_a_restricted_namespace_gets_non_root_warm_pods(boxes, objects, home):
 @pytest.mark.parametrize(
     ("fields", "reason"), [({"activeDeadlineSeconds": 5}, "InvalidTemplate"), ({"dnsPolicey": "None"}, "InvalidPod")]
 )
-def test_the_status_names_a_wrong_field_of_the_template(objects, home, fields, reason):
+def test_pool_status_names_an_invalid_template_field(objects, home, fields, reason):
     pool = Pool(objects, home, a_template_spec(**fields))
 
     assert next(iter(fields)) in pool.shows(reason=reason).status()["message"]
@@ -212,11 +212,11 @@ def test_the_status_names_a_wrong_field_of_the_template(objects, home, fields, r
         ({"selector": {"matchExpressions": [{"key": "a", "operator": "In"}]}}, "In and NotIn need values"),
     ],
 )
-def test_the_api_server_rejects_a_wrong_pool(objects, fields, words):
+def test_api_server_rejects_an_invalid_pool(objects, fields, words):
     assert words in refusal(lambda: objects.create(pool_body("default", **fields), dry_run="All"))
 
 
-def test_the_examples_fill(objects, home, kubectl):
+def test_example_pools_become_ready_with_the_requested_number_of_pods(objects, home, kubectl):
     kubectl("apply", "-n", home, "-f", str(ROOT / "manifests/examples/pools"))
     kubectl("wait", "-n", home, "--for=condition=Ready", "sandboxpools", "--all")
 
@@ -225,7 +225,7 @@ def test_the_examples_fill(objects, home, kubectl):
 
 
 @pytest.mark.versions
-def test_the_operator_may_patch_only_pool_pods_and_create_only_the_launcher(boxes, objects, home):
+def test_operator_may_patch_only_pool_pod_metadata_and_create_only_the_launcher_configmap(boxes, objects, home):
     operator = objects.impersonating(f"system:serviceaccount:{names.NAMESPACE}:{names.OPERATOR_SERVICE_ACCOUNT}")
     boxes.apply(image="alpine")
     (warm,) = Pool(objects, home).full().pods()

@@ -1,4 +1,4 @@
-"""Metrics, alerts and dashboard on a real Prometheus: every expression is understood, and answered with data."""
+"""Metrics, alerts and the Grafana dashboard on a real Prometheus: every query is valid and returns data."""
 
 import json
 import re
@@ -46,7 +46,7 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
 
 @pytest.fixture
 def node(berths: Berths, objects: Objects, operator: OperatorProgram) -> str:
-    """A node that has reported, on which a Sandbox runs, while another one finds no room."""
+    """A node with a report and one running Sandbox. A second Sandbox is too large for it and stays pending."""
     name = berths.add_node()
     used = {"cpu": "500m", "memory": "1Gi"}
     HandReporter(berths, objects, operator).report(name, 1, 1, "0", used=used)
@@ -57,7 +57,7 @@ def node(berths: Berths, objects: Objects, operator: OperatorProgram) -> str:
     return name
 
 
-def test_a_scrape_tells_what_is_there(node: str, operator: OperatorProgram) -> None:
+def test_operator_metrics_reflect_the_current_nodes_and_sandboxes(node: str, operator: OperatorProgram) -> None:
     def waiting() -> float | None:
         return value_of(operator.metrics(), "sandberth_sandboxes_waiting", reason="NoEligibleNode")
 
@@ -79,7 +79,9 @@ def test_a_scrape_tells_what_is_there(node: str, operator: OperatorProgram) -> N
     assert (creates or 0) >= 1
 
 
-def test_the_series_of_a_node_go_with_it(berths: Berths, operator: OperatorProgram, objects: Objects) -> None:
+def test_metric_series_of_a_node_disappear_when_it_is_deleted(
+    berths: Berths, operator: OperatorProgram, objects: Objects
+) -> None:
     node = berths.add_node()
     assert f'node="{node}"' in operator.metrics()
 
@@ -88,7 +90,9 @@ def test_the_series_of_a_node_go_with_it(berths: Berths, operator: OperatorProgr
     wait_for(lambda: f'node="{node}"' not in operator.metrics(), what="the series of a node that is gone have gone")
 
 
-def test_a_start_and_a_life_are_counted_once(berths: Berths, operator: OperatorProgram) -> None:
+def test_sandbox_start_and_lifetime_are_each_observed_once_in_the_metrics(
+    berths: Berths, operator: OperatorProgram
+) -> None:
     def counted() -> tuple[float, ...]:
         text = operator.metrics()
         lived = value_of(text, "sandberth_lifetime_seconds_count", end="Deleted") or 0
@@ -112,14 +116,15 @@ def test_promtool_finds_no_fault_with_metrics_and_rules(operator: OperatorProgra
     promtool("check", "metrics", text="".join(ours))
 
 
-def test_every_expression_of_dashboard_and_rules_is_answered_with_data(
+def test_every_dashboard_query_and_alert_input_returns_data_from_prometheus(
     node: str, operator: OperatorProgram, tmp_path: Path
 ) -> None:
     with prometheus(tmp_path, f"127.0.0.1:{operator.port}", RULES) as server:
         loaded = [rule["name"] for group in server.get("rules")["groups"] for rule in group["rules"]]
         panels = {(panel["title"], target["expr"]) for panel in PANELS for target in panel["targets"]}
         inputs = {(alert, selector) for alert, expr in ALERTS.items() for selector in SELECTOR.findall(expr)}
-        inputs = {(alert, re.sub(r"\{code=.*", "", selector)) for alert, selector in inputs}  # such codes need not come
+        # Drop the filter on error codes, because it is possible that no request has failed.
+        inputs = {(alert, re.sub(r"\{code=.*", "", selector)) for alert, selector in inputs}
 
         for title, expression in sorted(panels | inputs):
             asked = expression
@@ -134,7 +139,7 @@ def test_every_expression_of_dashboard_and_rules_is_answered_with_data(
         assert sorted(loaded) == sorted(ALERTS)
 
 
-# Alert -> series, the last minute at which it does not fire, the first at which it does, and the labels that it has.
+# Each alert maps to its input series, a minute before it fires, a minute at which it fires, and its labels.
 FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
     "SandberthOperatorDown": ({}, 4, 6, {"severity": "critical"}),
     "SandberthNoLeader": (
@@ -174,7 +179,8 @@ FIRING: dict[str, tuple[dict[str, str], int, int, dict[str, str]]] = {
     "SandberthApiErrors": (
         {
             'sandberth_api_requests_total{verb="create",resource="pods",code="201"}': "0+90x40",
-            'sandberth_api_requests_total{verb="create",resource="pods",code="403"}': "0+90x40",  # one tenant's quota
+            # These 403s stand for one tenant's exhausted quota, which must not fire the alert.
+            'sandberth_api_requests_total{verb="create",resource="pods",code="403"}': "0+90x40",
             'sandberth_api_requests_total{verb="create",resource="pods",code="503"}': "0x10 0+20x30",
         },
         15,
@@ -229,7 +235,7 @@ def a_case(
 
 
 def check(cases: list[dict[str, Any]], folder: Path) -> None:
-    """Have promtool play the cases."""
+    """Run the cases with `promtool test rules`."""
     bare = [
         {**group, "rules": [{k: v for k, v in rule.items() if k != "annotations"} for rule in group["rules"]]}
         for group in RULES["groups"]
@@ -240,12 +246,12 @@ def check(cases: list[dict[str, Any]], folder: Path) -> None:
     promtool("test", "rules", str(tests))
 
 
-def test_the_main_alerts_fire_when_they_should_and_not_before(tmp_path: Path) -> None:
+def test_main_alerts_fire_after_their_delay_and_not_before(tmp_path: Path) -> None:
     check([a_case(alert, *case) for alert, case in FIRING.items()], tmp_path)
 
 
-def test_an_operator_that_answers_one_scrape_a_life_is_seen_to_start_again_and_again(tmp_path: Path) -> None:
-    lives = " ".join(f"stale {start}" for start in range(0, 3600, 60))  # gone at every whole minute
+def test_restart_alert_fires_for_an_operator_that_is_scraped_only_once_between_restarts(tmp_path: Path) -> None:
+    lives = " ".join(f"stale {start}" for start in range(0, 3600, 60))  # The series goes stale at every full minute.
     series = {
         'process_start_time_seconds{job="s",instance="a"}': lives,
         'sandberth_leader{job="s",instance="a"}': "stale 0 " * 60,
@@ -257,7 +263,7 @@ def test_an_operator_that_answers_one_scrape_a_life_is_seen_to_start_again_and_a
     check([case], tmp_path)
 
 
-def test_the_component_adds_its_objects_to_the_base(kubectl: Kubectl, tmp_path: Path) -> None:
+def test_monitoring_component_adds_a_service_a_monitor_rules_and_a_dashboard(kubectl: Kubectl, tmp_path: Path) -> None:
     overlay = tmp_path / "kustomization.yaml"
     base = Path("../" * len(tmp_path.resolve().parts[1:])) / str(ROOT.resolve()).lstrip("/") / "manifests"
     overlay.write_text(yaml.safe_dump({"resources": [f"{base}/base"], "components": [f"{base}/components/monitoring"]}))

@@ -1,4 +1,7 @@
-"""The Python client against the real API server and the operator; commands need kubelets: tests/kind/test_client.py."""
+"""The Python client with a real API server and operator.
+
+Running commands in a Sandbox needs a kubelet, so tests/kind/test_client.py covers that.
+"""
 
 import asyncio
 import signal
@@ -35,7 +38,7 @@ ROOT = Path(__file__).parents[2]
 
 
 class Sized(TypedDict):
-    """What every Sandbox here is made of."""
+    """The image and size arguments that these tests pass to the client."""
 
     image: str
     cpu: str
@@ -54,7 +57,9 @@ with Client(kubeconfig=sys.argv[1], namespace=sys.argv[2]) as client:
 """
 
 
-def test_a_block_has_a_sandbox_that_runs_and_nobody_has_it_after(client: Client, objects: Objects) -> None:
+def test_sandbox_context_manager_yields_a_running_sandbox_and_deletes_it_on_exit(
+    client: Client, objects: Objects
+) -> None:
     with client.sandbox(**SMALL, labels={"team": "a"}) as sandbox:
         assert sandbox.phase is names.Phase.RUNNING
         assert sandbox.node
@@ -73,7 +78,7 @@ def test_a_block_has_a_sandbox_that_runs_and_nobody_has_it_after(client: Client,
     wait_for(lambda: objects.get("Pod", sandbox.name, client.namespace) is None, what="its Pod is gone")
 
 
-def test_an_exception_ends_the_sandbox_too_and_keep_leaves_it(client: Client) -> None:
+def test_sandbox_context_manager_deletes_on_an_exception_unless_keep_is_set(client: Client) -> None:
     with pytest.raises(ZeroDivisionError), client.sandbox(**SMALL) as sandbox:
         raise ZeroDivisionError
     with pytest.raises(ZeroDivisionError), client.sandbox(**SMALL, name="kept", keep=True):
@@ -84,7 +89,7 @@ def test_an_exception_ends_the_sandbox_too_and_keep_leaves_it(client: Client) ->
     sandbox.wait_deleted(timeout=20)
 
 
-def test_ctrl_c_ends_the_sandbox(cluster: LocalCluster, client: Client) -> None:
+def test_sandbox_context_manager_deletes_the_sandbox_on_ctrl_c(cluster: LocalCluster, client: Client) -> None:
     command = [sys.executable, "-c", INTERRUPTED, str(cluster.kubeconfig), client.namespace]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
         assert process.stdout is not None
@@ -97,7 +102,7 @@ def test_ctrl_c_ends_the_sandbox(cluster: LocalCluster, client: Client) -> None:
     assert client.list() == []
 
 
-def test_no_room_is_told_with_the_reasons_counted(client: Client) -> None:
+def test_client_raises_not_placed_with_rejection_counts_when_no_node_is_eligible(client: Client) -> None:
     with (
         pytest.raises(SandboxNotPlaced) as raised,
         client.sandbox(**SMALL, node_selector={"disk": "quantum"}, placed_within=15, timeout=60),
@@ -119,7 +124,7 @@ def test_no_room_is_told_with_the_reasons_counted(client: Client) -> None:
         ({"template": {"containers": []}}, "spec", "exactly one of image and podTemplate"),
     ],
 )
-def test_a_field_that_the_server_refuses_is_named_with_the_fix(
+def test_client_error_names_the_rejected_field_and_the_fix(
     client: Client, fields: SandboxFields, field: str, text: str
 ) -> None:
     whole: SandboxFields = {"image": "busybox", "cpu": "1", "memory": "1Gi"}
@@ -131,7 +136,7 @@ def test_a_field_that_the_server_refuses_is_named_with_the_fix(
     assert text in raised.value.fields[field]
 
 
-def test_a_misspelt_field_of_a_template_ends_the_wait_at_once(client: Client) -> None:
+def test_client_raises_invalid_sandbox_instead_of_waiting_on_a_misspelt_template_field(client: Client) -> None:
     container = {"name": "main", "image": "busybox", "imagee": "x"}
 
     with (
@@ -141,7 +146,7 @@ def test_a_misspelt_field_of_a_template_ends_the_wait_at_once(client: Client) ->
         raise AssertionError
 
 
-def test_ends_are_waited_for(client: Client) -> None:
+def test_client_waits_until_finished_and_raises_when_waiting_for_a_finished_sandbox_to_run(client: Client) -> None:
     with client.sandbox(**SMALL, annotations=plays(exit="0", exit_after="1s"), until="finished") as sandbox:
         assert sandbox.phase is names.Phase.SUCCEEDED
         with pytest.raises(SandboxFailed, match="exit code 0"):
@@ -155,7 +160,9 @@ def test_ends_are_waited_for(client: Client) -> None:
     assert PLAY in str(sandbox.manifest["metadata"]["annotations"])
 
 
-async def test_many_at_once_share_one_watch(cluster: LocalCluster, operator: OperatorProgram, home: str) -> None:
+async def test_async_client_runs_and_deletes_thirty_sandboxes_concurrently(
+    cluster: LocalCluster, operator: OperatorProgram, home: str
+) -> None:
     async with AsyncClient(kubeconfig=cluster.kubeconfig, namespace=home) as client:
 
         async def one() -> str:
@@ -168,7 +175,9 @@ async def test_many_at_once_share_one_watch(cluster: LocalCluster, operator: Ope
         assert await client.list() == []
 
 
-async def test_a_watch_tells_every_change_in_order(cluster: LocalCluster, operator: OperatorProgram, home: str) -> None:
+async def test_async_client_watch_yields_additions_and_deletions_in_order(
+    cluster: LocalCluster, operator: OperatorProgram, home: str
+) -> None:
     async with AsyncClient(kubeconfig=cluster.kubeconfig, namespace=home) as client:
         await client.create(name="first", **SMALL)
         seen: list[tuple[str, str]] = []
@@ -186,14 +195,14 @@ async def test_a_watch_tells_every_change_in_order(cluster: LocalCluster, operat
     assert seen == [("ADDED", "first"), ("ADDED", "second"), ("DELETED", "first")]
 
 
-def test_a_blocking_watch_and_a_wait_for_the_end_of_it(client: Client) -> None:
+def test_sync_client_watch_yields_a_sandbox_from_added_to_deleted(client: Client) -> None:
     sandbox = client.create(name="box", **SMALL)
     deleting = threading.Thread(target=lambda: client.get("box").wait("placed") and client.delete("box"))
 
     changes: list[str] = []
     for change, _ in client_changes(client):
         if not changes:
-            deleting.start()  # not before the watch has begun: it would wait for ever
+            deleting.start()  # Delete only after the watch has started, or the watch would wait forever.
         changes.append(change)
     sandbox.wait_deleted(timeout=20)
     deleting.join(20)
@@ -210,7 +219,7 @@ def client_changes(client: Client) -> Iterator[tuple[str, str]]:
             return
 
 
-def test_a_missing_right_is_named(cluster: LocalCluster, home: str, tmp_path: Path) -> None:
+def test_client_error_names_the_missing_permission(cluster: LocalCluster, home: str, tmp_path: Path) -> None:
     access = service_account_kubeconfig(cluster, home, "default", tmp_path / "kubeconfig")
 
     with Client(kubeconfig=access, namespace=home) as client:
@@ -225,7 +234,7 @@ def test_a_missing_right_is_named(cluster: LocalCluster, home: str, tmp_path: Pa
             assert (raised.value.verb, raised.value.resource) == (verb, "sandboxes")
 
 
-def test_a_missing_namespace_is_named(cluster: LocalCluster) -> None:
+def test_client_error_names_the_missing_namespace(cluster: LocalCluster) -> None:
     with (
         Client(kubeconfig=cluster.kubeconfig, namespace="nowhere") as client,
         pytest.raises(ApiError, match='namespaces "nowhere" not found'),

@@ -33,7 +33,7 @@ def uid_of(item: Object | None) -> str:
     return str((item or {}).get("metadata", {}).get("uid", ""))
 
 
-def test_a_pod_deleted_by_hand_is_replaced_by_the_next_attempt(boxes: Boxes) -> None:
+def test_manually_deleted_pod_is_replaced_with_the_next_attempt_number(boxes: Boxes) -> None:
     boxes.apply()
     first = ready_pod(boxes)
 
@@ -48,7 +48,7 @@ def test_a_pod_deleted_by_hand_is_replaced_by_the_next_attempt(boxes: Boxes) -> 
     assert boxes.one_pod_each()
 
 
-def test_a_pod_deleted_by_hand_fails_a_sandbox_that_is_never_to_be_recovered(boxes: Boxes) -> None:
+def test_manually_deleted_pod_fails_a_sandbox_with_recovery_never(boxes: Boxes) -> None:
     boxes.apply(recovery="Never")
     ready_pod(boxes)
 
@@ -62,9 +62,7 @@ def test_a_pod_deleted_by_hand_fails_a_sandbox_that_is_never_to_be_recovered(box
     assert boxes.pod() is None
 
 
-def test_a_pod_that_ends_slowly_makes_its_sandbox_terminating_and_is_replaced_only_when_it_is_gone(
-    boxes: Boxes, objects: Objects
-) -> None:
+def test_sandbox_is_terminating_and_gets_no_new_pod_until_the_old_pod_is_gone(boxes: Boxes, objects: Objects) -> None:
     boxes.apply()
     first = ready_pod(boxes)
     objects.patch("Pod", "box", {"metadata": {"finalizers": ["example.com/slow"]}}, boxes.namespace)
@@ -91,7 +89,7 @@ def test_an_evicted_pod_is_replaced(boxes: Boxes, objects: Objects) -> None:
     boxes.has_phase("Running")
 
 
-def test_an_evicted_pod_fails_a_sandbox_that_is_never_to_be_recovered(boxes: Boxes, objects: Objects) -> None:
+def test_evicted_pod_fails_a_sandbox_with_recovery_never(boxes: Boxes, objects: Objects) -> None:
     boxes.apply(recovery="Never")
     ready_pod(boxes)
 
@@ -115,9 +113,7 @@ def test_a_pod_that_the_kubelet_reports_failed_while_it_is_deleted_is_replaced(b
     boxes.has_phase("Running")
 
 
-def test_a_program_that_the_test_deletes_again_and_again_is_replaced_with_growing_pauses(
-    boxes: Boxes, audit: AuditLog
-) -> None:
+def test_repeatedly_deleted_pod_is_replaced_with_backoff(boxes: Boxes, audit: AuditLog) -> None:
     boxes.apply()
     pod = ready_pod(boxes)
     since, began = audit.position(), time.monotonic()
@@ -126,7 +122,7 @@ def test_a_program_that_the_test_deletes_again_and_again_is_replaced_with_growin
         boxes.delete_pod()
         pod = boxes.has_new_pod(uid_of(pod), seconds=30)
 
-    # The first is replaced at once; pauses of 1, 2 and 4 s but for a fifth lie before the others.
+    # The first Pod is replaced at once. The others follow backoffs of 1, 2 and 4 s, less up to 20 % jitter.
     assert time.monotonic() - began > 0.8 + 1.6 + 3.2
     wait_for(lambda: pod_creates(audit, boxes.namespace, since) == [201] * 4, what="one create a Pod")
 
@@ -134,7 +130,7 @@ def test_a_program_that_the_test_deletes_again_and_again_is_replaced_with_growin
 @pytest.mark.parametrize(
     "reason", ["OutOfcpu", "OutOfmemory", "OutOfpods", "NodePorts", "NodeAffinity", "UnexpectedAdmissionError"]
 )
-def test_a_node_that_refuses_a_pod_is_passed_over_and_the_sandbox_runs_elsewhere(
+def test_sandbox_runs_on_another_node_when_the_kubelet_rejects_its_pod(
     boxes: Boxes, berths: Berths, objects: Objects, reason: str
 ) -> None:
     berths.add_nodes(2)
@@ -156,7 +152,7 @@ def test_a_node_that_refuses_a_pod_is_passed_over_and_the_sandbox_runs_elsewhere
     assert boxes.has_phase("Running", "big")["nodeName"] == refusing, "all of its room was given back"
 
 
-def test_a_sandbox_that_every_node_refuses_waits_with_the_reason_and_few_tries(
+def test_sandbox_rejected_by_every_kubelet_stays_pending_with_a_reason_and_few_retries(
     boxes: Boxes, berths: Berths, audit: AuditLog, operator: OperatorProgram
 ) -> None:
     berths.add_nodes(3)
@@ -178,12 +174,12 @@ def test_a_sandbox_that_every_node_refuses_waits_with_the_reason_and_few_tries(
 
 
 def rooms_held(operator: OperatorProgram, berths: Berths) -> list[float | None]:
-    """Return for how many Sandboxes each node holds room at this moment: the views are written later."""
+    """Return how many Sandboxes the operator counts on each node, from the metrics because the views lag behind."""
     text = operator.metrics()
     return [value_of(text, "sandberth_node_sandboxes", node=node) for node in berths.nodes]
 
 
-def test_a_refused_sandbox_runs_once_something_on_a_node_that_refused_it_changes(boxes: Boxes, berths: Berths) -> None:
+def test_sandbox_rejected_by_a_kubelet_is_retried_when_that_node_changes(boxes: Boxes, berths: Berths) -> None:
     (node,) = berths.add_nodes(1)
     berths.apply("box", annotations=plays(fail_reason="NodeAffinity"))
     boxes.has_reason("Placed", "NodesRefused")
@@ -196,7 +192,8 @@ def test_a_refused_sandbox_runs_once_something_on_a_node_that_refused_it_changes
 
 
 def test_three_pods_that_fail_before_they_run_fail_their_sandbox(boxes: Boxes, berths: Berths) -> None:
-    berths.add_nodes(3)  # of its own: on one that an earlier test has just removed a Pod would be lost, not failed
+    # Use new nodes: on a node that an earlier test just deleted, a Pod would count as lost rather than failed.
+    berths.add_nodes(3)
     berths.apply("box", annotations=plays(fail_reason="SysctlForbidden"))
 
     status = boxes.has_phase("Failed")
@@ -228,7 +225,7 @@ def test_a_sandbox_whose_node_is_deleted_is_lost_and_runs_elsewhere_once_its_pod
     assert status["nodeName"] != first_node
 
 
-def test_a_node_that_comes_back_under_its_name_does_not_keep_the_pods_of_the_old_one(
+def test_pod_is_replaced_when_its_node_is_recreated_with_the_same_name(
     boxes: Boxes, berths: Berths, objects: Objects
 ) -> None:
     (node,) = berths.add_nodes(1)
@@ -255,7 +252,7 @@ def test_a_sandbox_on_a_node_that_is_not_ready_is_not_ready_and_not_replaced(
     ready = boxes.has_reason("Ready", "NodeUnreachable")
     assert ready["status"] == "False"
     assert boxes.status()["phase"] == "Running"
-    berths.apply("other")  # the operator is at work, and places on the other node
+    berths.apply("other")  # Placing this Sandbox shows that the operator has seen the node change.
     assert boxes.has_phase("Running", "other")["nodeName"] == second_node
     assert uid_of(boxes.pod()) == uid_of(pod)
 

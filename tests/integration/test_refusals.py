@@ -1,4 +1,4 @@
-"""What the API server refuses: told in its own words, tried again with pauses, healed when the cause goes."""
+"""Rejected Pod creates: the Sandbox shows the error, retries with backoff, and runs once the cause is gone."""
 
 import time
 from collections.abc import Iterator
@@ -47,7 +47,7 @@ def creates(audit: AuditLog, since: int, namespace: str) -> int:
     return sum(w.namespace == namespace and w.verb == "create" for w in audit.writes(since))
 
 
-def test_a_sandbox_over_the_quota_says_so_in_the_servers_words_and_runs_when_a_pod_ends(
+def test_sandbox_over_quota_reports_the_api_error_and_runs_when_another_pod_is_deleted(
     boxes: Boxes, objects: Objects, audit: AuditLog
 ) -> None:
     with_quota(objects, boxes.namespace, 1)
@@ -60,7 +60,7 @@ def test_a_sandbox_over_the_quota_says_so_in_the_servers_words_and_runs_when_a_p
     assert "exceeded quota: quota" in placed["message"]
     assert boxes.status("second")["phase"] == "Pending"
     assert "nodeName" not in boxes.status("second")
-    boxes.apply("clock", annotations=plays())  # over the quota too
+    boxes.apply("clock", annotations=plays())  # This Sandbox exceeds the quota too.
     boxes.has_reason("Placed", "QuotaExceeded", "clock")
     assert creates(audit, since, boxes.namespace) <= 14, "with growing pauses: a seventh try of one comes after 50 s"
 
@@ -71,7 +71,7 @@ def test_a_sandbox_over_the_quota_says_so_in_the_servers_words_and_runs_when_a_p
     boxes.has_phase("Running", "clock", 40)
 
 
-def test_all_run_soon_after_the_quota_is_raised(boxes: Boxes, objects: Objects, audit: AuditLog) -> None:
+def test_all_pending_sandboxes_run_after_the_quota_is_raised(boxes: Boxes, objects: Objects, audit: AuditLog) -> None:
     with_quota(objects, boxes.namespace, 0)
     for number in range(12):
         boxes.apply(f"box-{number}")
@@ -110,12 +110,12 @@ def no_pods_policy(objects: Objects, home: str) -> Iterator[str]:
     objects.delete(kind, name)
 
 
-def test_a_sandbox_that_a_policy_refuses_says_so_and_runs_when_the_policy_goes(
+def test_sandbox_denied_by_an_admission_policy_reports_it_and_runs_when_the_policy_is_removed(
     boxes: Boxes, objects: Objects, no_pods_policy: str
 ) -> None:
     number = iter(range(1000))
 
-    def refused() -> bool:  # the server compiles a policy a moment after it was made
+    def refused() -> bool:  # The API server enforces a new policy only after a short delay.
         name = f"box-{next(number)}"
         boxes.apply(name)
         wait_for(lambda: boxes.status(name).get("phase") in {"Pending", "Running"}, what="an answer")
@@ -130,7 +130,7 @@ def test_a_sandbox_that_a_policy_refuses_says_so_and_runs_when_the_policy_goes(
     boxes.has_phase("Running", name, 60)
 
 
-def test_a_template_that_pod_security_forbids_says_what_is_wrong_and_runs_when_it_is_corrected(
+def test_sandbox_denied_by_pod_security_reports_why_and_runs_when_corrected(
     boxes: Boxes, objects: Objects, kubectl: Kubectl
 ) -> None:
     label = {"pod-security.kubernetes.io/enforce": "restricted"}
@@ -149,7 +149,7 @@ def test_a_template_that_pod_security_forbids_says_what_is_wrong_and_runs_when_i
     boxes.has_phase("Running")
 
 
-def test_a_typo_in_a_template_is_refused_in_the_servers_words_and_a_correction_heals_it_at_once(boxes: Boxes) -> None:
+def test_sandbox_with_a_template_typo_reports_the_api_error_and_runs_when_corrected(boxes: Boxes) -> None:
     containers = [{"name": "main", "image": "busybox"}]
     boxes.apply(spec={"podTemplate": {"spec": {"containers": containers, "restartPolcy": "Never"}}})
 
@@ -162,12 +162,14 @@ def test_a_typo_in_a_template_is_refused_in_the_servers_words_and_a_correction_h
     assert status["observedGeneration"] == 2
 
 
-def test_an_invalid_sandbox_is_tried_again_with_growing_pauses_and_few_writes(boxes: Boxes, audit: AuditLog) -> None:
+def test_sandbox_whose_pod_is_forbidden_is_retried_with_backoff_and_few_status_writes(
+    boxes: Boxes, audit: AuditLog
+) -> None:
     since, began = audit.position(), time.monotonic()
     boxes.apply("wrong", an_image_spec("100m", "64Mi", serviceAccountName="no-such-account"))
     wait_for(lambda: len(pod_creates(audit, boxes.namespace, since)) >= 4, 60, "it is tried a fourth time")
 
-    # Three pauses, of 1, 2 and 4 s but for a fifth, lie before it; a busy machine only makes them longer.
+    # The fourth try follows backoffs of 1, 2 and 4 s, less up to 20 % jitter. A busy machine only adds time.
     assert time.monotonic() - began > 0.8 + 1.6 + 3.2
     assert boxes.reason("Placed", "wrong") == "RefusedByPolicy"
     writes = [w for w in audit.writes(since) if (w.namespace, w.name) == (boxes.namespace, "wrong")]
@@ -175,7 +177,9 @@ def test_an_invalid_sandbox_is_tried_again_with_growing_pauses_and_few_writes(bo
     assert 1 <= len(patches) <= 2, "the refusal, and before it that the first create takes long, where it does"
 
 
-def test_a_missing_service_account_heals_when_it_is_made(boxes: Boxes, objects: Objects) -> None:
+def test_sandbox_with_a_missing_service_account_runs_once_the_account_is_created(
+    boxes: Boxes, objects: Objects
+) -> None:
     boxes.apply(spec=an_image_spec("100m", "64Mi", serviceAccountName="late"))
     assert "late" in boxes.has_reason("Placed", "RefusedByPolicy")["message"]
 
@@ -185,7 +189,7 @@ def test_a_missing_service_account_heals_when_it_is_made(boxes: Boxes, objects: 
     boxes.has_phase("Running", seconds=40)
 
 
-def test_one_bad_sandbox_never_stops_the_others(boxes: Boxes) -> None:
+def test_sandboxes_with_malformed_templates_do_not_block_valid_ones(boxes: Boxes) -> None:
     bad = {"podTemplate": {"spec": {"containers": [{"name": "main", "image": "busybox", "ports": "none"}]}}}
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda n: boxes.apply(f"bad-{n}", bad), range(3)))
@@ -197,11 +201,11 @@ def test_one_bad_sandbox_never_stops_the_others(boxes: Boxes) -> None:
         boxes.has_reason("Placed", "InvalidPod", f"bad-{number}")
 
 
-def test_a_spec_corrected_before_it_was_placed_is_the_one_that_runs(boxes: Boxes, objects: Objects) -> None:
+def test_pod_matches_the_latest_spec_when_a_spec_change_races_with_placement(boxes: Boxes, objects: Objects) -> None:
     numbers = range(15)
     for number in numbers:
         boxes.apply(f"box-{number}")
-        with suppress(ApiException):  # placed already, and so immutable
+        with suppress(ApiException):  # The patch fails if the Sandbox is already placed.
             boxes.patch(f"box-{number}", spec={"image": "busybox:corrected"})
 
     boxes.all_run(len(numbers))
@@ -213,9 +217,11 @@ def test_a_spec_corrected_before_it_was_placed_is_the_one_that_runs(boxes: Boxes
     assert boxes.one_pod_each()
 
 
-def test_room_that_a_refused_create_gives_back_goes_to_the_next_that_waits(boxes: Boxes, objects: Objects) -> None:
+def test_capacity_released_by_a_rejected_pod_create_goes_to_other_pending_sandboxes(
+    boxes: Boxes, objects: Objects
+) -> None:
     account = {"serviceAccountName": "no-such-account"}
-    for number in range(4):  # each asks for more than half a node: the refused ones hold it for a moment only
+    for number in range(4):  # Each Sandbox needs more than half a node. The rejected ones reserve it only briefly.
         boxes.apply(f"bad-{number}", an_image_spec("500", "1Gi", **account))
     for number in range(10):
         boxes.apply(f"good-{number}", an_image_spec("500", "1Gi"))

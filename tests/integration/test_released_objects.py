@@ -1,4 +1,4 @@
-"""Upgrades and rollbacks: what one version has stored another one serves, and leaves as it is."""
+"""Upgrades and rollbacks: each version manages the objects that another one stored, without rewriting them."""
 
 import json
 import os
@@ -25,7 +25,7 @@ RELEASES = {folder.name.removeprefix("objects-"): folder for folder in (ROOT / "
 
 
 class Bed:
-    """A cluster where what is stored is on one node; new Sandboxes go to the other, and the first stays as it is."""
+    """A two-node cluster. Stored objects are on one node and new Sandboxes go to the other, so the first is idle."""
 
     def __init__(self, cluster, folder):
         self.cluster = cluster
@@ -42,7 +42,7 @@ class Bed:
         return program
 
     def is_served_as_it_is(self, program, boxes):
-        """Start an operator; fail where it writes to what is there, or cannot read it."""
+        """Start an operator, and fail if it writes to an existing object or cannot read one."""
         since, before = self.audit.position(), self.versions()
 
         program.restart()
@@ -80,7 +80,7 @@ def bed(tmp_path):
 
 
 def are_managed(boxes):
-    """Fail where the operator that runs does not do for the stored Sandboxes what it does for its own."""
+    """Fail unless the running operator recovers, places and deletes the stored Sandboxes."""
     lost = boxes.pod("running")["metadata"]["uid"]
     boxes.delete_pod("running")
     boxes.has_new_pod(lost, "running")
@@ -108,7 +108,7 @@ def pools_and_suspension_still_work(boxes):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_what_a_release_stored_is_served_and_left_as_it_is(bed, release):
+def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting_them(bed, release):
     folder = RELEASES[release]
     boxes = released.restore(folder, bed.objects)
     (lease,) = released.stored(folder, "leases")
@@ -130,7 +130,7 @@ def test_what_a_release_stored_is_served_and_left_as_it_is(bed, release):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_after_a_rollback_a_release_serves_what_is_stored_now(bed, tmp_path, release):
+def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback(bed, tmp_path, release):
     source = source_of(release, tmp_path / "source")
     now, then = bed.operator("now"), bed.operator("then", PYTHONPATH=str(source / "operator"))
     try:
@@ -147,7 +147,7 @@ def test_after_a_rollback_a_release_serves_what_is_stored_now(bed, tmp_path, rel
         then.kill()
 
 
-def test_the_operator_works_with_the_first_crds_and_rbac_and_finds_pools_later(bed, tmp_path):
+def test_operator_works_with_the_first_releases_crds_and_rbac_and_enables_pools_after_an_upgrade(bed, tmp_path):
     source = source_of("02feb29", tmp_path / "source")
     run_kubectl(bed.cluster, "delete", "crd", "sandboxpools.sandberth.dev")
     run_kubectl(bed.cluster, "apply", "-k", str(source / "manifests/overlays/local"))
@@ -197,7 +197,7 @@ def test_old_and_new_commands_read_and_set_flags_with_old_and_new_operators(bed,
 
 
 def source_of(release, folder):
-    """Return a folder with the operator, CRDs and manifests of a release; skip the test without the history."""
+    """Extract a release's operator, CRDs and manifests from git. Skip the test if the git history lacks it."""
     folder.mkdir()
     git = shutil.which("git") or "false"
     packed = subprocess.run(

@@ -1,7 +1,7 @@
-"""The API reporter as a process with the rights of its service account, on the bed's API server.
+"""The API reporter on a real API server, with the permissions of its service account.
 
-The operator may or may not run beside it, so every NodeCapacity is made here unless it is there already. Pods of
-Sandboxes are made by hand, on a node that takes no others.
+The operator may or may not be running, so the tests create any NodeCapacity that is missing. They also create the Pods
+of Sandboxes themselves, on a node that accepts no other Pods.
 """
 
 import signal
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.integration
 
 StartReporter = Callable[..., Program]
 GIB = 2**30
-LONG = "1h"  # only the first tick and triggers
+LONG = "1h"  # With this interval, the reporter reports only at its start and when it is triggered.
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def bed(cluster: LocalCluster, objects: Objects) -> Bed:
 
 @pytest.fixture
 def own_node(bed: Bed, home: str) -> Iterator[str]:
-    """A node that takes no Pods but those that name it; its name is new, so nothing is left of an earlier one."""
+    """A tainted node with a unique name. Only Pods that set it as their nodeName run there."""
     name = f"node-of-{home}"
     bed.add_node(name)
     yield name
@@ -70,7 +70,7 @@ def trigger(program: Program) -> None:
     program.process.send_signal(signal.SIGUSR1)
 
 
-def test_every_node_is_reported_once_an_interval(bed: Bed, start_reporter: StartReporter) -> None:
+def test_api_reporter_reports_every_node_repeatedly(bed: Bed, start_reporter: StartReporter) -> None:
     nodes = [f"node-{number}" for number in range(10)]
     for node in nodes:
         bed.ensure_capacity(node)
@@ -85,11 +85,13 @@ def test_every_node_is_reported_once_an_interval(bed: Bed, start_reporter: Start
         assert later.node_uid == bed.node_uid(node)
         assert later.capacity is not None
         assert (later.capacity.cpu, later.capacity.memory) == ("192", "512Gi")
-        assert later.used is None  # the bed serves no metrics.k8s.io
+        assert later.used is None  # The local cluster does not serve metrics.k8s.io.
         assert later.complete
 
 
-def test_requests_stand_in_for_usage(bed: Bed, start_reporter: StartReporter, home: str, own_node: str) -> None:
+def test_api_reporter_reports_requests_as_usage_when_configured_to(
+    bed: Bed, start_reporter: StartReporter, home: str, own_node: str
+) -> None:
     bed.ensure_capacity(own_node)
     bed.add_pod(home, "other", own_node, "750m")
 
@@ -100,7 +102,9 @@ def test_requests_stand_in_for_usage(bed: Bed, start_reporter: StartReporter, ho
     assert (report.allocated.cpu, report.allocated.memory, report.pods) == ("750m", "1Gi", 1)
 
 
-def test_of_two_reporters_the_older_leaves_the_nodes_to_the_younger(bed: Bed, start_reporter: StartReporter) -> None:
+def test_older_reporter_stops_reporting_a_node_that_a_newer_reporter_takes_over(
+    bed: Bed, start_reporter: StartReporter
+) -> None:
     bed.ensure_capacity("node-0")
     older = start_reporter("--interval", "300ms")
     first = bed.report_when("node-0", lambda report: report.interval_seconds == 0.3)
@@ -115,7 +119,9 @@ def test_of_two_reporters_the_older_leaves_the_nodes_to_the_younger(bed: Bed, st
     assert older.log.read_text().count("has taken over node node-0") == 1
 
 
-def test_another_object_is_a_new_history_and_is_reported_at_once(bed: Bed, start_reporter: StartReporter) -> None:
+def test_recreated_nodecapacity_is_reported_at_once_starting_from_epoch_1(
+    bed: Bed, start_reporter: StartReporter
+) -> None:
     old = bed.ensure_capacity("node-1")
     start_reporter("--interval", LONG)
     bed.report_when("node-1", lambda report: report.interval_seconds == 3600)
@@ -127,16 +133,14 @@ def test_another_object_is_a_new_history_and_is_reported_at_once(bed: Bed, start
     assert bed.report_when("node-1", lambda report: report.interval_seconds == 3600).version == (1, 1)
 
 
-def test_a_node_that_comes_back_is_reported_under_its_new_uid(
-    bed: Bed, start_reporter: StartReporter, own_node: str
-) -> None:
+def test_recreated_node_is_reported_with_its_new_uid(bed: Bed, start_reporter: StartReporter, own_node: str) -> None:
     bed.ensure_capacity(own_node)
     start_reporter("--interval", "200ms")
     old_uid = bed.report_when(own_node, lambda report: report.interval_seconds == 0.2).node_uid
 
     bed.objects.delete("Node", own_node)
     new_uid = bed.add_node(own_node)
-    bed.remove_capacity(own_node)  # the garbage collector takes its time
+    bed.remove_capacity(own_node)  # Do not wait for the garbage collector.
     bed.ensure_capacity(own_node)
 
     assert new_uid != old_uid
@@ -144,7 +148,7 @@ def test_a_node_that_comes_back_is_reported_under_its_new_uid(
     assert report.epoch == 1
 
 
-def test_a_signal_reports_at_once(bed: Bed, start_reporter: StartReporter) -> None:
+def test_api_reporter_reports_at_once_on_sigusr1(bed: Bed, start_reporter: StartReporter) -> None:
     bed.ensure_capacity("node-2")
     reporter = start_reporter("--interval", LONG)
     first = bed.report_when("node-2", lambda report: report.interval_seconds == 3600)
@@ -154,7 +158,7 @@ def test_a_signal_reports_at_once(bed: Bed, start_reporter: StartReporter) -> No
     assert bed.report_when("node-2", lambda report: report.version > first.version).epoch == first.epoch
 
 
-def test_a_report_that_somebody_removed_comes_back(bed: Bed, start_reporter: StartReporter) -> None:
+def test_api_reporter_rewrites_a_removed_report_with_a_higher_epoch(bed: Bed, start_reporter: StartReporter) -> None:
     bed.ensure_capacity("node-3")
     start_reporter("--interval", "300ms")
     first = bed.report_when("node-3", lambda report: report.interval_seconds == 0.3)
@@ -164,7 +168,7 @@ def test_a_report_that_somebody_removed_comes_back(bed: Bed, start_reporter: Sta
     assert bed.report_when("node-3", lambda report: report.epoch > first.epoch).interval_seconds == 0.3
 
 
-def test_list_and_totals_are_one_snapshot_while_pods_come_and_go(
+def test_report_totals_match_its_sandbox_list_while_pods_are_created_and_deleted(
     bed: Bed, start_reporter: StartReporter, home: str, own_node: str
 ) -> None:
     rng = Random(3)
@@ -198,7 +202,7 @@ def test_list_and_totals_are_one_snapshot_while_pods_come_and_go(
 
 
 def assert_one_snapshot(report: Report) -> None:
-    """One other pod of 750m and 1Gi, and everything else is in the list."""
+    """Assert that the report's totals equal its listed Sandboxes plus one other Pod of 750m and 1Gi."""
     entries = [parse_line(line) for line in report.sandboxes]
     assert cpu_millicores(report.allocated.cpu) == 750 + sum(entry.cpu_millicores for entry in entries)
     assert whole_bytes(report.allocated.memory) == GIB + sum(entry.memory_bytes for entry in entries)

@@ -1,4 +1,4 @@
-"""Reports: which are believed, in which order, and what they change in a score."""
+"""Which node reports the operator accepts, in which order, and how they affect a node's score."""
 
 from collections.abc import Callable, Iterator
 
@@ -28,14 +28,14 @@ def reporter(berths: Berths, objects: Objects, operator: OperatorProgram) -> Han
 
 
 def _candidate(berths: Berths, name: str) -> Object:
-    """Apply one Sandbox more and return how its node was seen."""
+    """Run one more Sandbox, and return the best candidate node from its placement record."""
     berths.apply(name)
     candidate: Object = berths.running(name)["placement"]["candidates"][0]
     return candidate
 
 
 @pytest.mark.main_path
-def test_the_score_is_made_of_the_report_and_its_usage(berths: Berths, reporter: HandReporter) -> None:
+def test_node_score_includes_the_reported_allocation_and_usage(berths: Berths, reporter: HandReporter) -> None:
     node = berths.add_node()
     reporter.report(node, 1, 1, "2", used={"cpu": "3", "memory": "1Gi"}, pods=2)
 
@@ -50,7 +50,7 @@ def test_the_score_is_made_of_the_report_and_its_usage(berths: Berths, reporter:
 
 
 @pytest.mark.main_path
-def test_only_a_report_that_is_newer_by_epoch_and_sequence_counts(
+def test_node_report_is_accepted_only_if_newer_by_epoch_and_sequence(
     berths: Berths, reporter: HandReporter, flags
 ) -> None:
     flags(sandbox_placement_optimistic_resource_accounting="false")
@@ -72,7 +72,7 @@ def test_only_a_report_that_is_newer_by_epoch_and_sequence_counts(
     assert seen == [expected for _, _, expected in steps]
 
 
-def test_a_report_of_another_node_uid_is_ignored(berths: Berths, reporter: HandReporter) -> None:
+def test_node_report_with_a_different_node_uid_is_ignored(berths: Berths, reporter: HandReporter) -> None:
     node = berths.add_node()
 
     reporter.report(node, 1, 1, "3", outcome="other-node", nodeUID="00000000-0000-0000-0000-000000000001")
@@ -82,7 +82,7 @@ def test_a_report_of_another_node_uid_is_ignored(berths: Berths, reporter: HandR
     assert "reportAgeSeconds" not in candidate
 
 
-def test_a_report_that_cannot_be_read_leaves_the_last_one_in_force(berths: Berths, reporter: HandReporter) -> None:
+def test_unreadable_node_report_leaves_the_previous_report_in_effect(berths: Berths, reporter: HandReporter) -> None:
     node = berths.add_node()
     reporter.report(node, 1, 1, "2")
 
@@ -92,7 +92,9 @@ def test_a_report_that_cannot_be_read_leaves_the_last_one_in_force(berths: Berth
     assert _candidate(berths, "box")["accounted"] == "2"
 
 
-def test_a_new_nodecapacity_is_a_new_history(berths: Berths, reporter: HandReporter, objects: Objects) -> None:
+def test_recreated_nodecapacity_accepts_a_report_with_a_lower_epoch(
+    berths: Berths, reporter: HandReporter, objects: Objects
+) -> None:
     node = berths.add_node()
     reporter.report(node, 7, 7, "3")
     old = berths.capacity(node)
@@ -108,7 +110,9 @@ def test_a_new_nodecapacity_is_a_new_history(berths: Berths, reporter: HandRepor
 
 
 @pytest.mark.main_path
-def test_the_views_sum_up_what_they_say(berths: Berths, reporter: HandReporter, flags: Flags) -> None:
+def test_metrics_optimistic_and_reconciled_modes_each_account_the_expected_cpu(
+    berths: Berths, reporter: HandReporter, flags: Flags
+) -> None:
     flags(sandbox_placement_optimistic_resource_accounting="false")
     node = berths.add_node(cpu="16", memory="64Gi")
     berths.foreign_pod("other", node, {"cpu": "500m"})
@@ -123,10 +127,11 @@ def test_the_views_sum_up_what_they_say(berths: Berths, reporter: HandReporter, 
 
     assert metrics == ["3", "3"]
     assert optimistic == ["5", "6"]
-    assert reconciled == ["6500m", "7500m"]  # 500m of others, 2 that only the report knows, and 4 or 5 of ours
+    # The sums are 500m of another Pod, 2 CPUs that only the report lists, and 4 or 5 Sandboxes of 1 CPU.
+    assert reconciled == ["6500m", "7500m"]
 
 
-def test_a_node_without_a_fresh_report_is_taken_only_when_no_other_can(
+def test_node_without_a_fresh_report_is_chosen_only_if_no_other_node_fits(
     berths: Berths, reporter: HandReporter, flags: Flags
 ) -> None:
     flags(best_of_k_sample_size="all")
@@ -134,7 +139,7 @@ def test_a_node_without_a_fresh_report_is_taken_only_when_no_other_can(
     reporter.report(fresh, 1, 1, "15")
     boxes = [f"box-{number}" for number in range(4)]
     berths.apply(boxes[0])
-    berths.running(boxes[0])  # so the operator knows that the node is usable
+    berths.running(boxes[0])  # This shows that the operator has seen the node as usable.
     silent = berths.add_node(memory="4Gi")
 
     for box in boxes[1:]:
@@ -148,7 +153,7 @@ def test_a_node_without_a_fresh_report_is_taken_only_when_no_other_can(
     assert "it has no fresh report, and no node that has one was eligible" in condition(last, "Placed")["message"]
 
 
-def test_usage_counts_for_three_intervals_and_the_report_for_ten(
+def test_stale_node_report_is_left_out_of_the_score_until_a_new_one_arrives(
     berths: Berths, reporter: HandReporter, objects: Objects
 ) -> None:
     node = berths.add_node()
@@ -156,12 +161,13 @@ def test_usage_counts_for_three_intervals_and_the_report_for_ten(
 
     def schedulable_reason() -> str:
         status = (berths.capacity(node) or {}).get("status") or {}
-        return str(condition(status, "Schedulable").get("reason"))  # Fresh is False from the third interval on
+        # The Fresh condition is no use here: it is already False after three intervals.
+        return str(condition(status, "Schedulable").get("reason"))
 
     wait_for(lambda: schedulable_reason() == "Stale", 60, "the report has grown old")
     candidate = _candidate(berths, "box")
 
-    assert candidate["accounted"] == "0"  # what the operator itself knows
+    assert candidate["accounted"] == "0"  # The operator now counts only the Pods that it knows itself.
     assert candidate["score"] == 1 / (4 * 4)
     reporter.report(node, 1, 2, "2")
     assert _candidate(berths, "again")["accounted"] == "2"

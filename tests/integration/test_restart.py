@@ -41,7 +41,7 @@ def apply_burst(boxes: Boxes, count: int = BURST) -> None:
     def apply(number: int) -> None:
         pause = started + number / BURST_PER_SECOND - time.monotonic()
         if pause > 0:
-            time.sleep(pause)  # the rate of the burst, not a wait for anything
+            time.sleep(pause)  # This sleep only paces the burst.
         boxes.apply(f"box-{number}")
 
     with ThreadPoolExecutor(4) as threads:
@@ -58,7 +58,7 @@ def test_sigterm_ends_the_operator_quickly_with_exit_code_0(operator: OperatorPr
 
     try:
         assert operator.stop() == 0
-        assert time.monotonic() - began < 15  # under 5 on a machine that does nothing else
+        assert time.monotonic() - began < 15  # An idle machine needs less than 5 seconds.
     finally:
         operator.restart()
 
@@ -87,7 +87,7 @@ def test_a_restart_leaves_sandboxes_in_every_phase_as_they_are(
     assert after == before
 
 
-def test_what_happened_while_the_operator_was_down_is_seen_at_its_start(
+def test_operator_catches_up_on_changes_made_while_it_was_down(
     boxes: Boxes, objects: Objects, operator: OperatorProgram
 ) -> None:
     for name in ("stays", "lost", "never", "deleted", "exits", "shut"):
@@ -127,7 +127,7 @@ def test_what_happened_while_the_operator_was_down_is_seen_at_its_start(
 
 
 @pytest.mark.soak
-def test_an_operator_killed_five_times_in_a_burst_makes_one_pod_for_each_sandbox_and_counts_each_once(
+def test_operator_killed_five_times_during_a_burst_creates_and_accounts_one_pod_per_sandbox(
     boxes: Boxes, objects: Objects, operator: OperatorProgram, kubectl: Kubectl
 ) -> None:
     rng = random.Random(3)
@@ -135,7 +135,7 @@ def test_an_operator_killed_five_times_in_a_burst_makes_one_pod_for_each_sandbox
     burst.start()
 
     for _ in range(5):
-        time.sleep(rng.uniform(0.05, 0.8))  # the moment of the kill, not a wait for anything
+        time.sleep(rng.uniform(0.05, 0.8))  # This sleep only randomises the moment of the kill.
         operator.kill()
         operator.restart()
     burst.join()
@@ -149,7 +149,7 @@ def test_an_operator_killed_five_times_in_a_burst_makes_one_pod_for_each_sandbox
     views_are_the_pods(objects)
 
 
-def test_the_operator_goes_on_within_seconds_after_the_api_server_was_away(
+def test_operator_survives_an_api_server_crash_and_places_new_sandboxes(
     cluster: LocalCluster, boxes: Boxes, operator: OperatorProgram
 ) -> None:
     boxes.apply("before")
@@ -184,7 +184,7 @@ def applied(boxes: Boxes, name: str) -> bool:
     return True
 
 
-def test_two_operators_at_once_make_one_pod_for_each_sandbox(
+def test_two_operators_without_leader_election_create_one_pod_per_sandbox(
     boxes: Boxes, second_operator: OperatorProgram, operator: OperatorProgram, objects: Objects
 ) -> None:
     apply_burst(boxes, 60)

@@ -1,4 +1,4 @@
-"""What only kube-scheduler can do, on the node that Best-of-K chose where that is possible, and elsewhere where not."""
+"""Sandboxes that need kube-scheduler: they run on the node that Best-of-K chose if possible, or else on another."""
 
 import json
 import random
@@ -48,13 +48,13 @@ def no_scheduler(cluster: LocalCluster) -> Iterator[None]:
 
 
 def near(kind: str, labels: dict[str, str] | None = None, topology: str = HOSTNAME) -> Object:
-    """Return an affinity: podAffinity or podAntiAffinity to what carries these labels."""
+    """Return a required podAffinity or podAntiAffinity to the Pods with these labels."""
     term = {"labelSelector": {"matchLabels": labels or LABELS}, "topologyKey": topology}
     return {kind: {REQUIRED: [term]}}
 
 
 def scheduled(**pod_fields: Any) -> Object:
-    """Return a small template that any node will do for and that kube-scheduler must bind."""
+    """Return a small template that fits on any node, but that kube-scheduler must bind."""
     requests = {"cpu": "100m", "memory": "64Mi"}
     alone = near("podAntiAffinity", {"example.com/app": "no-such"})
     return a_sized_template(requests, **{"affinity": alone, **pod_fields})
@@ -65,7 +65,7 @@ def on(node: str, spec: Object) -> Object:
 
 
 def unbound_pod(boxes: Boxes, name: str = "box") -> Object:
-    """Wait until a Sandbox has a Pod that is not bound and stands in its status; return the Pod."""
+    """Wait until a Sandbox is Starting, check that its Pod is not bound yet, and return the Pod."""
     boxes.has_phase("Starting", name)
     pod = boxes.pod(name)
     assert pod is not None
@@ -78,7 +78,7 @@ def chosen_node(pod: Object) -> str:
 
 
 def is_unschedulable(boxes: Boxes, text: str) -> bool:
-    """Return whether the Sandbox is Pending because of kube-scheduler, with these words of it."""
+    """Return whether the Sandbox is Pending as Unschedulable, with this text in kube-scheduler's message."""
     status = boxes.status()
     placed = condition(status, "Placed")
     return status.get("phase") == "Pending" and placed["reason"] == "Unschedulable" and text in placed["message"]
@@ -93,7 +93,7 @@ def names_of_nodes(objects: Objects) -> list[str]:
 
 @pytest.fixture
 def storage(objects: Objects, home: str) -> Iterator[str]:
-    """A StorageClass whose volumes are bound only when a Pod that claims them is; each node has one volume."""
+    """A WaitForFirstConsumer StorageClass, with one local volume on each node."""
     name = f"local-{home}"
     objects.create(
         {
@@ -147,7 +147,7 @@ def claiming(name: str = "data") -> Object:
     return a_template_spec(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": name}}])
 
 
-def test_a_volume_that_waits_for_its_first_consumer_is_bound_on_the_node_that_was_chosen(
+def test_wait_for_first_consumer_volume_is_bound_on_the_node_that_the_operator_chose(
     boxes: Boxes, objects: Objects, storage: str, audit: AuditLog, operator: OperatorProgram
 ) -> None:
     objects.create(a_claim(boxes.namespace, storage))
@@ -169,7 +169,7 @@ def test_a_volume_that_waits_for_its_first_consumer_is_bound_on_the_node_that_wa
     assert sum(writes.values()) <= 3 + more
 
 
-def test_a_sandbox_that_claims_a_volume_again_is_placed_where_the_volume_is(
+def test_sandbox_with_a_bound_local_volume_is_placed_on_the_node_of_that_volume(
     boxes: Boxes, objects: Objects, storage: str
 ) -> None:
     objects.create(a_claim(boxes.namespace, storage))
@@ -187,7 +187,7 @@ def test_a_sandbox_that_claims_a_volume_again_is_placed_where_the_volume_is(
     assert boxes.has_phase("Running", "again")["nodeName"] == node
 
 
-def test_a_claim_that_does_not_exist_is_named_and_the_sandbox_runs_once_it_does(
+def test_sandbox_names_a_missing_pvc_and_runs_once_it_exists(
     boxes: Boxes, objects: Objects, storage: str, history: History
 ) -> None:
     boxes.apply(spec=claiming("late"))
@@ -202,7 +202,7 @@ def test_a_claim_that_does_not_exist_is_named_and_the_sandbox_runs_once_it_does(
 # --- affinity and spread ---
 
 
-def test_two_sandboxes_that_shun_each_other_land_on_two_nodes_the_second_after_a_try(
+def test_sandbox_blocked_by_anti_affinity_moves_to_another_node_on_the_second_attempt(
     boxes: Boxes, berths: Berths, history: History
 ) -> None:
     first_node = berths.add_node()
@@ -222,7 +222,9 @@ def test_two_sandboxes_that_shun_each_other_land_on_two_nodes_the_second_after_a
     assert boxes.one_pod_each()
 
 
-def test_sandboxes_spread_over_all_nodes_although_each_is_pinned(boxes: Boxes, objects: Objects) -> None:
+def test_topology_spread_puts_sandboxes_on_different_nodes_despite_one_preferred_node(
+    boxes: Boxes, objects: Objects
+) -> None:
     node = names_of_nodes(objects)[0]
     spread = {
         "maxSkew": 1,
@@ -241,7 +243,9 @@ def test_sandboxes_spread_over_all_nodes_although_each_is_pinned(boxes: Boxes, o
     assert boxes.one_pod_each()
 
 
-def test_sandboxes_spread_over_the_nodes_that_they_select(boxes: Boxes, berths: Berths, objects: Objects) -> None:
+def test_topology_spread_balances_sandboxes_over_the_nodes_that_they_select(
+    boxes: Boxes, berths: Berths, objects: Objects
+) -> None:
     nodes = berths.add_nodes(2)
     spread = {
         "maxSkew": 1,
@@ -262,7 +266,7 @@ def test_sandboxes_spread_over_the_nodes_that_they_select(boxes: Boxes, berths: 
 
 
 @pytest.mark.soak
-def test_affinity_to_a_pod_that_does_not_exist_waits_with_the_schedulers_words_and_few_tries(
+def test_sandbox_with_unmet_pod_affinity_reports_the_scheduler_message_and_runs_once_it_is_met(
     boxes: Boxes, berths: Berths, audit: AuditLog, objects: Objects, history: History
 ) -> None:
     nodes = berths.add_nodes(2)
@@ -288,7 +292,7 @@ def test_affinity_to_a_pod_that_does_not_exist_waits_with_the_schedulers_words_a
 # --- unbound Pods ---
 
 
-def test_an_unbound_pod_holds_its_room_over_a_kill_and_is_the_only_one(
+def test_unbound_pod_keeps_its_reservation_and_is_not_duplicated_after_an_operator_kill(
     boxes: Boxes, berths: Berths, cluster: LocalCluster, operator: OperatorProgram
 ) -> None:
     node = berths.add_node(cpu="1", memory="4Gi")
@@ -311,7 +315,7 @@ def test_an_unbound_pod_holds_its_room_over_a_kill_and_is_the_only_one(
     boxes.has_phase("Running", "other")
 
 
-def test_a_sandbox_deleted_while_its_pod_is_unbound_leaves_neither_pod_nor_room(
+def test_deleting_a_sandbox_with_an_unbound_pod_removes_the_pod_and_frees_its_reservation(
     boxes: Boxes, berths: Berths, cluster: LocalCluster
 ) -> None:
     berths.add_node(cpu="1", memory="4Gi")
@@ -326,7 +330,7 @@ def test_a_sandbox_deleted_while_its_pod_is_unbound_leaves_neither_pod_nor_room(
         boxes.has_phase("Running", "other")
 
 
-def test_a_pod_that_somebody_binds_to_another_node_counts_there(
+def test_pod_bound_to_another_node_than_the_chosen_one_is_accounted_there(
     boxes: Boxes, berths: Berths, cluster: LocalCluster, kubectl: Kubectl, objects: Objects
 ) -> None:
     nodes = berths.add_nodes(2)
@@ -346,7 +350,7 @@ def test_a_pod_that_somebody_binds_to_another_node_counts_there(
     views_are_the_pods(objects)
 
 
-def test_a_taint_that_comes_after_the_choice_sends_the_sandbox_to_another_node(
+def test_sandbox_moves_to_another_node_if_the_chosen_node_is_tainted_before_binding(
     boxes: Boxes, berths: Berths, cluster: LocalCluster
 ) -> None:
     first_node, second_node = berths.add_nodes(2)
@@ -362,7 +366,7 @@ def test_a_taint_that_comes_after_the_choice_sends_the_sandbox_to_another_node(
     assert boxes.has_phase("Running", "tolerant")["nodeName"] == first_node
 
 
-def test_a_kubelet_that_refuses_a_pod_that_the_scheduler_bound_is_passed_over(
+def test_sandbox_avoids_nodes_whose_kubelet_rejected_its_scheduler_bound_pod(
     boxes: Boxes, berths: Berths, audit: AuditLog, history: History
 ) -> None:
     berths.add_nodes(2)
@@ -375,12 +379,12 @@ def test_a_kubelet_that_refuses_a_pod_that_the_scheduler_bound_is_passed_over(
     assert len(pod_creates(audit, boxes.namespace, since)) <= 6, "two, and others with growing pauses"
 
 
-# --- without a node for long ---
+# --- Sandboxes that wait long for a node ---
 
 
 @pytest.fixture
 def handing_over(operator: OperatorProgram) -> Iterator[None]:
-    """The operator as one that leaves a Sandbox without a node to kube-scheduler after a second."""
+    """Restart the operator so that it hands an unplaceable Sandbox to kube-scheduler after one second."""
     usual = operator.command
     operator.kill()
     operator.command = [*usual, "--scheduler-after", "1"]
@@ -391,7 +395,7 @@ def handing_over(operator: OperatorProgram) -> Iterator[None]:
     operator.restart()
 
 
-def test_a_sandbox_without_a_node_is_left_to_kube_scheduler_where_an_autoscaler_sees_it(
+def test_unplaceable_sandbox_gets_an_unschedulable_pod_that_an_autoscaler_can_see(
     boxes: Boxes, berths: Berths, handing_over: None, operator: OperatorProgram, objects: Objects
 ) -> None:
     berths.apply("box")
@@ -414,7 +418,7 @@ def test_a_sandbox_without_a_node_is_left_to_kube_scheduler_where_an_autoscaler_
     views_are_the_pods(objects)
 
 
-# --- many ---
+# --- bursts ---
 
 
 def apply_many(boxes: Boxes, kubectl: Kubectl, count: int) -> None:
@@ -423,7 +427,7 @@ def apply_many(boxes: Boxes, kubectl: Kubectl, count: int) -> None:
 
 
 @pytest.mark.soak
-def test_a_hundred_sandboxes_through_the_scheduler_stay_within_the_budget_of_writes(
+def test_hundred_sandboxes_bound_by_kube_scheduler_stay_within_the_write_budget(
     boxes: Boxes, audit: AuditLog, kubectl: Kubectl, objects: Objects, operator: OperatorProgram
 ) -> None:
     since, slow = audit.position(), slow_creates(operator)
@@ -444,14 +448,14 @@ def test_a_hundred_sandboxes_through_the_scheduler_stay_within_the_budget_of_wri
 
 
 @pytest.mark.soak
-def test_an_operator_killed_again_and_again_makes_one_pod_for_each_sandbox_of_the_schedulers(
+def test_operator_killed_repeatedly_creates_one_pod_per_sandbox_bound_by_kube_scheduler(
     boxes: Boxes, operator: OperatorProgram, kubectl: Kubectl, objects: Objects
 ) -> None:
     rng = random.Random(5)
     apply_many(boxes, kubectl, 120)
 
     for _ in range(4):
-        time.sleep(rng.uniform(0.05, 0.5))  # the moment of the kill, not a wait for anything
+        time.sleep(rng.uniform(0.05, 0.5))  # This sleep only randomises the moment of the kill.
         operator.kill()
         operator.restart()
 
@@ -461,7 +465,7 @@ def test_an_operator_killed_again_and_again_makes_one_pod_for_each_sandbox_of_th
     views_are_the_pods(objects)
 
 
-def test_room_is_never_given_twice_to_pods_that_wait_to_be_bound(
+def test_node_capacity_is_not_overbooked_by_pods_waiting_to_be_bound(
     boxes: Boxes, berths: Berths, cluster: LocalCluster, kubectl: Kubectl
 ) -> None:
     nodes = berths.add_nodes(2, cpu="1", memory="4Gi")

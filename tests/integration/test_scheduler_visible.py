@@ -66,14 +66,16 @@ def own() -> Iterator[LocalCluster]:
     assert [pid for pid in pids if Path(f"/proc/{pid}/exe").exists()] == []
 
 
-def test_the_operator_and_the_doctor_know_the_scheduler(own: LocalCluster) -> None:
+def test_cluster_up_with_scheduler_configures_the_operator_and_doctor_sees_the_scheduler_lead(
+    own: LocalCluster,
+) -> None:
     arguments = Path(f"/proc/{services.pid(own, services.OPERATOR)}/cmdline").read_text()
 
     assert "--scheduler-name\0sandberth" in arguments
     assert re.search(r"scheduler .* leads", sandberth(own, "doctor"))
 
 
-def test_explain_shows_the_compared_nodes_or_why_there_are_none(own: LocalCluster) -> None:
+def test_explain_pod_shows_the_compared_nodes_or_why_the_pod_was_not_scored(own: LocalCluster) -> None:
     name, node = followed(own, "free")
     schedule(own, "selecting", nodeSelector={"kubernetes.io/hostname": "node-1"})
     schedule(own, "named", nodeName="node-1")
@@ -85,7 +87,7 @@ def test_explain_shows_the_compared_nodes_or_why_there_are_none(own: LocalCluste
     assert (reason(own, "po/selecting"), reason(own, "pod", "named")) == ("NotScored", "NodeNameSet")
 
 
-def test_the_page_counts_pods_and_not_sandboxes(own: LocalCluster) -> None:
+def test_scheduler_dashboard_counts_pods_and_never_mentions_sandboxes(own: LocalCluster) -> None:
     _, node = followed(own, "shown")
     url = sandberth(own, "dashboard", "--scheduler", "--no-open").split()[-1]
 
@@ -97,7 +99,9 @@ def test_the_page_counts_pods_and_not_sandboxes(own: LocalCluster) -> None:
         assert "sandbox" not in visitor.page.locator("body").inner_text().lower()
 
 
-def test_the_monitor_finds_scores_and_renames_what_the_operator_also_exports(own: LocalCluster) -> None:
+def test_service_monitor_selects_the_scores_service_and_renames_metrics_shared_with_the_operator(
+    own: LocalCluster,
+) -> None:
     monitor = yaml.safe_load((COMPONENTS / "monitoring/servicemonitor.yaml").read_text())["spec"]
     *_, service = yaml.safe_load_all((COMPONENTS / "scheduler/deployment.yaml").read_text())
     (endpoint,) = [each for each in monitor["endpoints"] if each["port"] == service["spec"]["ports"][0]["name"]]
@@ -109,13 +113,13 @@ def test_the_monitor_finds_scores_and_renames_what_the_operator_also_exports(own
     assert renamed == {name for name in scores.keys() & operator.keys() if name.startswith("sandberth_")}
 
 
-def test_the_deployment_meets_the_restricted_level_of_its_namespace(own: LocalCluster) -> None:
+def test_scheduler_deployment_meets_the_restricted_pod_security_level(own: LocalCluster) -> None:
     deployment = str(COMPONENTS / "scheduler/deployment.yaml")
 
     assert "created" in run_kubectl(own, "create", "--dry-run=server", "--warnings-as-errors", "-f", deployment)
 
 
-def test_pods_are_scheduled_without_scores_and_up_starts_it_again(own: LocalCluster) -> None:
+def test_pods_are_scheduled_while_the_scores_service_is_down_and_cluster_up_restarts_it(own: LocalCluster) -> None:
     scheduler = services.pid(own, services.SCHEDULER)
     services.stop(own, services.SCORES)
     schedule(own, "unscored")

@@ -111,7 +111,7 @@ def berths(
 
 @pytest.fixture
 def pods(cluster: LocalCluster, objects: Objects, berths: Berths) -> Iterator[Pods]:
-    """After each test, nothing may stay counted."""
+    """Plain Pods for one test. After they are deleted, no CPU may remain accounted."""
     pods = Pods(cluster, objects, berths)
     yield pods
     berths.clear()
@@ -144,7 +144,9 @@ def one_of(*nodes: str) -> Object:
 # --- load ---
 
 
-def test_the_pods_of_the_example_job_go_to_the_idle_node(pods: Pods, berths: Berths, kubectl: Kubectl) -> None:
+def test_most_pods_of_the_example_job_are_scheduled_to_the_idle_node(
+    pods: Pods, berths: Berths, kubectl: Kubectl
+) -> None:
     job = yaml.safe_load((ROOT / "manifests/examples/scheduler/job.yaml").read_text())
     job["spec"]["template"]["spec"]["nodeSelector"] = berths.selector
 
@@ -156,7 +158,7 @@ def test_the_pods_of_the_example_job_go_to_the_idle_node(pods: Pods, berths: Ber
         kubectl("delete", "-n", berths.namespace, "job", job["metadata"]["name"])
 
 
-def test_load_decides_among_preferred_nodes(pods: Pods) -> None:
+def test_scheduler_favours_the_less_loaded_of_the_preferred_nodes(pods: Pods) -> None:
     preference = {"weight": 1, "preference": one_of(pods.busy, pods.busiest)}
 
     counts = pods.place(20, affinity={"nodeAffinity": {PREFERRED: [preference]}})
@@ -165,7 +167,9 @@ def test_load_decides_among_preferred_nodes(pods: Pods) -> None:
     assert counts[pods.busy] >= 15
 
 
-def test_the_pods_of_kubespawner_are_scored(cluster: LocalCluster, pods: Pods, berths: Berths) -> None:
+def test_sandberth_scheduler_scores_pods_created_by_kubespawner(
+    cluster: LocalCluster, pods: Pods, berths: Berths
+) -> None:
     folder = cache_directory() / "kubespawner"
     if not (folder / "installed.txt").exists():
         (pytest.fail if os.environ.get("CI") else pytest.skip)("KubeSpawner is missing: run .ci/kubespawner")
@@ -184,7 +188,7 @@ def test_the_pods_of_kubespawner_are_scored(cluster: LocalCluster, pods: Pods, b
 
 
 @both_schedulers
-def test_a_claim_is_bound_on_the_node_of_its_pod(
+def test_pvc_is_bound_on_the_node_that_the_scheduler_chose_for_its_pod(
     pods: Pods, berths: Berths, objects: Objects, volumes: list[Object], scheduler: str
 ) -> None:
     name = volumes[0]["persistentVolumeClaim"]["claimName"]
@@ -198,7 +202,9 @@ def test_a_claim_is_bound_on_the_node_of_its_pod(
 @both_schedulers
 @pytest.mark.parametrize("kind", ["nodeAffinity", "podAffinity"])
 @pytest.mark.parametrize("rule", [REQUIRED, PREFERRED], ids=["required", "preferred"])
-def test_affinity_leads_to_the_busiest_node(pods: Pods, scheduler: str, kind: str, rule: str) -> None:
+def test_affinity_to_the_busiest_node_outweighs_the_load_score(
+    pods: Pods, scheduler: str, kind: str, rule: str
+) -> None:
     node, neighbour = one_of(pods.busiest), {"labelSelector": {"matchLabels": LABELS}, "topologyKey": HOSTNAME}
     terms = {
         "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [node]}, PREFERRED: [{"weight": 1, "preference": node}]},
@@ -221,7 +227,9 @@ def test_anti_affinity_allows_one_pod_on_each_node(pods: Pods, berths: Berths, s
 
 @both_schedulers
 @pytest.mark.parametrize("rule", ["DoNotSchedule", "ScheduleAnyway"])
-def test_topology_spread_gives_equal_counts(pods: Pods, berths: Berths, scheduler: str, rule: str) -> None:
+def test_topology_spread_gives_each_node_the_same_number_of_pods_despite_load(
+    pods: Pods, berths: Berths, scheduler: str, rule: str
+) -> None:
     spread = {
         "maxSkew": 1,
         "topologyKey": HOSTNAME,
@@ -268,7 +276,7 @@ def test_a_gated_pod_waits_until_its_gate_is_removed(
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
-def test_a_burst_is_scheduled_without_scores_and_counted_exactly_afterwards(
+def test_pods_are_scheduled_during_a_scores_service_outage_and_accounted_exactly_afterwards(
     cluster: LocalCluster, pods: Pods, berths: Berths, number: signal.Signals
 ) -> None:
     pid = services.pid(cluster, services.SCORES)
@@ -282,7 +290,7 @@ def test_a_burst_is_scheduled_without_scores_and_counted_exactly_afterwards(
         with ThreadPoolExecutor(3) as threads:
             list(threads.map(create, range(18)))
         assert pods.bound().total() == 18
-        berths.delete("burst-17", "Pod")  # its whole life passes during the outage
+        berths.delete("burst-17", "Pod")  # This Pod is both created and deleted during the outage.
         wait_for(lambda: len(pods.all()) == 17, SECONDS, "the Pod is gone")
     finally:
         if number == signal.SIGSTOP:
@@ -295,7 +303,9 @@ def test_a_burst_is_scheduled_without_scores_and_counted_exactly_afterwards(
     wait_for(lambda: pods.scored() > before, what="kube-scheduler asks again")
 
 
-def test_it_has_its_own_lease_and_leaves_other_pods_alone(cluster: LocalCluster, objects: Objects, pods: Pods) -> None:
+def test_sandberth_scheduler_has_its_own_lease_and_ignores_pods_of_the_default_scheduler(
+    cluster: LocalCluster, objects: Objects, pods: Pods
+) -> None:
     with no_scheduler(cluster):
         pods.create("theirs", DEFAULT_SCHEDULER)
         pods.create("ours")
@@ -338,13 +348,17 @@ def test_sandboxes_with_anti_affinity_go_through_the_scheduler(pods: Pods, berth
     pods.wait_until_counted(Counter(berths.nodes))
 
 
-def test_a_sandbox_with_a_preferred_node_is_pinned(pods: Pods, berths: Berths) -> None:
+def test_sandbox_with_a_preferred_node_is_pinned_to_it_and_bound_by_the_default_scheduler(
+    pods: Pods, berths: Berths
+) -> None:
     berths.apply("box", on(pods.busiest, a_sized_template(SIZE, affinity=near("podAntiAffinity"))))
 
     assert route_of(berths, "box") == (DEFAULT_SCHEDULER, pods.busiest)
 
 
-def test_a_sandbox_is_pinned_while_a_nodecapacity_is_disabled(pods: Pods, berths: Berths) -> None:
+def test_operator_chooses_the_node_of_a_sandbox_itself_while_a_nodecapacity_is_unschedulable(
+    pods: Pods, berths: Berths
+) -> None:
     berths.set_capacity(pods.idle, unschedulable=True)
     try:
         berths.counted("schedulable", {pods.idle: 0})

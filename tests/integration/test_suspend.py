@@ -27,7 +27,7 @@ def suspend(boxes):
     boxes.has_reason("Placed", "Suspended")
 
 
-def test_a_suspended_sandbox_gives_up_its_room_does_not_wait_and_can_be_edited(boxes, cluster, faulty):
+def test_suspended_sandbox_frees_its_capacity_is_not_counted_as_waiting_and_can_be_edited(boxes, cluster, faulty):
     with berths_in(cluster, boxes.objects, boxes.namespace, faulty.program) as berths:
         berths.add_node(memory="1Gi")
         berths.apply("box")
@@ -54,7 +54,7 @@ def test_a_suspended_sandbox_gives_up_its_room_does_not_wait_and_can_be_edited(b
         assert [container[key] for key in ("stdin", "stdinOnce", "tty")] == [True] * 3
 
 
-def test_a_warm_sandbox_that_exits_on_sigterm_resumes_when_its_pod_is_gone(boxes):
+def test_suspended_sandbox_whose_warm_pod_exits_cleanly_resumes_only_after_that_pod_is_gone(boxes):
     Pool(boxes.objects, boxes.namespace, ready=2).full()
     boxes.apply(recovery="Never")
     name = settled_pod(boxes)["metadata"]["name"]
@@ -65,7 +65,7 @@ def test_a_warm_sandbox_that_exits_on_sigterm_resumes_when_its_pod_is_gone(boxes
     wait_for(lambda: boxes.pod(name)["metadata"].get("deletionGracePeriodSeconds") == 30)
     boxes.objects.patch("Pod", name, {"status": {"phase": "Succeeded"}}, boxes.namespace, status=True)
     boxes.apply("later", image="other")
-    boxes.has_phase("Running", "later")  # so the operator has seen all of the above
+    boxes.has_phase("Running", "later")  # Once this Sandbox runs, the operator has seen all of the changes above.
     meanwhile = boxes.reason("Placed"), len(pods_of(boxes))
     boxes.objects.patch("Pod", name, {"metadata": {"finalizers": None}}, boxes.namespace)
 
@@ -75,7 +75,7 @@ def test_a_warm_sandbox_that_exits_on_sigterm_resumes_when_its_pod_is_gone(boxes
 
 
 @pytest.mark.parametrize("fault", [Fault.DROP, Fault.CUT])
-def test_a_claim_in_flight_can_be_suspended(boxes, faulty, fault):
+def test_sandbox_suspended_during_a_warm_pod_claim_resumes_with_another_pod(boxes, faulty, fault):
     Pool(boxes.objects, boxes.namespace).full()
     faulty.proxy.rules = [Rule(fault, verbs=("patch",), resources=("pods",))]
     boxes.apply(recovery="Never")
@@ -89,7 +89,7 @@ def test_a_claim_in_flight_can_be_suspended(boxes, faulty, fault):
     assert boxes.pod(name) is None
 
 
-def test_the_policy_delete_removes_a_sandbox_in_any_state_with_one_write(boxes, audit):
+def test_shutdown_policy_delete_removes_a_sandbox_in_any_phase_with_one_write(boxes, audit):
     boxes.apply("running")
     boxes.apply("finished", annotations=plays(exit="0", exit_after="1ms"))
     boxes.apply("waiting", placement={"nodeSelector": {"no": "node"}})

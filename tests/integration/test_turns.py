@@ -1,4 +1,4 @@
-"""A flood in one namespace: another's single Sandbox has its turn at once, on the real API server."""
+"""Fairness between namespaces: a backlog in one namespace does not delay a Sandbox in another."""
 
 import pytest
 
@@ -12,13 +12,13 @@ pytestmark = pytest.mark.integration
 FLOOD = 300
 
 
-def test_a_single_sandbox_is_among_the_first_of_a_flood_that_was_there_before_it(
+def test_single_sandbox_is_placed_early_despite_a_backlog_in_another_namespace(
     operator: OperatorProgram, objects: Objects, home: str, kubectl: Kubectl, audit: AuditLog
 ) -> None:
     flood = Boxes(objects, home)
-    with existing(f"{home}-z", objects) as other:  # the last in every list
+    with existing(f"{home}-z", objects) as other:  # This name sorts last, so the order of a list cannot favour it.
         single = Boxes(objects, other)
-        operator.kill()  # so that all wait at once
+        operator.kill()  # Stop the operator, so that it finds all Sandboxes pending at once.
         try:
             apply_all(flood, kubectl, FLOOD, {})
             single.apply()

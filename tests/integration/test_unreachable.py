@@ -1,4 +1,4 @@
-"""Nodes that say nothing for a while or for ever: what runs there counts as alive, and its Sandbox is unreachable."""
+"""Unreachable nodes: their Pods count as alive, and their Sandboxes report NodeUnreachable."""
 
 from collections.abc import Iterator
 
@@ -14,7 +14,7 @@ from tests.integration.history import History
 pytestmark = pytest.mark.integration
 
 FLAPS = 4
-STUCK = plays(terminate_after="1h")  # a kubelet that is dead never says that its Pod has ended
+STUCK = plays(terminate_after="1h")  # A dead kubelet never confirms that its Pod has terminated.
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def berths(cluster: LocalCluster, objects: Objects, home: str, operator: Operato
 
 @pytest.fixture
 def stuck(boxes: Boxes, berths: Berths, objects: Objects) -> Iterator[str]:
-    """The first of two nodes, dead, with the Sandbox `box` whose Pod will not end there by itself."""
+    """An unreachable node that holds the Sandbox `box`, whose Pod never finishes terminating. A second node is free."""
     node = berths.add_node()
     berths.apply("box", preferring(node), annotations=STUCK)
     ready_pod(boxes)
@@ -38,7 +38,7 @@ def stuck(boxes: Boxes, berths: Berths, objects: Objects) -> Iterator[str]:
     goes(objects, node, "Unknown")
     boxes.has_reason("Ready", "NodeUnreachable")
     yield node
-    boxes.delete()  # first: another Pod would take an hour to end
+    boxes.delete()  # Delete the Sandbox first, because a replacement Pod would take an hour to terminate.
     force_delete(boxes)
 
 
@@ -48,7 +48,7 @@ def preferring(node: str, **spec: object) -> Object:
 
 
 def goes(objects: Objects, node: str, ready: str) -> None:
-    """Have a node lose Ready, or get it back with "True"; return once it has."""
+    """Set a node's Ready condition to this status, and wait until the Node shows it."""
     annotations = plays(ready=ready) if ready != "True" else dict.fromkeys(plays(ready=""))
     objects.patch("Node", node, {"metadata": {"annotations": annotations}})
 
@@ -67,14 +67,14 @@ def force_delete(boxes: Boxes) -> None:
 
 
 def written(audit: AuditLog, since: int, namespace: str) -> list[tuple[str, str]]:
-    """Return what the operator did to the Pods of a namespace: (verb, name)."""
+    """Return the verb and Pod name of each operator write to the Pods of a namespace."""
     writes = audit.writes(since)
     return [(w.verb, w.name) for w in writes if w.resource == "pods" and w.namespace == namespace]
 
 
 @pytest.mark.parametrize("recovery", ["Recreate", "Never"])
 @pytest.mark.parametrize("ready", ["False", "Unknown"])
-def test_a_node_that_flaps_kills_nothing(
+def test_node_with_flapping_readiness_causes_no_pod_to_be_deleted_or_replaced(
     boxes: Boxes, berths: Berths, audit: AuditLog, ready: str, recovery: str
 ) -> None:
     node = berths.add_node()
@@ -99,7 +99,7 @@ def test_a_node_that_flaps_kills_nothing(
     assert [boxes.status(name)["placement"]["attempt"] for name in before] == [1, 1]
 
 
-def test_a_sandbox_on_a_node_that_goes_silent_says_so_promptly(
+def test_sandbox_reports_node_unreachable_when_node_readiness_becomes_unknown(
     boxes: Boxes, berths: Berths, objects: Objects, history: History
 ) -> None:
     node = berths.add_node()
@@ -111,7 +111,7 @@ def test_a_sandbox_on_a_node_that_goes_silent_says_so_promptly(
     history.said("Ready", "NodeUnreachable", f"node {node} is not ready; the Pod counts as alive", seconds=20)
 
 
-def test_a_pod_that_is_stuck_on_a_dead_node_holds_the_sandbox_there_until_somebody_force_deletes_it(
+def test_pod_stuck_terminating_on_a_dead_node_is_replaced_only_after_a_force_delete(
     boxes: Boxes, berths: Berths, audit: AuditLog, stuck: str
 ) -> None:
     since, pod = audit.position(), boxes.pod()
@@ -120,7 +120,7 @@ def test_a_pod_that_is_stuck_on_a_dead_node_holds_the_sandbox_there_until_somebo
 
     boxes.has_phase("Terminating")
     assert boxes.reason("Ready") == "NodeUnreachable"
-    berths.apply("later")  # the operator is at work, and places elsewhere
+    berths.apply("later")  # This shows that the operator is running and avoids the dead node.
     assert boxes.has_phase("Running", "later")["nodeName"] != stuck
     assert uid_of(boxes.pod()) == uid_of(pod)
     assert boxes.status()["nodeName"] == stuck
@@ -133,7 +133,7 @@ def test_a_pod_that_is_stuck_on_a_dead_node_holds_the_sandbox_there_until_somebo
     assert status["placement"]["attempt"] == 2
 
 
-def test_a_pod_that_is_stuck_on_a_dead_node_is_replaced_when_its_node_is_back_and_ends_it(
+def test_pod_stuck_terminating_on_a_dead_node_is_replaced_after_the_node_recovers(
     boxes: Boxes, objects: Objects, stuck: str
 ) -> None:
     boxes.delete_pod()
@@ -148,7 +148,7 @@ def test_a_pod_that_is_stuck_on_a_dead_node_is_replaced_when_its_node_is_back_an
     assert boxes.has_phase("Running")["placement"]["attempt"] == 2
 
 
-def test_a_sandbox_deleted_on_a_dead_node_goes_and_the_next_of_its_name_waits_for_its_pod(
+def test_sandbox_recreated_with_the_same_name_waits_for_the_old_pod_on_a_dead_node(
     boxes: Boxes, history: History, stuck: str
 ) -> None:
     pod = boxes.pod()
@@ -165,7 +165,7 @@ def test_a_sandbox_deleted_on_a_dead_node_goes_and_the_next_of_its_name_waits_fo
     assert uid_of(boxes.pod()) != uid_of(pod)
 
 
-def test_the_pod_of_a_node_that_is_deleted_while_it_is_dead_is_lost_and_not_force_deleted(
+def test_pod_on_a_deleted_dead_node_is_reported_as_lost_but_not_force_deleted(
     boxes: Boxes, objects: Objects, history: History, stuck: str
 ) -> None:
     pod = boxes.pod()

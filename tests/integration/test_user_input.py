@@ -1,4 +1,4 @@
-"""Files and settings as people write them, compared with what kubectl and the API server make of them."""
+"""Hand-written files and settings: Sandberth reads them as kubectl does, and warns of likely mistakes."""
 
 import json
 
@@ -31,7 +31,7 @@ def sandberth(cluster, operator):
     return command_of(cluster.kubeconfig)
 
 
-def test_plain_words_have_the_types_that_kubectl_gives_them(kubectl):
+def test_unquoted_yaml_scalars_are_parsed_to_the_same_types_as_in_kubectl(kubectl):
     words = (
         "y N yEs On ~ Null 1e3 1E+2 .5 1. 08 017 0o17 0x1F 0b11 1_000 _1 +1 -0 12:30 2039-01-01 = 1e999 1.10 0x nan 1,5"
     )
@@ -43,7 +43,7 @@ def test_plain_words_have_the_types_that_kubectl_gives_them(kubectl):
 
 
 @pytest.mark.parametrize("case", FILES)
-def test_what_if_accepts_the_files_that_kubectl_accepts(sandberth, kubectl, tmp_path, case):
+def test_what_if_command_accepts_exactly_the_files_that_kubectl_accepts(sandberth, kubectl, tmp_path, case):
     content, words = FILES[case]
     file = tmp_path / "box.yaml"
     file.write_bytes(content)
@@ -58,7 +58,7 @@ def test_what_if_accepts_the_files_that_kubectl_accepts(sandberth, kubectl, tmp_
 
 
 @pytest.mark.versions
-def test_placed_has_the_servers_warnings_and_the_restart_policy_that_was_filled_in(objects, home, operator):
+def test_placed_message_includes_api_server_warnings_and_the_defaulted_restart_policy(objects, home, operator):
     boxes = Boxes(objects, home)
     container = {"name": "main", "image": "busybox", "resources": {"limits": {"memory": "512m"}}}
 
@@ -69,7 +69,9 @@ def test_placed_has_the_servers_warnings_and_the_restart_policy_that_was_filled_
     assert "restartPolicy is Never" in message
 
 
-def test_misplaced_and_unlikely_settings_are_reported(sandberth, kubectl, objects, home, flags):
+def test_flags_command_doctor_and_events_warn_of_misplaced_or_implausible_settings(
+    sandberth, kubectl, objects, home, flags
+):
     kubectl("create", "configmap", names.FLAGS_CONFIGMAP, "-n", home, "--from-literal=best-of-k-sample-size=9")
     kubectl("annotate", "--overwrite", "namespace", home, names.NAMESPACE, f"{names.HOST_FEATURES_ANNOTATION}=hostpath")
     objects.patch("NodeCapacity", "node-0", {"spec": {"overcommitPercent": 2}})
@@ -105,5 +107,5 @@ def test_misplaced_and_unlikely_settings_are_reported(sandberth, kubectl, object
         ("{image: a, resources: {cpu: 1, memory: 1Gi, extended: {a.b/c: 1, tpu: 1}}}", "not tpu"),
     ],
 )
-def test_apply_names_what_is_wrong(kubectl, objects, spec, words):
+def test_api_server_rejection_names_a_misplaced_run_as_or_an_invalid_extended_resource(kubectl, objects, spec, words):
     assert words in kubectl("create", "--dry-run=server", "-f", "-", input=f"{HEAD}spec: {spec}", check=False).stderr

@@ -1,4 +1,4 @@
-"""Sandboxes without a node: they say why, cost little, and get their place when room comes."""
+"""Pending Sandboxes report why they wait, cause few writes, and are placed when capacity becomes free."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -22,11 +22,11 @@ def berths(cluster: LocalCluster, objects: Objects, operator: OperatorProgram, h
 
 
 def _let_start(berths: Berths, objects: Objects, name: str) -> None:
-    """Let a Pod that was told to stay Pending go on."""
+    """Start a Pod that an annotation keeps Pending."""
     objects.patch("Pod", name, {"metadata": {"annotations": dict.fromkeys(PENDING)}}, berths.namespace)
 
 
-def test_a_sandbox_without_a_node_says_why_promptly(berths: Berths) -> None:
+def test_unplaceable_sandbox_promptly_reports_how_many_nodes_were_rejected_for_each_reason(berths: Berths) -> None:
     berths.add_nodes(2)
     berths.add_node(taints=[{"key": "team", "value": "a", "effect": "NoSchedule"}])
     began, total = time.monotonic(), NODES + 3
@@ -35,7 +35,7 @@ def test_a_sandbox_without_a_node_says_why_promptly(berths: Berths) -> None:
     berths.apply("box", an_image_spec(memory="17Gi"))
 
     berths.refused("box")
-    assert time.monotonic() - began < 10  # under 2 on a machine that does nothing else
+    assert time.monotonic() - began < 10  # An idle machine needs less than 2 seconds.
     assert berths.refused("box", text=counted) == counted
     record = berths.status("box")["placement"]
     assert record["rejected"] == {"NodeSelectorMismatch": NODES, "InsufficientMemory": 2, "Tainted": 1}
@@ -43,17 +43,19 @@ def test_a_sandbox_without_a_node_says_why_promptly(berths: Berths) -> None:
     assert "node" not in record
 
 
-def test_a_preferred_node_that_does_not_exist_is_named_while_waiting(berths: Berths) -> None:
+def test_pending_sandbox_reports_that_its_preferred_node_does_not_exist(berths: Berths) -> None:
     berths.apply("box", an_image_spec(placement={"preferredNode": "no-such-node"}))
 
     assert berths.refused("box").endswith("; the preferred node no-such-node does not exist")
 
 
-def test_waiting_costs_no_write_while_others_come_and_go(berths: Berths, audit: AuditLog) -> None:
+def test_pending_sandbox_status_is_written_only_once_while_other_pods_come_and_go(
+    berths: Berths, audit: AuditLog
+) -> None:
     node = berths.add_node(memory="2Gi")
     berths.foreign_pod("filler", node, {"memory": "1536Mi"})
     berths.apply("first", an_image_spec(memory="256Mi"))
-    berths.running("first")  # so the operator knows the node, and of the Pod before this one
+    berths.running("first")  # Once this Sandbox runs, the operator has seen the node and the filler Pod.
     position = audit.position()
     waiting = [f"box-{number}" for number in range(5)]
     for name in waiting:
@@ -75,7 +77,7 @@ def test_waiting_costs_no_write_while_others_come_and_go(berths: Berths, audit: 
     assert len(writes) == len(waiting), writes
 
 
-def test_room_that_a_sandbox_leaves_goes_to_the_one_that_waits(berths: Berths) -> None:
+def test_pending_sandbox_runs_when_a_deleted_sandbox_frees_capacity(berths: Berths) -> None:
     berths.add_node(memory="1Gi")
     berths.apply("first")
     berths.running("first")
@@ -87,7 +89,7 @@ def test_room_that_a_sandbox_leaves_goes_to_the_one_that_waits(berths: Berths) -
     berths.running("second")
 
 
-def test_room_for_many_that_appears_at_once_is_taken_by_as_many(berths: Berths) -> None:
+def test_raising_max_sandboxes_places_as_many_pending_sandboxes_as_now_fit(berths: Berths) -> None:
     node = berths.add_node()
     berths.bar(node, maxSandboxes=0)
     for number in range(12):
@@ -100,7 +102,7 @@ def test_room_for_many_that_appears_at_once_is_taken_by_as_many(berths: Berths) 
     assert berths.nodes_of() == {node: 10}
 
 
-def test_a_sandbox_that_waits_may_be_made_smaller(berths: Berths) -> None:
+def test_pending_sandbox_runs_after_its_size_is_reduced_to_fit(berths: Berths) -> None:
     berths.add_node(memory="1Gi")
     berths.apply("box", an_image_spec(memory="2Gi"))
     berths.refused("box", text="1 InsufficientMemory")
@@ -110,7 +112,7 @@ def test_a_sandbox_that_waits_may_be_made_smaller(berths: Berths) -> None:
     assert berths.running("box")["resources"] == {"cpu": "1", "memory": "512Mi"}
 
 
-def test_one_that_waits_for_much_does_not_stop_those_that_ask_for_little(berths: Berths) -> None:
+def test_large_pending_sandbox_does_not_block_smaller_ones(berths: Berths) -> None:
     berths.add_node(memory="2Gi")
     berths.apply("large", an_image_spec(memory="3Gi"))
     berths.refused("large", text="1 InsufficientMemory")
@@ -120,10 +122,10 @@ def test_one_that_waits_for_much_does_not_stop_those_that_ask_for_little(berths:
     berths.running("small")
 
 
-def test_sixty_that_wait_are_placed_as_room_appears_and_never_overfill_the_node(
+def test_sixty_pending_sandboxes_run_as_capacity_frees_up_without_overfilling_the_node(
     berths: Berths, audit: AuditLog
 ) -> None:
-    node = berths.add_node(cpu="1")  # 4 at a time
+    node = berths.add_node(cpu="1")  # Four Sandboxes fit at a time.
     ends = {"kwok.sandberth.test/exit": "0", "kwok.sandberth.test/exit-after": "20ms"}
     position = audit.position()
     for number in range(4):
@@ -147,10 +149,12 @@ def test_sixty_that_wait_are_placed_as_room_appears_and_never_overfill_the_node(
     assert pod_creates(audit, berths.namespace, position) == [201] * 64
 
 
-# --- the cap on starting ---
+# --- the limit on starting Sandboxes ---
 
 
-def test_no_more_sandboxes_start_on_a_node_at_once_than_the_cap(berths: Berths, objects: Objects, flags: Flags) -> None:
+def test_starting_limit_caps_how_many_sandboxes_start_on_a_node_at_once(
+    berths: Berths, objects: Objects, flags: Flags
+) -> None:
     flags(best_of_k_too_many_starting="true", max_starting_instances_per_node="2")
     node = berths.add_node()
     for name in ("one", "two"):
@@ -165,7 +169,7 @@ def test_no_more_sandboxes_start_on_a_node_at_once_than_the_cap(berths: Berths, 
     assert berths.status("two")["phase"] == "Starting"
 
 
-def test_a_node_has_a_starting_cap_of_its_own(berths: Berths, flags: Flags) -> None:
+def test_nodecapacity_max_starting_overrides_the_global_starting_limit(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_too_many_starting="true", max_starting_instances_per_node="5")
     node = berths.add_node()
     berths.limit(node, maxStarting=1)
@@ -179,7 +183,7 @@ def test_a_node_has_a_starting_cap_of_its_own(berths: Berths, flags: Flags) -> N
     berths.placed("two")
 
 
-def test_a_starting_cap_that_is_switched_off_holds_nobody_back(berths: Berths, flags: Flags) -> None:
+def test_disabling_the_starting_limit_places_the_sandboxes_that_it_blocked(berths: Berths, flags: Flags) -> None:
     flags(best_of_k_too_many_starting="true", max_starting_instances_per_node="1")
     node = berths.add_node()
     berths.limit(node, maxStarting=1)

@@ -1,4 +1,4 @@
-"""The page of a real operator in a real browser: it follows what happens in the bed, and a restart."""
+"""The dashboard of a real operator in a real browser: it follows changes in the cluster and operator restarts."""
 
 import json
 import re
@@ -25,14 +25,14 @@ SECRET = "hunter2-in-the-clear"
 
 
 class Berth:
-    """An operator with its page."""
+    """An operator and the URL of its dashboard."""
 
     def __init__(self, program: OperatorProgram, port: int) -> None:
         self.program = program
         self.url = f"http://127.0.0.1:{port}/"
 
     def event_that_names(self, word: str) -> str:
-        """Return the first event of a stream, as text; "" where it does not have this word."""
+        """Return the first event of the dashboard's stream if it contains this word, and "" otherwise."""
         with urllib.request.urlopen(f"{self.url}events", timeout=10) as answer:
             text: str = answer.readline().decode()
         return text if word in text else ""
@@ -42,7 +42,7 @@ class Berth:
 def berth(
     cluster: LocalCluster, operator: OperatorProgram, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Berth]:
-    """An operator that serves the page, and a reporter; the other operator is away meanwhile."""
+    """An operator that serves the dashboard, and a reporter. The shared operator is stopped meanwhile."""
     held = HeldPorts(["page"], (), Random())
     port = held.numbers["page"]
     folder = tmp_path_factory.mktemp("page")
@@ -83,11 +83,13 @@ def sandboxes(visitor: Visitor) -> int:
 
 
 def counts_all(visitor: Visitor, boxes: Boxes) -> None:
-    """Wait until the page counts every Sandbox of the bed; what it shows at first may be a second old."""
+    """Wait until the dashboard counts every Sandbox in the cluster. Its first snapshot may be a second old."""
     wait_for(lambda: sandboxes(visitor) == len(boxes.objects.list(names.SANDBOX_KIND)), what="the page counts all")
 
 
-def test_it_follows_a_burst_and_explains_each_placement(browser: Browser, berth: Berth, boxes: Boxes) -> None:
+def test_dashboard_follows_a_burst_of_sandboxes_and_shows_the_candidates_of_a_placement(
+    browser: Browser, berth: Berth, boxes: Boxes
+) -> None:
     with visit(browser, berth.url) as visitor:
         visitor.is_live()
         expect(visitor.page.locator("#role")).to_have_text("Leads")
@@ -101,20 +103,21 @@ def test_it_follows_a_burst_and_explains_each_placement(browser: Browser, berth:
         newest = visitor.page.locator("#entries summary").first
         expect(newest).to_contain_text(f"{boxes.namespace}/box-")
         newest.click()
-        opened = visitor.page.locator("#entries details[open]")  # by now, another may be the newest
+        opened = visitor.page.locator("#entries details[open]")  # Another entry may have become the newest by now.
         assert 1 <= opened.locator("tbody tr").count() <= 3
         chosen = opened.locator("tr.chosen .name").inner_text()
         name = opened.locator("summary b").inner_text()
         boxes.has_phase("Running", name)
         assert boxes.status(name)["nodeName"] == chosen
-        expect(visitor.page.locator("#cv")).to_have_text(re.compile(r"^\d"))  # 0.000 where they lie perfectly even
+        # The value is 0.000 if the Sandboxes are spread perfectly evenly.
+        expect(visitor.page.locator("#cv")).to_have_text(re.compile(r"^\d"))
         for theme in ("light", "dark"):
             visitor.page.emulate_media(color_scheme=theme)
             visitor.shoot(theme)
         boxes.all_run(BURST, 60)
 
 
-def test_a_phone_shows_the_same(browser: Browser, berth: Berth) -> None:
+def test_dashboard_lists_all_nodes_on_a_phone_without_horizontal_overflow(browser: Browser, berth: Berth) -> None:
     with visit(browser, berth.url, viewport=PHONE, device_scale_factor=2, is_mobile=True) as visitor:
         visitor.is_live()
         expect(visitor.page.locator("#rows tr")).to_have_count(NODES)
@@ -123,9 +126,7 @@ def test_a_phone_shows_the_same(browser: Browser, berth: Berth) -> None:
         visitor.shoot("phone")
 
 
-def test_it_shows_a_node_that_is_closed_and_flags_as_they_change(
-    browser: Browser, berth: Berth, objects: Objects
-) -> None:
+def test_dashboard_shows_node_cordons_and_flag_changes_live(browser: Browser, berth: Berth, objects: Objects) -> None:
     key = "sandbox-placement-id-reconciliation"
     with visit(browser, berth.url) as visitor:
         visitor.is_live()
@@ -143,7 +144,9 @@ def test_it_shows_a_node_that_is_closed_and_flags_as_they_change(
         expect(visitor.page.locator("#accounting")).to_have_text("optimistic mode")
 
 
-def test_a_sandbox_without_room_is_told_once_with_its_reasons(browser: Browser, berth: Berth, boxes: Boxes) -> None:
+def test_dashboard_lists_an_unplaceable_sandbox_once_with_its_reasons(
+    browser: Browser, berth: Berth, boxes: Boxes
+) -> None:
     with visit(browser, berth.url) as visitor:
         visitor.is_live()
         boxes.apply("giant", resources={"cpu": "9000", "memory": "64Mi"})
@@ -156,7 +159,7 @@ def test_a_sandbox_without_room_is_told_once_with_its_reasons(browser: Browser, 
         visitor.shows_figure("waiting", "0")
 
 
-def test_it_survives_a_restart_of_the_operator_and_says_that_there_was_one(
+def test_dashboard_reconnects_after_an_operator_restart_and_reports_the_restart(
     browser: Browser, berth: Berth, boxes: Boxes
 ) -> None:
     apply_burst(boxes, 3)
@@ -176,7 +179,7 @@ def test_it_survives_a_restart_of_the_operator_and_says_that_there_was_one(
         counts_all(visitor, boxes)
 
 
-def test_nothing_that_a_program_is_given_leaves_by_the_page(berth: Berth, boxes: Boxes) -> None:
+def test_dashboard_stream_leaks_no_command_env_annotation_or_image_of_a_sandbox(berth: Berth, boxes: Boxes) -> None:
     boxes.apply(
         "secretive",
         annotations={"note": SECRET},
@@ -192,7 +195,7 @@ def test_nothing_that_a_program_is_given_leaves_by_the_page(berth: Berth, boxes:
     assert json.loads(text.removeprefix("data: "))["totals"]["sandboxes"] >= 1
 
 
-def test_only_the_page_and_its_stream_are_there(berth: Berth) -> None:
+def test_dashboard_server_returns_404_for_paths_other_than_the_page_and_its_stream(berth: Berth) -> None:
     for path in ("metrics", "readyz", "page.html", "../etc/passwd", "events/"):
         with pytest.raises(urllib.error.HTTPError, match="404"):
             urllib.request.urlopen(f"{berth.url}{path}", timeout=5)

@@ -1,4 +1,4 @@
-"""The page in a real browser, with moments made by hand: hostile text, every state, every width, both themes."""
+"""The dashboard in a real browser with hand-written snapshots: hostile text, all states, widths and themes."""
 
 import re
 from collections.abc import Iterator
@@ -55,7 +55,9 @@ def a_busy_moment() -> dict[str, object]:
 
 
 @pytest.mark.parametrize("text", HOSTILE)
-def test_hostile_text_is_shown_as_text_wherever_it_comes_from(browser: Browser, server: StandIn, text: str) -> None:
+def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
+    browser: Browser, server: StandIn, text: str
+) -> None:
     moment = a_snapshot(a_row(text, schedulable=text), a_row("node-1"))
     moment["process"] |= {"version": text, "role": "standby", "leader": text}
     moment["schedulable"] = {text: 1, "Schedulable": 1}
@@ -76,7 +78,7 @@ def test_hostile_text_is_shown_as_text_wherever_it_comes_from(browser: Browser, 
                 summary.click()
 
             shown = visitor.page.locator("body").inner_text()
-            # node, its state, the leader, what is missing, a decision's parts and a candidate, the flag's four
+            # The text appears in the node row, the leader, the stale nodes, a decision, a candidate and a flag.
             assert shown.count(text) >= 12
             assert visitor.page.evaluate("window.pwned") is None
             assert visitor.page.locator("img, script[src], iframe, a[href^=javascript]").count() == 0
@@ -84,7 +86,9 @@ def test_hostile_text_is_shown_as_text_wherever_it_comes_from(browser: Browser, 
             assert visitor.overflow() <= 0, "however long it is"
 
 
-def test_a_phone_needs_no_sideways_scrolling_and_has_targets_for_a_thumb(browser: Browser, server: StandIn) -> None:
+def test_dashboard_on_a_phone_has_no_horizontal_scrolling_and_large_touch_targets(
+    browser: Browser, server: StandIn
+) -> None:
     server.show(a_busy_moment())
 
     with visit(browser, server.url, viewport=PHONE, has_touch=True, is_mobile=True) as visitor:
@@ -100,7 +104,7 @@ def test_a_phone_needs_no_sideways_scrolling_and_has_targets_for_a_thumb(browser
 
 @THEMES
 @pytest.mark.parametrize("width", [360, 1280])
-def test_every_text_has_the_contrast_of_wcag_aa(browser: Browser, server: StandIn, theme: str, width: int) -> None:
+def test_all_dashboard_text_meets_wcag_aa_contrast(browser: Browser, server: StandIn, theme: str, width: int) -> None:
     server.show(a_busy_moment())
 
     with visit(browser, server.url, color_scheme=theme, viewport={"width": width, "height": 900}) as visitor:
@@ -115,7 +119,7 @@ def test_every_text_has_the_contrast_of_wcag_aa(browser: Browser, server: StandI
     assert away == []
 
 
-def test_the_themes_are_the_readers_own(browser: Browser, server: StandIn) -> None:
+def test_dashboard_follows_the_light_or_dark_preference_of_the_browser(browser: Browser, server: StandIn) -> None:
     papers = []
     for theme in ("light", "dark"):
         with visit(browser, server.url, color_scheme=theme) as visitor:
@@ -124,7 +128,7 @@ def test_the_themes_are_the_readers_own(browser: Browser, server: StandIn) -> No
     assert papers == ["rgb(243, 245, 244)", "rgb(13, 22, 28)"]
 
 
-def test_who_listens_instead_of_looking_gets_all_of_it(browser: Browser, server: StandIn) -> None:
+def test_dashboard_has_landmarks_and_accessible_names_for_screen_readers(browser: Browser, server: StandIn) -> None:
     server.show(a_busy_moment())
 
     with visit(browser, server.url) as visitor:
@@ -153,7 +157,9 @@ def test_who_listens_instead_of_looking_gets_all_of_it(browser: Browser, server:
         assert live == ["Live"], "nothing else speaks up by itself, least of all every second"
 
 
-def test_the_keyboard_reaches_everything_in_order_and_shows_where_it_is(browser: Browser, server: StandIn) -> None:
+def test_dashboard_controls_are_reachable_by_tab_in_order_with_a_visible_focus(
+    browser: Browser, server: StandIn
+) -> None:
     server.show(a_busy_moment())
 
     with visit(browser, server.url) as visitor:
@@ -177,7 +183,7 @@ def test_the_keyboard_reaches_everything_in_order_and_shows_where_it_is(browser:
         expect(page.get_by_role("columnheader", name="Candidate")).to_be_visible()
 
 
-def test_with_reduced_motion_nothing_moves(browser: Browser, server: StandIn) -> None:
+def test_dashboard_has_no_transitions_when_reduced_motion_is_preferred(browser: Browser, server: StandIn) -> None:
     server.show(a_busy_moment())
 
     with visit(browser, server.url, reduced_motion="reduce") as visitor:
@@ -191,7 +197,7 @@ def test_with_reduced_motion_nothing_moves(browser: Browser, server: StandIn) ->
         assert durations == []
 
 
-def test_a_reader_who_has_a_decision_open_is_not_interrupted(browser: Browser, server: StandIn) -> None:
+def test_dashboard_holds_back_new_decisions_while_one_is_expanded(browser: Browser, server: StandIn) -> None:
     server.show(a_snapshot(a_row("node-1"), placements=[a_placement(1)]))
 
     with visit(browser, server.url) as visitor:
@@ -210,7 +216,7 @@ def test_a_reader_who_has_a_decision_open_is_not_interrupted(browser: Browser, s
         expect(page.locator("#entries summary").first).to_be_focused()
 
 
-def test_nodes_are_found_ordered_and_scaled(browser: Browser, server: StandIn) -> None:
+def test_dashboard_sorts_filters_and_scales_the_node_table(browser: Browser, server: StandIn) -> None:
     rows = [
         a_row("node-10"),
         a_row("node-2", confirmed=200_000, reported=200_000),
@@ -235,7 +241,7 @@ def test_nodes_are_found_ordered_and_scaled(browser: Browser, server: StandIn) -
         expect(page.locator("#end")).to_have_text("100 %")
 
 
-def test_a_cluster_without_nodes_and_decisions_says_so(browser: Browser, server: StandIn) -> None:
+def test_dashboard_shows_empty_state_messages_without_nodes_and_decisions(browser: Browser, server: StandIn) -> None:
     server.show(a_snapshot())
 
     with visit(browser, server.url) as visitor:
@@ -246,7 +252,9 @@ def test_a_cluster_without_nodes_and_decisions_says_so(browser: Browser, server:
         visitor.shoot("empty")
 
 
-def test_an_operator_that_went_and_one_that_came_again_are_told_apart(browser: Browser, server: StandIn) -> None:
+def test_dashboard_distinguishes_a_connection_outage_from_an_operator_restart(
+    browser: Browser, server: StandIn
+) -> None:
     moment = a_snapshot(a_row("node-1"))
     server.show(moment)
 
@@ -266,7 +274,7 @@ def test_an_operator_that_went_and_one_that_came_again_are_told_apart(browser: B
         expect(visitor.page.locator("#notice")).to_contain_text("and has restarted.")
 
 
-def test_a_standby_says_who_leads(browser: Browser, server: StandIn) -> None:
+def test_dashboard_of_a_standby_names_the_leader(browser: Browser, server: StandIn) -> None:
     moment = a_snapshot(a_row("node-1"))
     moment["process"] |= {"role": "standby", "leader": "sandberth-operator-b_1"}
     server.show(moment)
@@ -275,9 +283,7 @@ def test_a_standby_says_who_leads(browser: Browser, server: StandIn) -> None:
         expect(visitor.page.locator("#role")).to_have_text("Stands by; sandberth-operator-b_1 leads")
 
 
-def test_a_thousand_nodes_are_all_in_the_picture_and_a_page_of_them_in_the_table(
-    browser: Browser, server: StandIn
-) -> None:
+def test_dashboard_charts_all_of_a_thousand_nodes_and_paginates_the_table(browser: Browser, server: StandIn) -> None:
     rows = [a_row(f"node-{i}", confirmed=1_000 * (i % 60)) for i in range(1_000)]
     server.show(a_snapshot(*rows))
 
@@ -296,7 +302,7 @@ def test_a_thousand_nodes_are_all_in_the_picture_and_a_page_of_them_in_the_table
         visitor.shoot("thousand")
 
 
-def test_a_page_that_nobody_sees_asks_for_nothing(browser: Browser, server: StandIn) -> None:
+def test_dashboard_closes_its_event_stream_while_the_tab_is_hidden(browser: Browser, server: StandIn) -> None:
     with visit(browser, server.url) as visitor:
         visitor.is_live()
         assert server._server is not None
@@ -314,7 +320,7 @@ def test_a_page_that_nobody_sees_asks_for_nothing(browser: Browser, server: Stan
         visitor.is_live()
 
 
-def test_pools_and_warm_pods_are_shown_while_there_are_pools(browser: Browser, server: StandIn) -> None:
+def test_dashboard_shows_pools_and_warm_pods_only_while_pools_exist(browser: Browser, server: StandIn) -> None:
     counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
     pool = {"namespace": "team", "name": MARKUP, "reason": "GivingWay", **counts}
     server.show(a_snapshot(a_row("node-1", warm=3, warm_cpu=1500), pools=[pool]))

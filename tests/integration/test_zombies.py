@@ -1,4 +1,4 @@
-"""Sandboxes that a node still runs although their Pods are gone, as after a force-delete: counted, and warned of."""
+"""Zombies are Sandboxes that a node still runs after their Pods are gone. The operator counts and logs them."""
 
 from collections.abc import Iterator
 
@@ -25,7 +25,7 @@ def zombies(operator: OperatorProgram) -> float:
     return next(float(line.split()[1]) for line in lines if line.startswith("sandberth_zombies "))
 
 
-def test_a_sandbox_that_its_node_still_reports_after_its_pod_was_force_deleted_is_counted_and_warned_of(
+def test_force_deleted_pod_that_its_node_still_reports_is_counted_as_a_zombie_and_logged_once(
     berths: Berths, objects: Objects, operator: OperatorProgram
 ) -> None:
     node = berths.add_node()
@@ -38,7 +38,7 @@ def test_a_sandbox_that_its_node_still_reports_after_its_pod_was_force_deleted_i
 
     objects.delete("Pod", "box", berths.namespace, gracePeriodSeconds=0)
     wait_for(lambda: berths.status("box")["phase"] == "Failed", what="the loss is told")
-    for _ in range(2):  # the reports of a kubelet that is merely late
+    for _ in range(2):  # Two more reports are tolerated, because the kubelet may only be late.
         reporter.report(node, 1, next(numbers), "2", sandboxes=listed)
         assert zombies(operator) == before
     reporter.report(node, 1, next(numbers), "2", sandboxes=listed)
@@ -48,7 +48,7 @@ def test_a_sandbox_that_its_node_still_reports_after_its_pod_was_force_deleted_i
     warnings = [line for line in operator.log.read_text()[logged:].splitlines() if "WARNING" in line and node in line]
     assert len(warnings) == 1
     assert "1 sandboxes" in warnings[0]
-    reporter.report(node, 1, next(numbers), "2", sandboxes=listed)  # and it is warned of once
+    reporter.report(node, 1, next(numbers), "2", sandboxes=listed)  # Another report must not cause a second warning.
 
     reporter.report(node, 1, next(numbers), "0", sandboxes=[])
 
@@ -58,7 +58,7 @@ def test_a_sandbox_that_its_node_still_reports_after_its_pod_was_force_deleted_i
     assert len([line for line in text.splitlines() if "WARNING" in line and node in line]) == 1
 
 
-def test_a_zombie_takes_no_room_from_the_next_sandbox(
+def test_force_deleted_pod_that_its_node_still_reports_does_not_block_the_next_sandbox(
     berths: Berths, objects: Objects, operator: OperatorProgram
 ) -> None:
     node = berths.add_node(memory="1Gi")
@@ -73,4 +73,4 @@ def test_a_zombie_takes_no_room_from_the_next_sandbox(
 
     berths.apply("next")
 
-    assert berths.running("next")["nodeName"] == node  # the fit rests on Pods, never on a report
+    assert berths.running("next")["nodeName"] == node  # Whether a Sandbox fits depends on Pods, never on a report.

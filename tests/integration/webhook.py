@@ -1,4 +1,4 @@
-"""A mutating webhook of the cluster's owner: it changes the Pods of one namespace before they are stored."""
+"""A mutating admission webhook that changes the Pods of one namespace before they are stored."""
 
 import base64
 import json
@@ -31,12 +31,12 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - as the base class calls it
-        """Say nothing."""
+        """Suppress the request log."""
 
 
 @contextmanager
 def mutating_webhook(objects: Objects, namespace: str, folder: Path, patch: Sequence[Object]) -> Iterator[None]:
-    """Have a JSON patch applied to every Pod that is created in a namespace."""
+    """Apply a JSON patch to every Pod that is created in a namespace."""
     Authority(folder).issue_server("hook", (_LOOPBACK,))
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain(folder / "hook.crt", folder / "hook.key")
