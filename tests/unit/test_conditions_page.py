@@ -33,12 +33,12 @@ def camel_case(text: str) -> set[str]:
         (section("| Schedulable |", "\n"), SchedulableReason),
     ],
 )
-def test_the_page_has_the_words_of_the_code(text: str, words: Iterable[StrEnum]) -> None:
+def test_conditions_page_lists_every_phase_and_reason(text: str, words: Iterable[StrEnum]) -> None:
     for word in words:
         assert re.search(rf"\b{word}\b", text), word
 
 
-def test_the_page_has_no_reason_that_the_code_lacks() -> None:
+def test_conditions_page_lists_no_reason_that_the_code_lacks() -> None:
     known = {*PlacedReason, *ReadyReason, *FinishedReason, *FreshReason, *SchedulableReason}
     rows = re.findall(r"^\| (?:True|False) (\w+)", PAGE, re.MULTILINE)
 

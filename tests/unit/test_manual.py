@@ -1,4 +1,4 @@
-"""The paths that lead into the manual and out of it exist, and repeated commands agree."""
+"""Pages and source files that are referred to exist, and commands that appear on two pages agree."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,7 @@ PAGE_PATH = re.compile(r"\bdocs/[\w/-]+\.md\b")
 SOURCE_PATH = re.compile(r"(?:[\w-]+/)+\w+\.py\b")
 
 
-def test_every_page_that_the_product_names_exists() -> None:
+def test_every_manual_page_named_in_source_or_manifests_exists() -> None:
     files = [file for folder in ("operator", "manifests", "charts", "crds") for file in (ROOT / folder).rglob("*")]
     named = {
         (str(file.relative_to(ROOT)), page)

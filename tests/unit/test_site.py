@@ -31,7 +31,7 @@ class Fetched(HTMLParser):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The site, built strictly: a dead link, an anchor that is not there and a page that the index lacks end it."""
+    """Build the site. The build fails on a dead link, a missing anchor or a page that the index lacks."""
     folder = tmp_path_factory.mktemp("site")
     done = subprocess.run(
         [sys.executable, "-m", "mkdocs", "build", "-f", "docs/site/mkdocs.yml", "-d", str(folder)],
@@ -45,7 +45,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_no_page_fetches_anything_from_another_host(site: Path) -> None:
+def test_no_page_of_the_site_fetches_anything_from_another_host(site: Path) -> None:
     pages = list(site.rglob("*.html"))
 
     assert len(pages) > len(list((ROOT / "docs").rglob("*.md")))
@@ -57,8 +57,8 @@ def test_no_page_fetches_anything_from_another_host(site: Path) -> None:
         assert not re.search(r"(url\(|@import)\s*[\"']?(https?:)?//", sheet.read_text()), sheet
 
 
-def test_every_list_is_one(site: Path) -> None:
-    # Right behind a paragraph the site wants an empty line, which GitHub does not.
+def test_no_markdown_list_is_rendered_as_part_of_a_paragraph(site: Path) -> None:
+    # MkDocs needs an empty line between a paragraph and a list, although GitHub does not.
     run_in = re.compile(r"<p>(?:(?!</p>).)*?\n(- |\d+\. ).{0,40}", re.DOTALL)
 
     assert {
@@ -66,18 +66,18 @@ def test_every_list_is_one(site: Path) -> None:
     } == {}
 
 
-def test_what_the_index_lists_outside_docs_stands_in_the_site(site: Path) -> None:
+def test_site_includes_the_files_outside_docs_that_the_index_lists(site: Path) -> None:
     assert "make check" in (site / "repository" / "CONTRIBUTING.html").read_text()
     assert 'href="repository/CHANGELOG.html"' in (site / "index.html").read_text()
 
 
-def test_every_part_that_is_made_from_the_code_is_up_to_date() -> None:
+def test_every_generated_block_is_up_to_date() -> None:
     stale = [page for page in reference.pages() if page.read_text() != reference.written(page.read_text())]
 
     assert stale == [], "run `make reference`"
 
 
-def test_every_part_that_can_be_made_from_the_code_stands_on_a_page() -> None:
+def test_every_kind_of_generated_block_is_used_on_a_page() -> None:
     present = {part[2] for page in reference.pages() for part in reference.PART.finditer(page.read_text())}
 
     assert present == set(reference.PARTS)
