@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from sandberth.control.sandboxes.memory import SandboxMemory
+from sandberth.control.scheduling.attempt import Attempts
 from sandberth.kube.errors import ApiError, Unreachable
 from sandberth.kube.pods import PodFacts
 from tests.prove.side import Box, Side
@@ -21,7 +21,7 @@ class Creating:
         self.below = below
         self.side_type = side_type
         self.world = World(1 + below(3), kubelet_reports=bool(below(3)))
-        self.boxes = [Box(f"box-{index}", f"s{self.world.next()}", SandboxMemory(0.0)) for index in range(2 + below(3))]
+        self.boxes = [Box(f"box-{index}", f"s{self.world.next()}", Attempts(0.0)) for index in range(2 + below(3))]
         self.stray: list[Request] = []  # creates that nobody waits for, and deletes
         self.cursor = 0  # how far the Pod stream is
         self.restarts = 0
@@ -79,7 +79,7 @@ class Creating:
                 return
             box.stored = box.memory.last_number
         if self.chance(6):  # the Sandbox was deleted and made anew
-            box.uid, box.memory, box.stored = f"s{self.world.next()}", SandboxMemory(0.0), 0
+            box.uid, box.memory, box.stored = f"s{self.world.next()}", Attempts(0.0), 0
         name = names[self.below(len(names))]
         side.start(box, side.knowledge.nodes[name], name, SIZES[self.size()], bound=self.below(3) < 2)
 

@@ -17,9 +17,8 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.queue.limiter import Limiter
-from sandberth.control.sandboxes.memory import SandboxMemory
-from sandberth.control.scheduling import bindings
-from sandberth.control.scheduling.attempt import Attempt
+from sandberth.control.scheduling import binder
+from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger
@@ -59,7 +58,7 @@ class _Uncounted:
 @contextmanager
 def facts_as_answers() -> Iterator[None]:
     """Let the server answer with facts, not JSON, for as long as schedules run."""
-    with patch.object(bindings, "convert_pod", lambda facts: facts):
+    with patch.object(binder, "convert_pod", lambda facts: facts):
         yield
 
 
@@ -69,7 +68,7 @@ class Box:
 
     name: str
     uid: str
-    memory: SandboxMemory
+    memory: Attempts
     stored: int = 0
     flight: Coroutine[Any, Any, PodFacts | None] | None = None
     request: Request | None = None
@@ -174,11 +173,7 @@ class Side:
 
     def held(self, boxes: list[Box]) -> dict[str, str]:
         """Return the node on which each attempt holds room, for all the operator knows."""
-        held = {
-            box.attempt.attempt_id: box.attempt.binding.body["pod"].node_name
-            for box in boxes
-            if box.attempt is not None
-        }
+        held = {box.attempt.attempt_id: box.attempt.body["pod"].node_name for box in boxes if box.attempt is not None}
         for pod in self.knowledge.pods.values():
             if pod.attempt_id is not None and not pod.terminal:
                 held[pod.attempt_id] = pod.node_name
@@ -211,7 +206,7 @@ class Side:
             "metadata": {"namespace": NAMESPACE, "name": box.name},
             "pod": asked,
         }
-        box.memory.attempt = Attempt(number, attempt_id, node_name, bindings.CreatePod(self, body))
+        box.memory.attempt = Attempt(number, attempt_id, node_name, body)
         self.send(box)
 
     def send(self, box: Box) -> None:
@@ -239,7 +234,7 @@ class Side:
 
     def _settle(self, box: Box, attempt: Attempt) -> None:
         if box.attempt is not attempt:
-            self.knowledge.settled(attempt.attempt_id, attempt.binding.body["pod"].node_name)
+            self.knowledge.settled(attempt.attempt_id, attempt.body["pod"].node_name)
 
     def _step(self, box: Box, resume: Callable[[Any], Any]) -> None:
         try:
@@ -260,7 +255,7 @@ class Side:
         pod = self.pod_of(box)
         if pod is not None and box.attempt is not None and box.flight is None:
             attempt = box.attempt
-            pod = self.binder.seen(box.memory, pod)
+            pod = self.binder.adopt(box.memory, pod)
             self._settle(box, attempt)
         return pod
 
@@ -274,4 +269,4 @@ class Side:
             if box.flight is not None:
                 box.flight.close()
             box.flight = box.request = None
-            box.memory = SandboxMemory(first_seen_s=0.0)
+            box.memory = Attempts(first_seen_s=0.0)

@@ -97,7 +97,7 @@ class Bench:
         self._pauses: dict[str, float] = {}
         self._note_pauses(self.reconciler.queue)
         self.woken: list[str] = []
-        self.reconciler.placer.binder._on_release = lambda: self.woken.append("all")
+        self.reconciler._binder._on_release = lambda: self.woken.append("all")
 
     def apply(self, name: str = "box", **spec: Any) -> str:
         uid = f"uid-{name}"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.sandboxes.podends import Ending, ending_of
+from sandberth.control.sandboxes.decisions import Ending, ending_of
 from tests.unit.pods import a_failed_pod, a_running_pod
 
 

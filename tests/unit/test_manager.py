@@ -135,7 +135,7 @@ async def test_a_pod_that_goes_is_looked_at_where_its_sandbox_stays_or_its_creat
 ) -> None:
     streams, queue = operator.state.streams, operator.sandboxes.queue
     streams.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
-    operator.sandboxes.memories.of("uid-asked").attempt = Attempt(1, "uid-asked.1", "node-a", {})
+    operator.sandboxes.memories.ensure("uid-asked").attempts.attempt = Attempt(1, "uid-asked.1", "node-a", {})
     operator.sandboxes._is_active = True
     told = [len(queue)]
 

@@ -139,7 +139,7 @@ async def test_one_let_into_the_quota_has_the_next_of_its_namespace_tried(bench:
     await bench.step(first)
     await bench.step(second)
 
-    bench.reconciler.placer.quota.pod_ended("team")
+    bench.reconciler.waits.for_quota.retry_after_recount("team")
     await bench.reconciler.reconcile(first)
     assert bench.api.verbs().count("create") == 2, "Kubernetes still recounts the quota"
     bench.now_s += 0.25
@@ -150,7 +150,7 @@ async def test_one_let_into_the_quota_has_the_next_of_its_namespace_tried(bench:
 
     assert bench.status("first")["nodeName"]
     assert bench.status("second")["nodeName"]
-    assert not bench.reconciler.placer.quota
+    assert not bench.reconciler.waits.for_quota
 
 
 async def test_a_sandbox_that_is_deleted_while_over_the_quota_takes_no_turn_with_it(bench: Bench) -> None:
@@ -159,13 +159,13 @@ async def test_a_sandbox_that_is_deleted_while_over_the_quota_takes_no_turn_with
     await bench.step(first)
     await bench.step(second)
 
-    bench.reconciler.placer.quota.pod_ended("team")
+    bench.reconciler.waits.for_quota.retry_after_recount("team")
     bench.delete("first")
     await bench.step(first)
     await bench.step(second)
 
     assert bench.status("second")["nodeName"]
-    assert not bench.reconciler.placer.quota
+    assert not bench.reconciler.waits.for_quota
 
 
 async def test_the_end_of_an_attempt_is_stored_before_its_pod_goes_and_before_the_next_one_starts(
@@ -306,15 +306,17 @@ async def test_errors_in_a_row_have_growing_pauses_and_a_success_forgets_them(be
     refused = ApiError(403, "Forbidden", "no")
     unclear = ApiError(500, "InternalError", "no")
 
-    refusals = [bench.reconciler._pause_after("a", refused) for _ in range(10)]
-    unclears = [bench.reconciler._pause_after("b", unclear) for _ in range(10)]
+    refusals = [bench.reconciler.waits.retry_reconcile("a", refused) for _ in range(10)]
+    unclears = [bench.reconciler.waits.retry_reconcile("b", unclear) for _ in range(10)]
 
     assert refusals[0] < 2
     assert refusals[-1] > 40
     assert 5 < unclears[-1] < 10
-    assert bench.reconciler._pause_after("b", ApiError(429, "TooManyRequests", "", retry_after_seconds=30)) >= 30
+    assert (
+        bench.reconciler.waits.retry_reconcile("b", ApiError(429, "TooManyRequests", "", retry_after_seconds=30)) >= 30
+    )
     await bench.step("a")
-    assert "a" not in bench.reconciler._errors
+    assert "a" not in bench.reconciler.waits._errors
 
 
 @pytest.mark.parametrize(
@@ -431,7 +433,7 @@ async def test_a_finished_sandbox_is_deleted_in_the_version_that_was_looked_at_a
 async def test_a_create_that_is_refused_after_a_long_time_says_why(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sandberth.control.sandboxes.placing._REPORT_SILENCE_AFTER_SECONDS", 0.01)
+    monkeypatch.setattr("sandberth.control.sandboxes.creates._REPORT_SILENCE_AFTER_SECONDS", 0.01)
     create = bench.api.create_pod
 
     async def slowly(body: dict[str, Any]) -> dict[str, Any]:
@@ -544,11 +546,11 @@ async def test_a_waiting_sandbox_that_cannot_be_tried_lets_the_next_one_go_first
     await bench.step(first)
     await bench.step(second)
     tried = []
-    bench.reconciler.placer.waiting._enqueue = tried.append
+    bench.reconciler.waits.for_node._enqueue = tried.append
     if obstacle == "unreadable":
         bench.put_sandbox(bench.sandbox("first") | {"spec": {}})
     elif obstacle == "paused":
-        bench.reconciler.memories[first].next_attempt_at_s = bench.now_s + 60
+        bench.reconciler.memories[first].backoff._replace_at_s = bench.now_s + 60
     else:
         bench.state.streams.mark_sandboxes_unverified()
         bench.api.get = AsyncMock(side_effect=ApiError(500, "InternalError", "broken"))

@@ -89,11 +89,11 @@ async def test_renewals_and_their_conflicts_keep_the_waiting_order(cpu):
         await bench.step(first)
 
     bench.pod_goes()
-    bench.reconciler.placer.capacity_freed()
+    bench.reconciler.waits.retry_without_node()
     bench.edit("second", lifetime=until(2099))
     await bench.step(second)
-    bench.reconciler.placer.waiting.wake()
-    bench.reconciler.placer.capacity_freed()
+    bench.reconciler.waits.for_node.wake()
+    bench.reconciler.waits.retry_without_node()
     await bench.step(first)
 
     assert bench.status("first")["phase"] == "Starting"

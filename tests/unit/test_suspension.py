@@ -130,7 +130,7 @@ async def test_the_time_of_a_suspension_is_no_wait():
     await bench.step(bench.apply(resources=TOO_LARGE))
 
     await change(bench, suspended=True)
-    assert bench.reconciler.placer.without_node() == []
+    assert bench.reconciler.waits.without_node() == []
     assert _waits_seconds(bench.sandbox(), later) == 0
     bench.state.wall_s = lambda: later.timestamp() - 5
     await change(bench, suspended=False)

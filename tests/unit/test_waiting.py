@@ -30,7 +30,7 @@ def test_a_success_brings_on_the_next_that_asks_for_the_same(waiting: Waiting, t
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
         waiting.add(uid, group)
 
-    waiting.placed("a")
+    waiting.remove_placed("a")
 
     assert set(tried) == {"b"}
     assert "a" not in waiting
@@ -41,7 +41,7 @@ def test_a_success_out_of_turn_has_the_first_tried(waiting: Waiting, tried: list
     for uid in "abc":
         waiting.add(uid, "small")
 
-    waiting.placed("b")
+    waiting.remove_placed("b")
 
     assert tried == ["a"]
 

@@ -31,7 +31,7 @@ from sandberth.control.nodes.controller import NodeController
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.pools.controller import PoolController
 from sandberth.control.sandboxes.controller import SandboxController
-from sandberth.control.sandboxes.events import report_long_waits
+from sandberth.control.sandboxes.waiting import report_long_waits
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
@@ -95,7 +95,7 @@ class Operator:
         self._handlers.connect()
         self.sandboxes = SandboxController(self.state, self._handlers)
         self.nodes = NodeController(self.state, self._handlers, lambda: self._phase_counts.phases[NEW])
-        self.pools = PoolController(self.state, self._handlers, self.sandboxes.placer)
+        self.pools = PoolController(self.state, self._handlers, self.sandboxes.waits)
         self._controllers: list[Controller] = [self.sandboxes, self.nodes, self.pools]
         self.flags = FlagSource(self.state, self._handlers.flags)
         self.resync = Resync(self.state, self.flags)
@@ -142,7 +142,7 @@ class Operator:
                 if self.page is not None:
                     group.create_task(self.page.remember(), name="page")
                 await self.resync.read_all()
-                group.create_task(self.pods.run(), name="pods")  # EventHandlers.decode_pod needs the Sandboxes first
+                group.create_task(self.pods.run(), name="pods")  # Decoding Pods needs the Sandboxes first.
                 await self.pods.synced()
                 self.state.warm.end_former_attempts()
                 self._is_synced = True
@@ -218,14 +218,14 @@ class Operator:
                     stop=self.resync.pools_appeared,
                 )
                 why = "SandboxPools can be watched now" if self.resync.pools_appeared.is_set() else "it gave no reason"
-            except Exception as error:  # noqa: BLE001 - what kopf raises is of no kind of its own
+            except Exception as error:  # noqa: BLE001 - kopf has no base exception, so catch everything.
                 why = f"{type(error).__name__}: {error}"
             ends = ends + 1 if self.state.now_s() - began_s < _KOPF_STEADY_SECONDS else 1
             pause = pause_seconds(ends, self.state.rng, first=0.3, longest=_LONGEST_KOPF_PAUSE_SECONDS)
             LOG.warning("kopf ended (%s); its watches restart in %.1f s.", why, pause)
             self.state.metrics.shell_restarts.inc()
             await asyncio.sleep(pause)
-            await self.resync.read_all()  # kopf watches only resources that are served when it starts
+            await self.resync.read_all()  # kopf watches only the resources that are served when it starts.
 
     def _enqueue_everything(self) -> None:
         for controller in self._controllers:
@@ -249,7 +249,7 @@ class Operator:
             try:
                 report_long_waits(self.state, self._phase_counts)
                 await self.state.events.post(self.state.api, self.state.metrics, self.state.now_s())
-            except Exception:  # a failed Event must not stop the operator
+            except Exception:  # A failed Event must not stop the operator.
                 LOG.exception("Sending Events failed.")
             await asyncio.sleep(_EVENTS_SECONDS)
 
@@ -261,10 +261,10 @@ class Operator:
         return "starting" if not self._is_synced or self.leadership.holds else "standby"
 
     def _leader(self) -> str:
-        return "" if self.election is None else self.election.holder.rpartition("_")[0]  # the Pod's name
+        return "" if self.election is None else self.election.holder.rpartition("_")[0]  # This is the Pod's name.
 
     def _queues(self) -> Queues:
-        return Queues(queued=len(self.sandboxes.queue), waiting=len(self.sandboxes.placer.waiting))
+        return Queues(queued=len(self.sandboxes.queue), waiting=len(self.sandboxes.waits.for_node))
 
     # --- probes and metrics ---
 
@@ -289,6 +289,6 @@ class Operator:
         """Return all metrics in the Prometheus text format."""
         state = self.state
         if not self._is_active:
-            state.ledger.rebuild_optimistic_sums()  # a standby sends no creates, and must show the same sums
+            state.ledger.rebuild_optimistic_sums()  # A standby sends no creates, but must show the same sums.
         nodes = exposition(state.fleet, state.now_s(), state.flags.parameters)
         return generate_latest(state.metrics.registry) + nodes.encode()

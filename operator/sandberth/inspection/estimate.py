@@ -5,7 +5,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import evaluate_all
@@ -20,7 +19,7 @@ from sandberth.kube.sandbox import Sandbox
 from sandberth.kube.template import scheduler_features
 
 
-class NotRunnable(SandberthError):  # noqa: N818 - an answer, not a fault
+class NotRunnable(SandberthError):  # noqa: N818 - This is an answer, not a fault.
     """No Sandbox like this one may run at all; the text says why."""
 
 
@@ -34,13 +33,13 @@ class Estimate:
     obstacles: tuple[Obstacle, ...]
     notes: tuple[str, ...]
     starts: Starts
-    giving_way: int  # warm Pods
+    giving_way: int  # So many warm Pods would be deleted to make room.
 
 
 async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> Estimate:
     """Place `count` Sandboxes like this one in the snapshot's ledger. Raises NotRunnable, ApiError or Unreachable."""
     sandbox = in_namespace(sandbox, snapshot.own_namespace)
-    verdict = await snapshot.validator.of(sandbox, SandboxMemory(snapshot.now_s))
+    verdict = await snapshot.validator.validate(sandbox)
     requirements, parameters = verdict.requirements, snapshot.parameters
     if requirements is None:
         raise NotRunnable(f"no such Sandbox may run: {verdict.message}")

@@ -7,7 +7,6 @@ from http import HTTPStatus
 from pydantic import ValidationError
 
 from sandberth.control.cache.streams import cached_sandbox
-from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Candidate, evaluate_all
@@ -21,10 +20,10 @@ from sandberth.kube.paths import sandbox_path
 from sandberth.kube.sandbox import Sandbox
 from sandberth.kube.template import scheduler_features
 
-_MISS = re.compile(r"cold start, not from (pool [^;]+)")  # in the message of the condition Placed
+_MISS = re.compile(r"cold start, not from (pool [^;]+)")  # The message of the condition Placed says this.
 
 
-class NoSuchSandbox(SandberthError):  # noqa: N818 - an answer, not a fault
+class NoSuchSandbox(SandberthError):  # noqa: N818 - This is an answer, not a fault.
     """There is no Sandbox of that name."""
 
 
@@ -41,7 +40,7 @@ class Now:
     obstacles: tuple[Obstacle, ...] = ()
     by_scheduler: tuple[str, ...] = ()
     starts: Starts = field(default_factory=Starts)
-    giving_way: int = 0  # warm Pods
+    giving_way: int = 0  # So many warm Pods would be deleted to make room.
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +63,7 @@ class Explanation:
     waits: bool
     now: Now | None
     missing_right: ApiError | None = None
-    start: Start | None = None  # None without a Pod
+    start: Start | None = None  # This is None if the Sandbox has no Pod.
 
 
 async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
@@ -105,7 +104,7 @@ def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> Start | None:
 
 async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     """Return the decision for this Sandbox as of now. Raises ApiError or Unreachable."""
-    verdict = await snapshot.validator.of(sandbox, SandboxMemory(snapshot.now_s))
+    verdict = await snapshot.validator.validate(sandbox)
     if verdict.requirements is None:
         return Now(None, verdict.message)
     candidates, rejected = evaluate_all(

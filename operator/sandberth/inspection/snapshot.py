@@ -44,7 +44,7 @@ class ClusterSnapshot:
         self.state = State(Settings(namespace=operator_namespace), Api(client, metrics), metrics, rng=Random(seed))
         self.validator = Validator(self.state)
         self.reading = Reading(Flags())
-        self.has_flags = True  # whether the ConfigMap or its installed values exist
+        self.has_flags = True  # This says whether the ConfigMap or its installed values exist.
         self.now_s = self.state.now_s()
         self._client = client
         self._may_list_pools = True

@@ -30,7 +30,7 @@ _TIMEOUT_SECONDS = 300.0  # A person may have to log in with a browser.
 _EARLY_SECONDS = 60.0  # Renew a token this long before it expires.
 _SHOWN_OUTPUT = 500
 _STDIN, _STDERR = 0, 2
-_TOLD_OF_THE_CLUSTER = (
+_CLUSTER_FIELDS_FOR_PLUGIN = (
     "server",
     "tls-server-name",
     "insecure-skip-tls-verify",
@@ -133,7 +133,7 @@ class LoginCommand:
 
 def _cluster_info(cluster: NamedEntry) -> dict[str, Any]:
     """Return what `provideClusterInfo` tells a plugin."""
-    info = {key: cluster.get(key) for key in _TOLD_OF_THE_CLUSTER if key in cluster.fields}
+    info = {key: cluster.get(key) for key in _CLUSTER_FIELDS_FOR_PLUGIN if key in cluster.fields}
     if name := cluster.get("certificate-authority"):
         try:
             info["certificate-authority-data"] = base64.b64encode(cluster.path(name).read_bytes()).decode()

@@ -30,9 +30,9 @@ class State:
     fleet: Fleet = field(default_factory=lambda: Fleet(Ledger()))
     flags: Flags = field(default_factory=Flags)
     events: Events = field(default_factory=Events)
-    pods_of: dict[str, set[str]] = field(default_factory=dict)  # Sandbox UID -> UIDs of its Pods
+    pods_of: dict[str, set[str]] = field(default_factory=dict)  # This maps a Sandbox's UID to the UIDs of its Pods.
     decisions: DecisionLog = field(default_factory=DecisionLog)
-    quiet: str | None = None  # UID of the Sandbox inside `without_requeue`
+    own_write_uid: str | None = None  # The response to our own write for this Sandbox is being cached.
     rng: Random = field(default_factory=Random)
     now_s: Callable[[], float] = time.monotonic
     wall_s: Callable[[], float] = time.time
@@ -44,11 +44,11 @@ class State:
     @contextmanager
     def without_requeue(self, uid: str) -> Iterator[None]:
         """Cache the response to our own write without requeueing the Sandbox."""
-        self.quiet = uid
+        self.own_write_uid = uid
         try:
             yield
         finally:
-            self.quiet = None
+            self.own_write_uid = None
 
     @property
     def ledger(self) -> Ledger:

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import kopf
 
@@ -17,7 +17,6 @@ from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
 from sandberth.control.pools.refill import Refill, Template
 from sandberth.control.pools.status import write_status
 from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
-from sandberth.control.scheduling.attempt import Attempts
 from sandberth.control.scheduling.binder import Binder
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import template_shape
@@ -30,18 +29,21 @@ from sandberth.kube.nodes import Node
 from sandberth.kube.objects import ApiObject
 from sandberth.kube.paths import pool_path
 from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import pause_after, pause_seconds
+from sandberth.kube.retries import pause_after
 from sandberth.kube.sandboxpool import UnreadablePool
 
 LOG = logging.getLogger(__name__)
 _WORKERS = 2
-_BATCH_SECONDS = 0.05  # for each 500 Pods, because a reconcile reads all Pods of its pool
-_RECHECK_SECONDS = 5.0  # for maxAge, start deadlines and RuntimeClasses
+_BATCH_SECONDS = 0.05  # The delay grows by this for each 500 Pods, because a reconcile reads all Pods of its pool.
+_RECHECK_SECONDS = 5.0  # No event announces maxAge, a start deadline or a changed RuntimeClass.
 _DELETES_AT_ONCE = 16
-_FAILURES_FORGOTTEN_SECONDS = 120.0
-_AVOID_NODE_SECONDS = 30.0
-_FEW_NODES = 3  # if more reject its Pods, the pool backs off
 _NO_ROOM = (PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.QUOTA_EXCEEDED)
+
+
+class _CheckedTemplate(NamedTuple):
+    generation: int
+    expires_s: float
+    result: Template | str
 
 
 class PoolController:
@@ -51,13 +53,13 @@ class PoolController:
         self._state = state
         self._is_active = False
         self._memories: dict[str, PoolMemory] = {}
-        self._templates: dict[str, tuple[int, float, Template | str]] = {}  # UID -> generation, expiry, result
+        self._templates: dict[str, _CheckedTemplate] = {}
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile)
         self._preemption = Preemption(state, sandboxes)
-        self._refill = Refill(state, Binder(state, sandboxes.capacity_freed), self._preemption)
+        self._refill = Refill(state, Binder(state, sandboxes.retry_without_node), self._preemption)
         state.warm.changed = self._enqueue_soon
-        state.streams.pools.subscribe(self._pool_changed)
-        state.streams.pods.subscribe(self._pod_changed)
+        state.streams.pools.subscribe(self._on_pool)
+        state.streams.pods.subscribe(self._on_pod)
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
@@ -69,7 +71,7 @@ class PoolController:
 
         @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXPOOLS, registry=registry)
         async def pool_event(event: kopf.RawEvent, **_: Any) -> None:
-            """Update the cache. It calls `_pool_changed`, which queues the pool for `reconcile`."""
+            """Update the cache. It calls `_on_pool`, which queues the pool for `reconcile`."""
             streams.event_counts[names.SANDBOXPOOLS] += 1
             streams.observe_pool(event["object"], deleted=event["type"] == "DELETED")
 
@@ -99,18 +101,19 @@ class PoolController:
         for uid in {*(pool.uid for pool in self._state.streams.pools), *self._state.warm.by_pool}:
             self._enqueue_soon(uid)
 
-    def _pool_changed(self, old: ApiObject | None, new: ApiObject | None) -> None:
+    def _on_pool(self, old: ApiObject | None, new: ApiObject | None) -> None:
         if pool := new or old:
             self._enqueue_soon(pool.uid)
 
-    def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+    def _on_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         """Shorten the backoff of pools that exceed a quota when a Pod of their namespace ends."""
         if old is None or (new is not None and not new.terminal):
             return
         for cached in self._state.warm.pools.get(old.namespace, {}).values():
             memory = self._memories.get(cached.pool.uid)
-            if memory is not None and memory.problem and memory.problem.reason == PlacedReason.QUOTA_EXCEEDED:
-                memory.rejections, memory.retry_at_s = 1, min(memory.retry_at_s, self._state.now_s() + 2.0)
+            backoff = None if memory is None else memory.backoff
+            if backoff is not None and backoff.problem and backoff.problem.reason == PlacedReason.QUOTA_EXCEEDED:
+                backoff.rejections, backoff.retry_at_s = 1, min(backoff.retry_at_s, self._state.now_s() + 2.0)
                 self._enqueue_soon(cached.pool.uid)
 
     def node_changed(self, change: NodeChange) -> None:  # noqa: ARG002
@@ -145,18 +148,20 @@ class PoolController:
 
     async def _reconcile(self, uid: str, memory: PoolMemory) -> None:
         state = self._state
-        if memory.creates and state.now_s() >= memory.retry_at_s:
-            await self._refill.send(uid, memory)  # also for a deleted pool: only a response frees the reservation
+        if memory.creates and state.now_s() >= memory.backoff.retry_at_s:
+            await self._refill.send(uid, memory)  # Only a response frees a reservation, even if the pool is deleted.
         pool, left = state.streams.pools.get(uid), None
         if pool is None:
-            await self._gone(uid, memory)
+            await self._clean_up_deleted(uid, memory)
         elif isinstance(pool, UnreadablePool):
-            memory.problem = Problem(PoolReason.INVALID_TEMPLATE, f"the SandboxPool cannot be read: {pool.problem}")
+            memory.backoff.problem = Problem(
+                PoolReason.INVALID_TEMPLATE, f"the SandboxPool cannot be read: {pool.problem}"
+            )
             left = await write_status(state, pool, memory, Inventory(0), None)
         elif pool.deletion_timestamp is None:
             left = await self._maintain(state.warm.pools[pool.metadata.namespace][pool.name], memory)
         if uid in self._memories:
-            backoff = memory.retry_at_s - state.now_s()
+            backoff = memory.backoff.retry_at_s - state.now_s()
             self.queue.add_after(uid, min(each for each in (left or 0, backoff, _RECHECK_SECONDS) if each > 0))
 
     async def _maintain(self, cached: CachedPool, memory: PoolMemory) -> float | None:
@@ -164,58 +169,47 @@ class PoolController:
         state, pool = self._state, cached.pool
         if memory.generation != pool.metadata.generation:
             memory.start_over(pool.metadata.generation)
-        template = await self._template(cached)
+        template = await self._load_template(cached)
         if isinstance(template, str):
-            memory.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
+            memory.backoff.problem = Problem(PoolReason.INVALID_TEMPLATE, f"spec.template: {template}")
             inventory = take_inventory(state, pool, memory, None, None)
         else:
             inventory = take_inventory(state, pool, memory, template.digest, template.requirements)
-        self._count_failures(memory, inventory.failed)
-        unwanted = [*inventory.failed, *inventory.useless, *inventory.take_surplus(), *_for_room(memory, inventory)]
+        why = next(map(trouble_of, inventory.failed), "") or "it was not ready within lifetime.startDeadlineSeconds"
+        memory.backoff.count_failed_pods(inventory.failed, why, state.now_s(), state.rng)
+        unwanted = [
+            *inventory.failed,
+            *inventory.useless,
+            *inventory.take_surplus(),
+            *_take_for_room(memory, inventory),
+        ]
         await self._delete(memory, unwanted)
         if isinstance(template, Template):
             await self._refill.fill(template, memory, inventory)
-            if inventory.missing and not inventory.starting and memory.retry_at_s <= state.now_s():
+            if inventory.missing and not inventory.starting and memory.backoff.retry_at_s <= state.now_s():
                 self._enqueue_soon(pool.uid)
         return await write_status(state, pool, memory, inventory, cached)
 
-    async def _template(self, cached: CachedPool) -> Template | str:
+    async def _load_template(self, cached: CachedPool) -> Template | str:
         """Return the checked template, or why it is invalid. The check may read other objects, so it is cached."""
         pool, now_s = cached.pool, self._state.now_s()
         known = self._templates.get(pool.uid)
-        if known is None or known[0] != pool.metadata.generation or known[1] < now_s:
-            known = pool.metadata.generation, now_s + _RECHECK_SECONDS, await self._check(cached)
+        if known is None or known.generation != pool.metadata.generation or known.expires_s < now_s:
+            known = _CheckedTemplate(pool.metadata.generation, now_s + _RECHECK_SECONDS, await self._check(cached))
             self._templates[pool.uid] = known
-        return known[2]
+        return known.result
 
     async def _check(self, cached: CachedPool) -> Template | str:
         pool, shape = cached.pool, template_shape(self._state, cached)
         if pool.sandbox.spec.suspended:
             return "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0"
-        verdict = await Validator(self._state).of(pool.sandbox, Attempts(self._state.now_s()))
+        verdict = await Validator(self._state).validate(pool.sandbox)
         if verdict.requirements is None or shape is None:
             return verdict.message or "it is nested too deeply, or has a number that is too large"
         if pool.spec.on_claim and verdict.requirements.constraints.operating_system == "windows":
             return "start: OnClaim needs Linux; use start: AtOnce"
         requirements = replace(verdict.requirements, warm=True)
         return unsupported_field(pool.sandbox, pool.spec) or Template(pool, shape.digest, requirements)
-
-    def _count_failures(self, memory: PoolMemory, failed: list[PodFacts]) -> None:
-        """Replace the first failed Pod at once, and back off if more follow."""
-        now_s = self._state.now_s()
-        if now_s - memory.pod_failed_s > _FAILURES_FORGOTTEN_SECONDS:
-            memory.pod_failure, memory.pod_failures = "", 0
-        if not failed:
-            return
-        why = trouble_of(failed[0]) or "it was not ready within lifetime.startDeadlineSeconds"
-        memory.pod_failure, memory.pod_failed_s = f"Pod {failed[0].name}: {why}", now_s
-        rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound)]
-        memory.avoided |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
-        blames_template = len(rejected) < len(failed) or len(memory.avoided) > _FEW_NODES
-        if blames_template and memory.retry_at_s <= now_s:
-            if memory.pod_failures:
-                memory.retry_at_s = now_s + pause_seconds(memory.pod_failures, self._state.rng)
-            memory.pod_failures += 1
 
     async def _delete(self, memory: PoolMemory, pods: Iterable[PodFacts]) -> None:
         """Stop offering these Pods, and delete some. Their events queue the pool for the rest."""
@@ -229,17 +223,17 @@ class PoolController:
         await asyncio.gather(*map(self._state.api.delete_warm_pod, due[:_DELETES_AT_ONCE]))
         memory.deleted |= {pod.uid: pod.resource_version for pod in due[:_DELETES_AT_ONCE]}
 
-    async def _gone(self, uid: str, memory: PoolMemory) -> None:
+    async def _clean_up_deleted(self, uid: str, memory: PoolMemory) -> None:
         """Delete the Pods of a deleted pool. The garbage collector does not if the CRD is deleted too."""
         warm = self._state.warm
         pods = [pod for pod in warm.by_pool.get(uid, {}).values() if not pod.deleting]
-        if pods and (memory.generation or await self._is_deleted(pods[0])):
+        if pods and (memory.generation or await self._confirm_deleted(pods[0])):
             await self._delete(memory, (pod for pod in pods if not warm.is_held(pod.uid)))
         elif not memory.creates:
             del self._memories[uid]
             self._templates.pop(uid, None)
 
-    async def _is_deleted(self, pod: PodFacts) -> bool:
+    async def _confirm_deleted(self, pod: PodFacts) -> bool:
         """Return whether a Pod's pool, which the cache has never shown, really does not exist."""
         try:
             found = await self._state.api.get(pool_path(pod.namespace, pod.warm.pool_name if pod.warm else ""))
@@ -250,9 +244,9 @@ class PoolController:
         return found is None or found["metadata"]["uid"] != pod.controller_uid
 
 
-def _for_room(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
+def _take_for_room(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
     """Take outdated Pods whose replacements find no room beside them. Stop if that has not helped."""
-    is_stuck = memory.problem is not None and memory.problem.reason in _NO_ROOM
+    is_stuck = memory.backoff.problem is not None and memory.backoff.problem.reason in _NO_ROOM
     if not is_stuck or inventory.starting or inventory.terminating or inventory.useless:
         return []
     taken = [pod for pod in inventory.outdated if pod.uid in inventory.in_the_way][: inventory.surge]
@@ -261,5 +255,5 @@ def _for_room(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
     uids = {pod.uid for pod in taken}
     inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]
     memory.deleted_for_room += len(taken)
-    memory.problem = None
+    memory.backoff.problem = None
     return taken

@@ -22,11 +22,11 @@ class Inventory:
     wanted: int
     ready: list[PodFacts] = field(default_factory=list)
     starting: list[PodFacts] = field(default_factory=list)
-    outdated: list[PodFacts] = field(default_factory=list)  # ready, but too old or of an earlier template
-    failed: list[PodFacts] = field(default_factory=list)  # ended, or not ready in time
-    useless: list[PodFacts] = field(default_factory=list)  # through no fault of the template
+    outdated: list[PodFacts] = field(default_factory=list)  # These are ready, but too old or of an earlier template.
+    failed: list[PodFacts] = field(default_factory=list)  # These have ended, or were not ready in time.
+    useless: list[PodFacts] = field(default_factory=list)  # These are unusable through no fault of the template.
     terminating: int = 0
-    in_the_way: set[str] = field(default_factory=set)  # UIDs of outdated Pods on nodes that suit the template
+    in_the_way: set[str] = field(default_factory=set)  # These outdated Pods are on nodes that suit the template.
 
     @property
     def surge(self) -> int:
@@ -70,7 +70,7 @@ def take_inventory(
             continue
         age, is_current = now_s - memory.born_s[pod.uid], pod.warm is not None and pod.warm.digest == digest
         if pod.deleting:
-            inventory.terminating += _has_usable_node(state, pod, None)  # on a lost node it may stay forever
+            inventory.terminating += _has_usable_node(state, pod, None)  # On a lost node a Pod may never go.
         elif pod.uid in warm.discarded or not _has_usable_node(state, pod, requirements if is_current else None):
             inventory.useless.append(pod)
         elif is_ready(pod):

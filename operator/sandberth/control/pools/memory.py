@@ -1,10 +1,17 @@
-"""In-memory state of a pool: open creates, backoff and timers. It may be lost at any moment."""
+"""Holds what the operator remembers about a pool between two reconciles. It may be lost at any moment."""
 
 from dataclasses import dataclass, field
 from math import inf
+from random import Random
 from typing import NamedTuple
 
 from sandberth.control.scheduling.attempt import Attempts
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.retries import pause_seconds
+
+_FAILURES_FORGOTTEN_SECONDS = 120.0
+_AVOID_NODE_SECONDS = 30.0
+_FEW_NODES = 3  # If more nodes reject a pool's Pods, the template is probably at fault.
 
 
 class Problem(NamedTuple):
@@ -15,31 +22,60 @@ class Problem(NamedTuple):
 
 
 @dataclass(slots=True)
-class PoolMemory:
-    """The memory of one pool."""
+class PoolBackoff:
+    """Delays the creates of a pool after rejections and failed Pods, and remembers why."""
 
-    generation: int = 0  # that the backoff belongs to
-    last_slot: int = 0
-    creates: list[Attempts] = field(default_factory=list)  # with an unknown outcome
-    born_s: dict[str, float] = field(default_factory=dict)  # Pod UID -> its creation by the monotonic clock
-    ready_s: dict[str, float] = field(default_factory=dict)  # Pod UID -> since when it is ready; maxAge counts from it
-    deleted: dict[str, int] = field(default_factory=dict)  # Pod UID -> the version that a delete was sent for
-    avoided: dict[str, float] = field(default_factory=dict)  # UID of a node that did not run a Pod -> until when
-    problem: Problem | None = None  # of the last create
-    rejections: int = 0  # rounds of creates in a row that failed
+    problem: Problem | None = None
     retry_at_s: float = 0.0
+    rejections: int = 0  # So many rounds of creates have failed in a row.
     pod_failure: str = ""
-    pod_failures: int = 0  # rounds of Pods that failed with little time between them
-    pod_failed_s: float = -inf
-    deleted_for_room: int = 0  # outdated Pods, since the last successful create
-    root_is_forbidden: bool = False  # by the Pod Security level of the namespace
+    _pod_failures: int = 0
+    _pod_failed_s: float = -inf
+    _avoided_until_s: dict[str, float] = field(default_factory=dict)
+
+    def wait(self, problem: Problem, until_s: float) -> None:
+        """Create nothing before that time."""
+        self.problem, self.retry_at_s = problem, until_s
+
+    def count_failed_pods(self, failed: list[PodFacts], why: str, now_s: float, rng: Random) -> None:
+        """Replace the first failed Pod at once, and back off if more follow. `why` describes the first of them."""
+        if now_s - self._pod_failed_s > _FAILURES_FORGOTTEN_SECONDS:
+            self.pod_failure, self._pod_failures = "", 0
+        if not failed:
+            return
+        self.pod_failure, self._pod_failed_s = f"Pod {failed[0].name}: {why}", now_s
+        rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound)]
+        self._avoided_until_s |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
+        blames_template = len(rejected) < len(failed) or len(self._avoided_until_s) > _FEW_NODES
+        if blames_template and self.retry_at_s <= now_s:
+            if self._pod_failures:
+                self.retry_at_s = now_s + pause_seconds(self._pod_failures, rng)
+            self._pod_failures += 1
+
+    def refresh_avoided_nodes(self, now_s: float) -> set[str]:
+        """Stop avoiding nodes whose time is over, and return the UIDs of the rest."""
+        self._avoided_until_s = {uid: until_s for uid, until_s in self._avoided_until_s.items() if until_s > now_s}
+        return set(self._avoided_until_s)
+
+
+@dataclass(slots=True)
+class PoolMemory:
+    """Holds the records of one pool. The dictionaries are keyed by the UID of a Pod."""
+
+    generation: int = 0
+    backoff: PoolBackoff = field(default_factory=PoolBackoff)
+    last_slot: int = 0
+    creates: list[Attempts] = field(default_factory=list)  # The outcome of these creates is unknown.
+    born_s: dict[str, float] = field(default_factory=dict)
+    ready_s: dict[str, float] = field(default_factory=dict)  # maxAge counts from the time when a Pod became ready.
+    deleted: dict[str, int] = field(default_factory=dict)  # A delete was sent for this version of the Pod.
+    deleted_for_room: int = 0  # So many outdated Pods were deleted since the last successful create.
+    root_is_forbidden: bool = False  # The Pod Security level of the namespace has rejected root.
     launcher_checked_s: float = -inf
     status_written_s: float = -inf
-    errors: int = 0  # failed reconciles in a row
+    errors: int = 0  # So many reconciles have failed in a row.
 
     def start_over(self, generation: int) -> None:
         """End the backoff, because the spec has changed."""
-        self.generation, self.problem, self.pod_failure, self.retry_at_s = generation, None, "", 0.0
-        self.rejections = self.pod_failures = self.deleted_for_room = 0
-        self.root_is_forbidden = False
-        self.avoided.clear()
+        self.generation, self.backoff = generation, PoolBackoff()
+        self.deleted_for_room, self.root_is_forbidden = 0, False

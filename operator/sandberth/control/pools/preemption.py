@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
 from math import inf
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
@@ -26,14 +26,14 @@ from sandberth.kube.template import scheduler_fields, volume_claims
 
 LOG = logging.getLogger(__name__)
 _INTERVAL_SECONDS = 0.1
-_PAUSE_FACTOR = 19  # times the CPU time of a round, so planning takes at most a twentieth of the time
-_MOST_DEMANDS = 100  # of each kind in a round, the newest ones
-_SHORTAGE = re.compile("Insufficient |Too many pods|free ports")  # in kube-scheduler's message
-_BIND_SECONDS = 20.0  # kube-scheduler retries within 10 s; a Pod that takes longer lacks something else
+_PAUSE_FACTOR = 19  # Pausing for 19 times a round's CPU time limits planning to a twentieth of the time.
+_MOST_DEMANDS = 100  # A round considers only so many of the newest demands of each kind.
+_SHORTAGE = re.compile("Insufficient |Too many pods|free ports")  # kube-scheduler reports a shortage like this.
+_BIND_SECONDS = 20.0  # kube-scheduler retries within 10 s; a Pod that takes longer lacks something else.
 _IGNORE_SECONDS = 300.0
-_QUOTA_LAG_SECONDS = 0.5  # until a quota's usage reflects a delete
+_QUOTA_LAG_SECONDS = 0.5  # A quota's usage reflects a delete only after this time.
 _QUOTA_KEPT_SECONDS = 5.0
-_QUOTA_TRIES = 3  # for one Sandbox; a quota with scopes may not count warm Pods at all
+_QUOTA_TRIES = 3  # Tries for one Sandbox are limited, because a quota with scopes may not count warm Pods at all.
 
 
 class WaitingSandboxes(Protocol):
@@ -45,16 +45,21 @@ class WaitingSandboxes(Protocol):
     def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
         """Yield the UID and the API server's message for each waiting Sandbox that a quota has rejected since then."""
 
-    def capacity_freed(self) -> None:
+    def retry_without_node(self) -> None:
         """Try the Sandboxes without a node again."""
 
 
 @dataclass(slots=True)
 class _Unschedulable:
     pod: PodFacts
-    demand: Demand | None = None  # None until the Pod was read
+    demand: Demand | None = None  # The demand is unknown until the Pod has been read.
     has_room_since_s: float = inf
     ignored_until_s: float = 0.0
+
+
+class _QuotaTries(NamedTuple):
+    rounds: int = 0  # In so many rounds warm Pods were deleted for one Sandbox.
+    expires_s: float = 0.0
 
 
 class Preemption:
@@ -64,18 +69,18 @@ class Preemption:
         self.kept: set[str] = set()
         self._state = state
         self._sandboxes = sandboxes
-        self._unschedulable: dict[str, _Unschedulable] = {}  # by Pod UID
-        self._quota_freed_s: dict[str, float] = {}  # by namespace
-        self._quota_tries: dict[str, tuple[int, float]] = {}  # Sandbox UID -> rounds with victims, and their expiry
-        self._victims: set[str] = set()  # UIDs, of the last round
-        self._deleted: set[str] = set()  # UIDs of victims that the cache still shows
-        state.streams.pods.subscribe(self._pod_changed)
+        self._unschedulable: dict[str, _Unschedulable] = {}
+        self._quota_freed_s: dict[str, float] = {}
+        self._quota_tries: dict[str, _QuotaTries] = {}
+        self._victims: set[str] = set()  # The last round chose the Pods with these UIDs.
+        self._deleted: set[str] = set()  # The cache still shows these deleted Pods.
+        state.streams.pods.subscribe(self._on_pod)
 
     def needs_quota(self, namespace: str) -> bool:
         """Return whether quota was just freed for a Sandbox of this namespace."""
         return self._state.now_s() - self._quota_freed_s.get(namespace, -inf) < _QUOTA_KEPT_SECONDS
 
-    def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+    def _on_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if new is not None and not new.node_name and not new.deleting and _SHORTAGE.search(new.unschedulable or ""):
             self._unschedulable.setdefault(new.uid, _Unschedulable(new))
         elif old is not None:
@@ -87,13 +92,13 @@ class Preemption:
         while True:
             await asyncio.sleep(max(_INTERVAL_SECONDS, pause))
             try:
-                failures, pause = 0, await self._round()
+                failures, pause = 0, await self._run_round()
             except SandberthError as error:
                 LOG.info("Warm Pods cannot give way: %s; retrying.", error)
                 failures += 1
                 pause = pause_after(error, failures, self._state.rng)
 
-    async def _round(self) -> float:
+    async def _run_round(self) -> float:
         """Delete the victims of one plan; return the pause before the next."""
         state = self._state
         if not state.warm.pools and not state.warm.pods:
@@ -104,7 +109,7 @@ class Preemption:
         await asyncio.gather(*(self._read(each) for each in waiting if each.demand is None))
         began_s = time.process_time()
         self._deleted = {uid for uid in self._deleted if uid in state.warm.pods}
-        victims = self._victims = {*self._for_capacity(waiting), *self._for_quota()} - self._deleted
+        victims = self._victims = {*self._plan_for_capacity(waiting), *self._plan_for_quota()} - self._deleted
         pause = _PAUSE_FACTOR * (time.process_time() - began_s)
         for uid in victims:
             state.warm.discard(uid)
@@ -136,7 +141,7 @@ class Preemption:
         depends_on_pods = any(not field.startswith("volumes") for field in scheduler_fields(spec))
         waiting.demand = Demand(requirements, by_scheduler=True, on_every_node=depends_on_pods)
 
-    def _for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
+    def _plan_for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
         state, now_s = self._state, self._state.now_s()
         plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded)
         for demand in self._sandboxes.without_node()[-_MOST_DEMANDS:]:
@@ -149,20 +154,21 @@ class Preemption:
         self.kept = plan.kept
         return plan.victims
 
-    def _for_quota(self) -> Iterator[str]:
+    def _plan_for_quota(self) -> Iterator[str]:
         warm, now_s = self._state.warm, self._state.now_s()
         self._quota_freed_s = {name: at_s for name, at_s in self._quota_freed_s.items() if self.needs_quota(name)}
-        tries = self._quota_tries = {uid: each for uid, each in self._quota_tries.items() if each[1] > now_s}
+        tries = self._quota_tries = {uid: each for uid, each in self._quota_tries.items() if each.expires_s > now_s}
         given_up = {uid for uid, (count, _) in tries.items() if count >= _QUOTA_TRIES}
         for namespace, pools in warm.pools.items():
             since_s = self._quota_freed_s.get(namespace, now_s - _QUOTA_KEPT_SECONDS) + _QUOTA_LAG_SECONDS
-            rejections = (each for each in self._sandboxes.over_quota(namespace, since_s) if each[0] not in given_up)
-            messages = dict(islice(rejections, _MOST_DEMANDS))
+            rejections = self._sandboxes.over_quota(namespace, since_s)
+            messages = dict(islice(((uid, text) for uid, text in rejections if uid not in given_up), _MOST_DEMANDS))
             if not messages:
                 continue
             pods = [pod for cached in pools.values() for pod in warm.by_pool.get(cached.pool.uid, {}).values()]
             pods = [pod for pod in pods if not pod.terminal and not warm.is_held(pod.uid)]
             if victims := quota_victims(messages.values(), sorted(pods, key=is_ready)):
                 self._quota_freed_s[namespace] = now_s
-                tries |= {uid: (tries.get(uid, (0, 0.0))[0] + 1, now_s + _IGNORE_SECONDS) for uid in messages}
+                for uid in messages:
+                    tries[uid] = _QuotaTries(tries.get(uid, _QuotaTries()).rounds + 1, now_s + _IGNORE_SECONDS)
                 yield from (pod.uid for pod in victims)

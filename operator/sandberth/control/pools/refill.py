@@ -10,7 +10,6 @@ from sandberth.control.pools.memory import PoolMemory, Problem
 from sandberth.control.pools.preemption import Preemption
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
-from sandberth.control.scheduling.bindings import CreatePod
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.core.constraints import ARCHITECTURE_LABEL, Rejection
 from sandberth.core.errors import SandberthError
@@ -24,7 +23,7 @@ from sandberth.kube.retries import pause_after
 from sandberth.kube.sandboxpool import SandboxPool
 from sandberth.kube.warmpod import build_warm_pod, slot_name
 
-MAX_STARTING_PER_NODE = 4  # more would slow down the kubelet's work on claims
+MAX_STARTING_PER_NODE = 4  # More starting Pods would slow down the kubelet's work on claims.
 _CREATES_AT_ONCE = 8
 _QUIET_SECONDS = 0.1
 _LOW_DIVISOR = 4
@@ -43,7 +42,7 @@ class Template:
 
 
 class Refill:
-    """Places and creates warm Pods. What hinders it goes to `PoolMemory.problem`."""
+    """Places and creates warm Pods. What hinders it goes to `PoolBackoff.problem`."""
 
     def __init__(self, state: State, binder: Binder, preemption: Preemption) -> None:
         self._state = state
@@ -53,12 +52,12 @@ class Refill:
     async def fill(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
         """Create some of the missing Pods, unless the pool must wait."""
         pool = template.pool
-        if memory.creates or self._state.now_s() < memory.retry_at_s:
+        if memory.creates or self._state.now_s() < memory.backoff.retry_at_s:
             return
-        memory.problem = None
+        memory.backoff.problem = None
         if pool.spec.on_claim and (inventory.missing or inventory.starting):
             await self._ensure_launcher(pool, memory)
-        if memory.problem is not None or not inventory.missing:
+        if memory.backoff.problem is not None or not inventory.missing:
             return
         if self._preemption.needs_quota(pool.metadata.namespace):
             self._wait(memory, _GIVING_WAY)
@@ -71,7 +70,7 @@ class Refill:
         results = await asyncio.gather(*(self._send(uid, memory, create) for create in memory.creates))
         memory.creates = [create for create in memory.creates if create.attempt is not None]
         if (error := next(filter(None, results), None)) is None:
-            memory.rejections = 0
+            memory.backoff.rejections = 0
         elif "violates PodSecurity" in str(error) and not memory.root_is_forbidden:
             memory.root_is_forbidden = True
         else:
@@ -81,7 +80,7 @@ class Refill:
         try:
             pod = await self._binder.send(uid, create)
         except NameTaken:
-            return None  # the next slot is tried
+            return None  # The next round tries the next slot.
         except (Rejected, Unanswered) as failure:
             return failure.error
         memory.deleted_for_room = 0
@@ -94,12 +93,12 @@ class Refill:
         state = self._state
         is_busy = state.api.creates.asked_for or state.now_s() - state.warm.last_claim_s < _QUIET_SECONDS
         is_low = len(inventory.ready) + len(inventory.starting) < inventory.wanted / _LOW_DIVISOR
-        return 1 if memory.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
+        return 1 if memory.backoff.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
 
     def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
         state, pool = self._state, template.pool
         starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
-        unusable = self._unusable_nodes(pool, memory)
+        unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(pool)
         for _ in range(self._batch_size(memory, inventory)):
             slot = memory.last_slot + 1
             while state.streams.pods.by_name(pool.metadata.namespace, slot_name(pool, slot)) is not None:
@@ -122,14 +121,9 @@ class Refill:
             starting[decision.chosen.node.facts.uid] += 1
             memory.creates.append(self._create(template, memory, decision.chosen.node))
 
-    def _unusable_nodes(self, pool: SandboxPool, memory: PoolMemory) -> set[str]:
-        now_s, nodes = self._state.now_s(), self._state.fleet.nodes if pool.spec.on_claim else {}
-        memory.avoided = {uid: until_s for uid, until_s in memory.avoided.items() if until_s > now_s}
-        return memory.avoided.keys() | {
-            uid
-            for uid, node in nodes.items()
-            if node.facts.labels.get(ARCHITECTURE_LABEL) not in launcher.ARCHITECTURES
-        }
+    def _nodes_without_launcher(self, pool: SandboxPool) -> set[str]:
+        nodes, supported = self._state.fleet.nodes if pool.spec.on_claim else {}, launcher.ARCHITECTURES
+        return {uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) not in supported}
 
     def _create(self, template: Template, memory: PoolMemory, node: Node) -> Attempts:
         state, pool, slot = self._state, template.pool, memory.last_slot
@@ -143,9 +137,7 @@ class Refill:
             overcommit_percent=node.overcommit_percent(state.flags.best_of_k_max_overcommit),
             run_as=RunAs.NON_ROOT if memory.root_is_forbidden and run_as is RunAs.ROOT else run_as,
         )
-        return Attempts(
-            state.now_s(), Attempt(slot, pool.attempt_id(slot), node.facts.name, CreatePod(state.api, body))
-        )
+        return Attempts(state.now_s(), Attempt(slot, pool.attempt_id(slot), node.facts.name, body))
 
     def _no_node(self, template: Template, decision: Decision) -> Problem:
         if self._preemption.kept:
@@ -170,12 +162,12 @@ class Refill:
             memory.launcher_checked_s = self._state.now_s()
 
     def _wait(self, memory: PoolMemory, problem: Problem) -> None:
-        memory.problem, memory.retry_at_s = problem, self._state.now_s() + _NO_NODE_RETRY_SECONDS
+        memory.backoff.wait(problem, self._state.now_s() + _NO_NODE_RETRY_SECONDS)
 
     def _back_off(self, memory: PoolMemory, error: SandberthError) -> None:
-        memory.rejections += 1
-        memory.retry_at_s = self._state.now_s() + pause_after(error, memory.rejections, self._state.rng)
+        memory.backoff.rejections += 1
+        memory.backoff.retry_at_s = self._state.now_s() + pause_after(error, memory.backoff.rejections, self._state.rng)
         if isinstance(error, ApiError) and error.is_definite_refusal:
-            memory.problem = Problem(rejection_reason(error), error.message)
+            memory.backoff.problem = Problem(rejection_reason(error), error.message)
         else:
-            memory.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))
+            memory.backoff.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))

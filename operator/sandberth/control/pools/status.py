@@ -61,15 +61,15 @@ async def write_status(
 
 def _summary(memory: PoolMemory, inventory: Inventory) -> Problem:
     is_full = len(inventory.ready) >= inventory.wanted
-    if memory.problem is not None and memory.problem.reason == PoolReason.INVALID_TEMPLATE:
-        return memory.problem
+    if memory.backoff.problem is not None and memory.backoff.problem.reason == PoolReason.INVALID_TEMPLATE:
+        return memory.backoff.problem
     if is_full:
         return Problem(PoolReason.FULL, "")
     troubles = (f"Pod {pod.name}: {trouble}" for pod in inventory.starting if (trouble := trouble_of(pod)))
-    if failure := next(troubles, memory.pod_failure):
+    if failure := next(troubles, memory.backoff.pod_failure):
         return Problem(PoolReason.PODS_FAILING, failure)
-    if memory.problem is not None:
-        return memory.problem
+    if memory.backoff.problem is not None:
+        return memory.backoff.problem
     if inventory.outdated:
         return Problem(PoolReason.REPLACING, "Pods of an earlier template, or older than maxAge, are being replaced")
     return Problem(PoolReason.FILLING, "")

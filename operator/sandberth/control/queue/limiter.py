@@ -13,7 +13,7 @@ from types import TracebackType
 _SLOW_SECONDS = 1.0
 _SLOWER = 0.8
 _BUSY = 0.5
-_ONE_STEP_SECONDS = 0.25  # responses to concurrent requests lower the limit only once
+_ONE_STEP_SECONDS = 0.25  # Responses to concurrent requests lower the limit only once.
 
 
 class Limiter:
@@ -42,7 +42,7 @@ class Limiter:
             try:
                 await waiter
             except asyncio.CancelledError:
-                self._admit()  # pass a granted slot on to the next waiter
+                self._admit()  # A cancelled waiter passes its slot on to the next one.
                 raise
         self.in_flight += 1
 

@@ -15,7 +15,7 @@ class QuotaQueues:
 
     def __init__(self, retry: Callable[[str, float], None]) -> None:
         self._retry = retry
-        # Namespace -> UIDs in retry order -> message and time of the rejection.
+        # Each namespace has its UIDs in retry order, each with the message and the time of its rejection.
         self._queues: dict[str, dict[str, tuple[str, float]]] = {}
 
     def __len__(self) -> int:
@@ -26,19 +26,19 @@ class QuotaQueues:
         queue = self._queues.get(namespace, {})
         return ((uid, message) for uid, (message, at_s) in reversed(queue.items()) if at_s >= since_s)
 
-    def rejected(self, namespace: str, uid: str, message: str, now_s: float) -> None:
+    def add(self, namespace: str, uid: str, message: str, now_s: float) -> None:
         """Move a Sandbox to the back, because smaller ones may still fit."""
         queue = self._queues.setdefault(namespace, {})
         queue.pop(uid, None)
         queue[uid] = message, now_s
 
-    def pod_ended(self, namespace: str) -> None:
+    def retry_after_recount(self, namespace: str) -> None:
         """Retry the first Sandbox, after giving Kubernetes time to recount the quota."""
         queue = self._queues.get(namespace)
         if queue:
             self._retry(next(iter(queue)), _RECOUNT_SECONDS)
 
-    def left(self, namespace: str, uid: str) -> None:
+    def remove(self, namespace: str, uid: str) -> None:
         """Remove a Sandbox that was admitted or rejected for another reason, and retry the next."""
         queue = self._queues.get(namespace)
         if queue is None or uid not in queue:
@@ -49,7 +49,7 @@ class QuotaQueues:
         else:
             del self._queues[namespace]
 
-    def gone(self, uid: str) -> None:
+    def forget(self, uid: str) -> None:
         """Remove a deleted Sandbox whose namespace is not known."""
         for namespace in [name for name, queue in self._queues.items() if uid in queue]:
-            self.left(namespace, uid)
+            self.remove(namespace, uid)

@@ -11,7 +11,7 @@ class RoundRobinQueue(Generic[K]):
     """A queue in which one tenant's backlog does not delay the others."""
 
     def __init__(self) -> None:
-        self._parts: dict[str, deque[K]] = {}  # in round-robin order
+        self._parts: dict[str, deque[K]] = {}  # The tenants are kept in round-robin order.
         self._length = 0
 
     def __len__(self) -> int:
@@ -30,6 +30,6 @@ class RoundRobinQueue(Generic[K]):
         part = self._parts.pop(tenant)
         key = part.popleft()
         if part:
-            self._parts[tenant] = part  # reinserting moves the tenant to the back
+            self._parts[tenant] = part  # Reinserting moves the tenant to the back.
         self._length -= 1
         return key

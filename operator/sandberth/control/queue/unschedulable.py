@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 G = TypeVar("G", bound=Hashable)
 
 _WAKE_DELAY_SECONDS = 0.05
-_TRIES_A_SECOND = 100  # in a full cluster each try checks every node, and Pods end all the time
+_TRIES_A_SECOND = 100  # In a full cluster each try checks every node, and Pods end all the time.
 
 
 class Waiting(Generic[G]):
@@ -21,7 +21,7 @@ class Waiting(Generic[G]):
         self._enqueue = enqueue
         self._groups: dict[G, dict[str, None]] = {}
         self._group_of: dict[str, G] = {}
-        self._woken: set[str] = set()  # whose retry has no result yet
+        self._woken: set[str] = set()  # These Sandboxes are being retried and have no result yet.
         self._wake_is_due = False
         self._next_wake_s = 0.0
 
@@ -68,7 +68,7 @@ class Waiting(Generic[G]):
             self._try_first(group)
         return group
 
-    def placed(self, uid: str) -> None:
+    def remove_placed(self, uid: str) -> None:
         """Remove a placed Sandbox and retry the next of its group."""
         group = self.remove(uid)
         if group is not None:

@@ -33,7 +33,7 @@ class _Waiting(Generic[K]):
 
     def __init__(self, is_closed: bool) -> None:
         self.line: RoundRobinQueue[K] = RoundRobinQueue()
-        self.count = asyncio.Semaphore(int(is_closed))  # wakes one worker per key; an extra count closes
+        self.count = asyncio.Semaphore(int(is_closed))  # Each key wakes one worker, and so does closing the queue.
 
 
 class WorkQueue(Generic[K]):
@@ -52,10 +52,10 @@ class WorkQueue(Generic[K]):
         self._work = work
         self._sort = sort
         self._lanes: dict[str, _Waiting[K]] = {}
-        # Key -> its worker pool and enqueue time. Entries for the key in other pools are stale.
+        # Each key maps to its worker pool and enqueue time. Its entries in other pools are stale.
         self._queued: dict[K, tuple[str, float]] = {}
         self._running: set[K] = set()
-        self._again: set[K] = set()
+        self._changed_while_running: set[K] = set()
         self._timers: dict[K, asyncio.TimerHandle] = {}
         self._failures: dict[K, int] = {}
         self._is_closed = False
@@ -82,13 +82,12 @@ class WorkQueue(Generic[K]):
         """Queue the key for the next free worker."""
         self._cancel_timer(key)
         if key in self._running:
-            self._again.add(key)
+            self._changed_while_running.add(key)
             return
         pool, tenant = self._sort(key)
-        queued = self._queued.get(key)
-        if queued is None or queued[0] != pool:
+        if self._pool_of(key) != pool:
             self._queued[key] = pool, asyncio.get_running_loop().time()
-            waiting = self._pool(pool)
+            waiting = self._ensure_pool(pool)
             waiting.line.push(key, tenant)
             waiting.count.release()
 
@@ -104,7 +103,7 @@ class WorkQueue(Generic[K]):
             if timer.when() <= moment:
                 return
             timer.cancel()
-        self._timers[key] = loop.call_at(moment, self._ring, key)
+        self._timers[key] = loop.call_at(moment, self._fire_timer, key)
 
     async def run(self, pools: Mapping[str, WorkerPool]) -> None:
         """Work until cancelled, or closed."""
@@ -119,13 +118,17 @@ class WorkQueue(Generic[K]):
         for pool in self._lanes.values():
             pool.count.release()
 
-    def _pool(self, name: str) -> _Waiting[K]:
+    def _pool_of(self, key: K) -> str | None:
+        pool, _ = self._queued.get(key, (None, 0.0))
+        return pool
+
+    def _ensure_pool(self, name: str) -> _Waiting[K]:
         pool = self._lanes.get(name)
         if pool is None:
             pool = self._lanes[name] = _Waiting(self._is_closed)
         return pool
 
-    def _ring(self, key: K) -> None:
+    def _fire_timer(self, key: K) -> None:
         self._timers.pop(key, None)
         self.add(key)
 
@@ -135,19 +138,18 @@ class WorkQueue(Generic[K]):
             timer.cancel()
 
     async def _worker(self, name: str, gate: AbstractAsyncContextManager[None]) -> None:
-        pool = self._pool(name)
+        pool = self._ensure_pool(name)
         while True:
             await pool.count.acquire()
             async with gate:
                 if self._is_closed:
-                    pool.count.release()  # for the next worker
+                    pool.count.release()  # This wakes the next worker, so that it stops too.
                     return
                 key = pool.line.pop()
-                queued = self._queued.get(key)
-                if queued is not None and queued[0] == name:
+                if self._pool_of(key) == name:
                     del self._queued[key]
                     await self._work_on(key)
-            await asyncio.sleep(0)  # work that never awaits would starve the event loop
+            await asyncio.sleep(0)  # Work that never awaits would starve the event loop.
 
     async def _work_on(self, key: K) -> None:
         self._running.add(key)
@@ -159,8 +161,8 @@ class WorkQueue(Generic[K]):
             self._retry(key)
         finally:
             self._running.discard(key)
-            if key in self._again:
-                self._again.discard(key)
+            if key in self._changed_while_running:
+                self._changed_while_running.discard(key)
                 self.add(key)
 
     def _retry(self, key: K) -> None:

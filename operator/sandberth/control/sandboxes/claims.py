@@ -11,8 +11,8 @@ import logging
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.decisions import seconds_until_shutdown
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.work import Work
@@ -30,7 +30,7 @@ from sandberth.kube.warmpod import claim_patch, resync_patch
 
 LOG = logging.getLogger(__name__)
 _RESYNC_AFTER_SECONDS = 0.3
-_HAND_OVER_SECONDS = 30.0  # the status says Running meanwhile
+_HAND_OVER_SECONDS = 30.0  # The status already says Running during the hand-over, so it must not take long.
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,38 +40,37 @@ class Claims:
     _state: State
     _reader: Reader
     _writer: StatusWriter
-    _queue: WorkQueue[str]
 
     async def start(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> bool:
         """Claim a warm Pod. Return False if the Sandbox may start cold now, True if it was queued for its next step."""
-        memory, placement = work.memory, work.status.placement or Decision()
+        claim, placement = work.memory.claim, work.status.placement or Decision()
         if (placement.cold_attempt or 0) > placement.attempt:
             return False
-        if memory.claim is not None and memory.claim[0] == work.seen.resource_version:
-            await self._name_in_status(work, memory.claim[1], requirements)  # the first write may still arrive
+        if claim.hit is not None and claim.hit_version == work.seen.resource_version:
+            await self._name_in_status(work, claim.hit, requirements)  # The first write may still arrive.
             return True
-        memory.claim = None
+        claim.forget_hit()
         self._state.warm.release(work.uid)
         found = find_warm_pod(self._state, work.sandbox, requirements, excluded)
         if found is None:
             return False
         if isinstance(found, Hit):
-            if not memory.claim_rejection:
+            if not claim.rejection:
                 await self._name_in_status(work, found, requirements)
                 return True
-            found = Miss(found.cached, MissReason.CLAIM_REJECTED, memory.claim_rejection)
+            found = Miss(found.cached, MissReason.CLAIM_REJECTED, claim.rejection)
         self._count_miss(work, found)
         if found.reason in {MissReason.DIFFERENT, MissReason.UNSUPPORTED}:
             return False
         placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
         await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
-        self._queue.add(work.uid)
+        work.requeue()
         return True
 
     async def _name_in_status(self, work: Work, hit: Hit, requirements: Requirements) -> None:
         state, sandbox, number, pool = self._state, work.sandbox, work.next_attempt, hit.cached.pool.name
         state.warm.hold(work.uid, hit.pod.uid)
-        work.memory.claim = work.seen.resource_version, hit
+        work.memory.claim.hit, work.memory.claim.hit_version = hit, work.seen.resource_version
         parameters = state.flags.parameters
         record = decision_record(hit.decision, number, parameters, work.now)
         record = record.model_copy(update={"pool": pool, "pod_uid": hit.pod.uid})
@@ -98,31 +97,30 @@ class Claims:
         )
         state.metrics.decided(parameters.view, hit.decision)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
-        if not work.memory.has_run:
-            state.metrics.started(state.now_s() - work.memory.first_seen_s, warm=True)
-        self._queue.add(work.uid)
+        if not work.memory.pod.has_run:
+            state.metrics.started(state.now_s() - work.memory.attempts.first_seen_s, warm=True)
+        work.requeue()
 
     def _count_miss(self, work: Work, miss: Miss) -> None:
-        if work.memory.miss is None or work.memory.miss[0] != work.next_attempt:
+        if work.memory.claim.missed_attempt != work.next_attempt:
             self._state.metrics.pools.misses.labels(miss.reason).inc()
             miss.cached.misses += 1
             miss.cached.last_miss = statuses.shortened(f"Sandbox {work.sandbox.name}: {miss.detail}")
             self._state.warm.changed(miss.cached.pool.uid)
-        work.memory.miss = work.next_attempt, miss.message
+        work.memory.claim.missed_attempt, work.memory.claim.miss_message = work.next_attempt, miss.message
 
     async def complete(self, work: Work) -> bool:
-        """Take over the Pod that the status names. Return False if it names none, or that Pod is lost."""
-        if not work.seen.claimed_pod:
-            return False
-        work.memory.claim = work.memory.requirements = None
-        if work.memory.delete_sent == work.seen.claimed_pod and work.memory.claim_rejection:
-            await self._give_up(work, work.memory.claim_rejection)  # the last status write failed
+        """Take over the Pod that the status names. Return False if that Pod is lost."""
+        work.memory.claim.forget_hit()
+        work.memory.placing.forget_requirements()
+        if work.memory.deleted_pod_uid == work.seen.claimed_pod and work.memory.claim.rejection:
+            await self._give_up(work, work.memory.claim.rejection)  # The status write after the delete has failed.
             return True
-        pod = self._state.streams.pods.get(work.seen.claimed_pod) or await self._reader.claimed_pod(work)
+        pod = self._state.streams.pods.get(work.seen.claimed_pod) or await self._reader.read_claimed_pod(work)
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
-            return False  # the program may have run, so `recovery` decides
+            return False  # The program may have run, so `recovery` decides what follows.
         if pod.owner_uid == work.uid:
-            self._queue.add(work.uid)
+            work.requeue()
         elif pod.warm is None:
             await self._give_up(work, f"another Sandbox claimed the warm Pod {pod.name} first")
         elif pod.deleting or pod.terminal:
@@ -132,23 +130,22 @@ class Claims:
         return True
 
     async def _hand_over(self, work: Work, pod: PodFacts) -> None:
-        state, memory, shutdown = self._state, work.memory, work.sandbox.spec.lifetime.shutdown_time
-        if shutdown is not None and shutdown.timestamp() <= state.wall_s():
-            await self._reader.reread(work)  # a renewal queues the Sandbox again
+        state = self._state
+        if seconds_until_shutdown(work.sandbox, state.wall_s()) <= 0:
+            await self._reader.reread(work)  # If the Sandbox was renewed, this queues it again.
             if state.streams.sandboxes.get(work.uid) is work.seen:
                 await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
             return
-        if memory.hand_over is None or memory.hand_over[0] != pod.uid:
-            memory.hand_over = pod.uid, work.now_s
+        began_s = work.memory.claim.hand_over.start(pod.uid, work.now_s)
         try:
             claimed = convert_pod(await state.api.patch_pod(pod, claim_patch(work.sandbox, work.stored_attempt, pod)))
         except (ApiError, ProgramError) as error:
-            if _is_final(error) or work.now_s - memory.hand_over[1] > _HAND_OVER_SECONDS:
+            if _is_final(error) or work.now_s - began_s > _HAND_OVER_SECONDS:
                 await self._withdraw(work, pod, f"the claim of Pod {pod.name} was rejected: {error}")
                 return
-            await self._reader.claimed_pod(work)
+            await self._reader.read_claimed_pod(work)
             raise
-        work.memory.claimed_s = state.warm.last_claim_s = state.now_s()
+        work.memory.claim.claimed_s = state.warm.last_claim_s = state.now_s()
         state.metrics.pools.hits.inc()
         if pod.warm is not None and (cached := state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)):
             cached.hits += 1
@@ -158,11 +155,11 @@ class Claims:
     async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> None:
         """Delete this version of the Pod, so that no patch of any leader can succeed, and end the attempt."""
         if await self._state.api.delete_warm_pod(pod):
-            work.memory.delete_sent, work.memory.claim_rejection = pod.uid, message
+            work.memory.deleted_pod_uid, work.memory.claim.rejection = pod.uid, message
             await self._give_up(work, message)
         else:
-            await self._reader.claimed_pod(work)
-            self._queue.add_after(work.uid, _RESYNC_AFTER_SECONDS)
+            await self._reader.read_claimed_pod(work)
+            work.requeue(_RESYNC_AFTER_SECONDS)
 
     async def _give_up(self, work: Work, message: str) -> None:
         """End an attempt whose program never started. Another one follows, whatever `recovery` says."""
@@ -172,11 +169,9 @@ class Claims:
         """Change a claimed Pod once more, so that a kubelet which missed the claim does not wait for its next sync."""
         if pod.claimed is None or not pod.claimed.needs_resync or pod.terminal or pod.deleting:
             return
-        if work.memory.claimed_s is None:
-            work.memory.claimed_s = work.now_s
-        left = work.memory.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()
-        if left > 0:
-            self._queue.add_after(work.uid, left)
+        if work.memory.claim.claimed_s is None:
+            work.memory.claim.claimed_s = work.now_s
+        if work.postpone(work.memory.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()):
             return
         changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
         self._state.streams.pods.observe(changed, in_stream=False)

@@ -1,7 +1,8 @@
-"""Reconciles one Sandbox at a time, from any state.
+"""Reconciles one Sandbox at a time, from any state. `SandboxController._reconcile` lists the steps.
 
-Level-triggered: every call reads the latest Sandbox and Pod and takes one step. The status is written only if it
-differs, so repeating a call changes nothing. A new attempt starts only after the status records the end of the last.
+Every call reads the latest Sandbox and Pod and takes one step. The status is written only if it differs, so repeating
+a call changes nothing. An attempt is one try to give a Sandbox a Pod. It is open while the outcome of its create is
+unknown, and the next one starts only after the status records its end.
 """
 
 import logging
@@ -14,25 +15,27 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange, lost_its_owner
 from sandberth.control.cache.streams import CachedSandbox, lived_seconds
 from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
-from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes import decisions
+from sandberth.control.sandboxes.claims import Claims
+from sandberth.control.sandboxes.creates import Creates
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.lifetime import Lifetime, Suspension
-from sandberth.control.sandboxes.memory import Memories, SandboxMemory
+from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.placing import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.unbound import Unbound
+from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.binder import NameTaken, Rejected, Unanswered
+from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
 from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
+from sandberth.kube.names import Phase, PlacedReason
 from sandberth.kube.nodes import Node
 from sandberth.kube.objects import describe, utc
 from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import Failure, failure_of, pause_after
 
 LOG = logging.getLogger(__name__)
 _CREATES, _STATUSES, _STARTS, _DELETES, _CLAIMS = "creates", "statuses", "starts", "deletes", "claims"
@@ -45,18 +48,20 @@ class SandboxController:
         self._state = state
         self._is_active = False
         self.memories = Memories(state.now_s)
-        self._errors: dict[str, int] = {}  # UID -> errors in a row
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._pool_of)
-        self._reader = Reader(state)
-        self._writer = StatusWriter(state, self._reader, self.queue)
-        self._remover = Remover(state, self.memories, self._reader, self.queue)
-        self.placer = Placer(state, self.memories, self._reader, self._writer, self.queue)
-        parts = (state, self._reader, self._writer, self._remover)
-        self._lifetime = Lifetime(*parts, self.placer, self.queue)
-        self._suspension = Suspension(*parts, self.placer, self.queue, self._lifetime)
-        self._pods = Pods(*parts, self.placer, self.queue, Unbound(*parts, self.queue), self._lifetime)
-        state.streams.sandboxes.subscribe(self._sandbox_changed)
-        state.streams.pods.subscribe(self._pod_changed)
+        self.waits = waits = Waits(state, self.memories, self.queue)
+        self._reader = reader = Reader(state)
+        self._writer = writer = StatusWriter(state, reader, self.queue)
+        self._remover = remover = Remover(state, self.memories, reader, self.queue)
+        self._binder = Binder(state, waits.retry_without_node)
+        self._claims = Claims(state, reader, writer)
+        self._placer = Placer(state, reader, writer, waits, self._claims)
+        self._creates = Creates(state, self._binder, writer, waits)
+        self._lifetime = Lifetime(state, reader, writer, remover, waits)
+        self._suspension = Suspension(state, reader, writer, remover, waits, self._lifetime)
+        self._pods = Pods(state, reader, writer, remover, waits, self._lifetime)
+        state.streams.sandboxes.subscribe(self._on_sandbox)
+        state.streams.pods.subscribe(self._on_pod)
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
@@ -65,7 +70,7 @@ class SandboxController:
 
         @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXES, registry=registry)
         async def sandbox_event(event: kopf.RawEvent, **_: Any) -> None:
-            """Update the cache. It calls `_sandbox_changed`, which queues the Sandbox for `reconcile`."""
+            """Update the cache. It calls `_on_sandbox`, which queues the Sandbox for `reconcile`."""
             streams.event_counts[names.SANDBOXES] += 1
             streams.observe_sandbox(event["object"], deleted=event["type"] == "DELETED")
 
@@ -107,22 +112,174 @@ class SandboxController:
         starts = pod.bound and pod.phase == "Pending" and not pod.deleting
         return _STARTS if starts else _STATUSES, seen.namespace
 
+    # --- reconciling ---
+
+    async def reconcile(self, uid: str) -> None:
+        """Take the next step for this Sandbox, which may be deleted."""
+        try:
+            await self._reconcile(uid)
+        except SandberthError as error:
+            # The API server is busy or unreachable, or the object changed, so retry.
+            seen = self._state.streams.sandboxes.get(uid)
+            LOG.info("Sandbox %s: %s; retrying.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
+            self.waits.retry_reconcile(uid, error)
+        except Exception:
+            self.waits.forget(uid)
+            raise
+        else:
+            self.waits.forget_errors(uid)
+
+    async def _reconcile(self, uid: str) -> None:  # noqa: C901, PLR0911, PLR0912 - Each step ends in a return.
+        # 1. A Sandbox that no longer exists only needs its Pod deleted.
+        seen = self._state.streams.sandboxes.get(uid)
+        if seen is None:
+            return await self._clean_up_deleted(uid)
+
+        # 2. Read the Sandbox and find its Pod. One that cannot be parsed only gets a condition that says why.
+        try:
+            work = self._begin_work(seen)
+        except ValidationError as error:
+            return await self._report_unreadable(seen, seen.problem or describe(error))
+        pod = await self._resolve_pod(work)
+        sandbox, phase = work.sandbox, work.status.phase
+
+        # 3. A deleted Sandbox that a finalizer keeps loses its Pod and gets no new one.
+        if sandbox.deletion_timestamp is not None:
+            return await self._terminate(work, pod)
+
+        # 4. With `shutdownPolicy: Delete`, the Sandbox is deleted at its shutdown time, in any phase.
+        if sandbox.spec.lifetime.shutdown_policy == "Delete":
+            seconds_left = decisions.seconds_until_shutdown(sandbox, self._state.wall_s())
+            if seconds_left <= 0:
+                return await self._lifetime.delete_sandbox(work)
+            work.requeue(seconds_left)
+
+        # 5. A finished Sandbox has its Pod deleted if that still runs, and is itself deleted after its TTL.
+        if phase is not None and phase.is_terminal:
+            return await self._lifetime.clean_up(work, pod)
+
+        # 6. An unanswered create may have made a Pod, so it is repeated before anything else is decided.
+        if pod is None and work.memory.attempts.attempt is not None:
+            return await self._repeat_create(work, work.memory.attempts.attempt)
+
+        # 7. A suspended Sandbox has its Pod deleted. After a resume it goes on only when that Pod is gone.
+        if decisions.is_suspending(work, pod) and await self._suspension.advance(work, pod):
+            return None
+
+        # 8. If the status names a warm Pod, that Pod is handed over. If it no longer exists, step 11 applies.
+        if pod is None and seen.claimed_pod and await self._claims.complete(work):
+            return None
+
+        # 9. At its shutdown time a Sandbox expires: it becomes Succeeded if its program has started, and otherwise
+        #    Failed. Only the status is written here; step 5 of the next reconcile deletes the Pod.
+        if await self._lifetime.expire_if_due(work, pod):
+            return None
+
+        # 10. The status follows the Pod. The program's own exit, or a missed start deadline, finishes the Sandbox.
+        #     An evicted Pod counts as lost, as in step 11, and is deleted once the status says so.
+        if pod is not None:
+            await self._pods.follow(work, pod)
+            return await self._claims.resync(work, pod)
+
+        # 11. A Pod that should exist is lost, once the API server confirms that it is gone. With `recovery: Never`
+        #     a placed Sandbox fails. Otherwise it becomes Pending, and step 12 of the next reconcile places it again.
+        if decisions.expects_pod(work):
+            if await self._reader.confirm_pod_gone(work):
+                await self._pods.end_attempt(work, decisions.after_missing_pod(sandbox, work.memory.pod.taken_by), None)
+            return None
+
+        # 12. The Sandbox needs a Pod. It claims a warm one, which step 8 hands over. Otherwise a node is chosen and
+        #     reserved, and the Pod is created there. If no node fits, it stays Pending until capacity is freed.
+        if await self._placer.place(work) and (pod := await self._creates.send(work)) is not None:
+            await self._pods.follow(work, pod)
+        return None
+
+    def _begin_work(self, seen: CachedSandbox) -> Work:
+        sandbox, memory = seen.parse(), self.memories.ensure(seen.uid)
+        if sandbox.status.started_at is not None:
+            memory.pod.has_run = True  # Another process may have seen the start.
+        return Work(seen.uid, seen, sandbox, memory, self._state.now_s(), utc(self._state.wall_s()), self.queue)
+
+    async def _report_unreadable(self, seen: CachedSandbox, problem: str) -> None:
+        LOG.warning("Sandbox %s/%s cannot be read: %s", seen.namespace, seen.name, problem)
+        self.waits.forget(seen.uid)  # Otherwise the Sandboxes that wait behind this one would never be tried.
+        await self._writer.write_unreadable(seen, problem)
+
+    async def _resolve_pod(self, work: Work) -> PodFacts | None:
+        """Return the Pod to follow. After a claim, delete a cold Pod from a former leader that knew of no pool."""
+        pod, pods = self._state.pod_of(work.uid), self._state.streams.pods
+        if pod is not None and work.memory.attempts.attempt is not None:
+            pod = await self._adopt_cached_pod(work.uid, work.memory.attempts, pod)
+        cold = pods.by_name(work.sandbox.namespace, work.sandbox.name) if work.seen.claimed_pod else None
+        if cold is None or cold.owner_uid != work.uid or cold.claimed or work.number_of(cold) > work.stored_attempt:
+            return pod
+        await self._remover.remove(work, cold)
+        claimed = pods.get(work.seen.claimed_pod)
+        return claimed if claimed is not None and claimed.owner_uid == work.uid else None
+
+    async def _adopt_cached_pod(self, uid: str, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
+        """Resolve an unanswered create by reading the Pod that the cache shows."""
+        newest = await self._reader.reread_pod(uid, pod)
+        return None if newest is None else self._binder.adopt(attempts, newest)
+
+    async def _repeat_create(self, work: Work, attempt: Attempt) -> None:
+        """Repeat a create whose outcome is unknown, respecting Retry-After."""
+        if work.postpone(attempt.not_before_s - work.now_s):
+            return
+        pod = await self._creates.send(work)
+        if work.sandbox.spec.suspended and work.memory.attempts.attempt is None:
+            work.requeue()
+        elif pod is not None and not await self._lifetime.expire_if_due(work, pod):
+            await self._pods.follow(work, pod)
+
+    async def _terminate(self, work: Work, pod: PodFacts | None) -> None:
+        """Delete the Pod of a Sandbox that only a finalizer keeps."""
+        self.waits.stop_waiting(work)
+        if pod is None and work.memory.attempts.attempt is not None:
+            pod = await self._creates.send(work)
+        if pod is None or work.sandbox.is_orphaning:
+            return
+        await self._remover.remove(work, pod)
+        if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
+            await self._writer.write_terminating(work)
+
+    async def _clean_up_deleted(self, uid: str) -> None:
+        """Resolve the open create of a deleted Sandbox, and then delete its Pod by UID."""
+        memory, pod = self.memories.get(uid), self._state.pod_of(uid)
+        if memory is not None and memory.attempts.attempt is not None:
+            try:
+                if pod is not None:
+                    pod = await self._adopt_cached_pod(uid, memory.attempts, pod)
+                if memory.attempts.attempt is not None:
+                    pod = await self._binder.send(uid, memory.attempts)
+            except (Rejected, NameTaken):
+                pod = None
+            except Unanswered as error:
+                self.waits.retry_create(uid, memory.attempts.attempt, error.error)
+                return
+        if pod is None:
+            self.waits.forget(uid)
+            self.memories.pop(uid, None)
+        elif memory is not None or await self._reader.confirm_sandbox_gone(uid, pod):
+            self.waits.forget(uid)
+            await self._remover.remove_left_behind(uid, pod)
+
     # --- events that queue a Sandbox ---
 
-    def _sandbox_changed(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
+    def _on_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         seen = new or old
         if seen is None or not self._is_active:
             return
         if old is None:
-            self.memories.of(seen.uid)  # its start is timed from here
+            self.memories.ensure(seen.uid)  # The start latency is measured from here.
         elif new is None and old.phase == Phase.RUNNING:
             lived = lived_seconds(old, self._state.wall_s())
             if lived is not None:
                 self._state.metrics.lifetime_seconds.labels(DELETED).observe(lived)
-        if seen.uid != self._state.quiet:
+        if seen.uid != self._state.own_write_uid:
             self.queue.add(seen.uid)
 
-    def _pod_changed(self, old: PodFacts | None, new: PodFacts | None) -> None:
+    def _on_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         pod = new or old
         if pod is None or not self._is_active:
             return
@@ -130,16 +287,16 @@ class SandboxController:
             self.queue.add(old.owner_uid)
         if (
             pod.owner_uid is not None
-            and pod.owner_uid != self._state.quiet
+            and pod.owner_uid != self._state.own_write_uid
             and not self._is_leftover_terminating(pod.owner_uid, new)
         ):
             self.queue.add(pod.owner_uid)
         if new is None:
-            self._name_is_free(pod)
+            self._retry_owner_of_name(pod)
         if (new is None or new.terminal) and (old is None or not old.terminal):
             self._wake_waiting()
-            self.placer.quota.pod_ended(pod.namespace)
-        elif self._frees(old, new):
+            self.waits.for_quota.retry_after_recount(pod.namespace)
+        elif self._may_free_capacity(old, new):
             self._wake_waiting()
 
     def _is_leftover_terminating(self, owner_uid: str, pod: PodFacts | None) -> bool:
@@ -147,9 +304,9 @@ class SandboxController:
         if pod is None or not pod.deleting or owner_uid in self._state.streams.sandboxes:
             return False
         memory = self.memories.get(owner_uid)
-        return memory is None or memory.attempt is None
+        return memory is None or memory.attempts.attempt is None
 
-    def _frees(self, old: PodFacts | None, new: PodFacts | None) -> bool:
+    def _may_free_capacity(self, old: PodFacts | None, new: PodFacts | None) -> bool:
         """Return whether a live Pod may have freed capacity: resized, bound elsewhere, or no longer starting."""
         if old is None or new is None:
             return False
@@ -157,10 +314,10 @@ class SandboxController:
             old.phase == "Pending" != new.phase and self._state.flags.best_of_k_too_many_starting
         )
 
-    def _name_is_free(self, pod: PodFacts) -> None:
+    def _retry_owner_of_name(self, pod: PodFacts) -> None:
         seen = self._state.streams.sandboxes.by_name(pod.namespace, pod.name)
         if seen is not None:
-            self.placer.cause_is_gone(seen.uid, PlacedReason.POD_NAME_TAKEN)
+            self.waits.shorten_backoff(seen.uid, PlacedReason.POD_NAME_TAKEN)
 
     def _enqueue_pods_on(self, node_name: str) -> None:
         if not self._is_active:
@@ -172,7 +329,7 @@ class SandboxController:
     def _wake_waiting(self) -> None:
         """Retry the waiting Sandboxes, once per batch of changes."""
         if self._is_active:
-            self.placer.waiting.wake_soon()
+            self.waits.retry_without_node()
 
     def node_changed(self, change: NodeChange) -> None:
         """Queue the Sandboxes that a node's new status affects."""
@@ -192,147 +349,3 @@ class SandboxController:
     def flags_changed(self) -> None:
         """Try waiting Sandboxes under the new flags."""
         self._wake_waiting()
-
-    # --- reconciling ---
-
-    async def reconcile(self, uid: str) -> None:
-        """Take the next step for this Sandbox, which may be deleted."""
-        try:
-            await self._reconcile(uid)
-        except SandberthError as error:
-            # The API server is busy or unreachable, or the object changed, so retry.
-            seen = self._state.streams.sandboxes.get(uid)
-            LOG.info("Sandbox %s: %s; retrying.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
-            self.queue.add_after(uid, self._pause_after(uid, error))
-            if self._errors[uid] > 1 and failure_of(error) is not Failure.MOVED_ON:  # renewals cause conflicts
-                self.placer.forget(uid)
-        except Exception:
-            self.placer.forget(uid)
-            raise
-        else:
-            self._errors.pop(uid, None)
-
-    def _pause_after(self, uid: str, error: SandberthError) -> float:
-        self._state.metrics.retries.labels("sandbox", failure_of(error)).inc()
-        count = self._errors[uid] = self._errors.get(uid, 0) + 1
-        return pause_after(error, count, self._state.rng)
-
-    async def _reconcile(self, uid: str) -> None:
-        seen = self._state.streams.sandboxes.get(uid)
-        if seen is None:
-            await self._gone(uid)
-            return
-        try:
-            sandbox = seen.parse()
-        except ValidationError as error:
-            problem = seen.problem or describe(error)
-            LOG.warning("Sandbox %s/%s cannot be read: %s", seen.namespace, seen.name, problem)
-            self.placer.forget(uid)  # else those that wait behind it are never tried
-            await self._writer.write_unreadable(seen, problem)
-            return
-        now_s, now = self._state.now_s(), utc(self._state.wall_s())
-        work = Work(uid, seen, sandbox, self.memories.of(uid), now_s, now)
-        if work.status.started_at is not None:
-            work.memory.has_run = True  # also if another process saw it start
-        pod = self._state.pod_of(uid)
-        if pod is not None and work.memory.attempt is not None:
-            pod = await self._answered_by_cache(uid, work.memory, pod)
-        await self._step(work, await self._without_second_pod(work, pod))
-
-    async def _step(self, work: Work, pod: PodFacts | None) -> None:
-        if work.sandbox.deletion_timestamp is not None:
-            await self._being_deleted(work, pod)
-        elif await self._lifetime.deleted_at_shutdown(work):
-            return
-        elif work.status.phase is not None and work.status.phase.is_terminal:
-            await self._lifetime.after_end(work, pod)
-        elif pod is None and work.memory.attempt is not None:
-            await self._continue(work)  # its outcome comes first, whatever else is due
-        elif (
-            await self._suspension.holds(work, pod)
-            or (pod is None and await self.placer.claims.complete(work))
-            or await self._lifetime.expired(work, pod)
-        ):
-            return
-        elif pod is not None:
-            await self._pods.follow(work, pod)
-            await self.placer.claims.resync(work, pod)
-        elif not await self._pods.lost(work):
-            await self._place(work)
-
-    async def _without_second_pod(self, work: Work, pod: PodFacts | None) -> PodFacts | None:
-        """Return the Pod to follow. After a claim, delete a cold Pod from a former leader that knew of no pool."""
-        pods = self._state.streams.pods
-        cold = pods.by_name(work.sandbox.namespace, work.sandbox.name) if work.seen.claimed_pod else None
-        if cold is None or cold.owner_uid != work.uid or cold.claimed or work.number_of(cold) > work.stored_attempt:
-            return pod
-        await self._remover.remove(work, cold)
-        claimed = pods.get(work.seen.claimed_pod)
-        return claimed if claimed is not None and claimed.owner_uid == work.uid else None
-
-    async def _answered_by_cache(self, uid: str, memory: SandboxMemory, pod: PodFacts) -> PodFacts | None:
-        """Resolve an unanswered create by reading the Pod that the cache shows."""
-        newest = await self._reader.pod_of_attempt(uid, pod)
-        return None if newest is None else self.placer.binder.seen(memory, newest)
-
-    async def _place(self, work: Work) -> None:
-        pod = await self.placer.place(work)
-        if pod is not None:
-            await self._pods.follow(work, pod)
-
-    async def _continue(self, work: Work) -> None:
-        """Repeat a create whose outcome is unknown, respecting Retry-After."""
-        left = work.memory.attempt.not_before_s - work.now_s if work.memory.attempt is not None else 0.0
-        if left > 0:
-            self.queue.add_after(work.uid, left)
-            return
-        pod = await self.placer.send(work)
-        if work.sandbox.spec.suspended and work.memory.attempt is None:
-            self.queue.add(work.uid)
-        elif pod is not None and not await self._lifetime.expired(work, pod):
-            await self._pods.follow(work, pod)
-
-    async def _being_deleted(self, work: Work, pod: PodFacts | None) -> None:
-        """Delete the Pod of a Sandbox that only a finalizer keeps, and start no new attempt."""
-        self.placer.waits_no_more(work)
-        if pod is None and work.memory.attempt is not None:
-            pod = await self.placer.send(work)
-        if pod is None or work.sandbox.is_orphaning:
-            return
-        await self._remover.remove(work, pod)
-        ended = work.status.phase is not None and work.status.phase.is_terminal
-        if not pod.terminal and not ended and work.status.phase is not Phase.TERMINATING:
-            status = work.status.model_copy(update={"phase": Phase.TERMINATING})
-            status = statuses.with_condition(
-                status,
-                SandboxCondition.READY,
-                False,
-                ReadyReason.POD_LOST,
-                "the Sandbox is being deleted, and its Pod with it",
-                generation=work.sandbox.generation,
-                now=work.now,
-            )
-            await self._writer.write(work, status)
-
-    async def _gone(self, uid: str) -> None:
-        """Clean up after a deleted Sandbox: resolve an open create, then delete the Pod by UID."""
-        memory = self.memories.get(uid)
-        pod = self._state.pod_of(uid)
-        if memory is not None and memory.attempt is not None:
-            try:
-                if pod is not None:
-                    pod = await self._answered_by_cache(uid, memory, pod)
-                if memory.attempt is not None:
-                    pod = await self.placer.binder.send(uid, memory)
-            except (Rejected, NameTaken):
-                pod = None
-            except Unanswered as error:
-                self.placer.again(uid, memory, error)
-                return
-        if pod is None:
-            self.placer.forget(uid)
-            self.memories.pop(uid, None)
-            self._errors.pop(uid, None)
-        elif memory is not None or await self._reader.sandbox_is_gone(uid, pod):
-            self.placer.forget(uid)
-            await self._remover.remove_left_behind(uid, pod)

@@ -1,5 +1,7 @@
 """Deletes Pods: by UID, once each, and never based on a stale cache."""
 
+from dataclasses import dataclass
+
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories, SandboxMemory
@@ -10,37 +12,37 @@ from sandberth.kube.pods import PodFacts
 _STREAM_IS_LATE_SECONDS = 10.0
 
 
+@dataclass(frozen=True, slots=True)
 class Remover:
     """Deletes the Pods of Sandboxes. Capacity is freed when a Pod is gone, not at the delete's response."""
 
-    def __init__(self, state: State, memories: Memories, reader: Reader, queue: WorkQueue[str]) -> None:
-        self._state = state
-        self._memories = memories
-        self._reader = reader
-        self._queue = queue
+    _state: State
+    _memories: Memories
+    _reader: Reader
+    _queue: WorkQueue[str]
 
     async def remove(self, work: Work, pod: PodFacts) -> None:
         """Delete the Pod of a Sandbox, unless the Sandbox has changed since it was seen."""
-        if pod.deleting or work.memory.delete_sent == pod.uid:
+        if pod.deleting or work.memory.deleted_pod_uid == pod.uid:
             return
-        if not await self._reader.is_current(work):
-            self._queue.add(work.uid)
+        if not await self._reader.confirm_current(work):
+            work.requeue()
             return
         await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
         self._note_sent(work.memory, pod)
 
     async def remove_unbound(self, work: Work, pod: PodFacts) -> None:
         """Delete a Pod that was not bound, unless it changed since it was seen: it may have been bound just now."""
-        if pod.deleting or work.memory.delete_sent == pod.uid:
+        if pod.deleting or work.memory.deleted_pod_uid == pod.uid:
             return
-        if await self._reader.is_current(work):
+        if await self._reader.confirm_current(work):
             await self._delete_as_seen(work.uid, pod)
         else:
-            self._queue.add(work.uid)
+            work.requeue()
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
         """Delete the Pod of a deleted Sandbox, unless it was orphaned (`--cascade=orphan`) since it was seen."""
-        if not pod.deleting and self._memories.of(uid).delete_sent != pod.uid:
+        if not pod.deleting and self._memories.ensure(uid).deleted_pod_uid != pod.uid:
             await self._delete_as_seen(uid, pod)
 
     async def _delete_as_seen(self, uid: str, pod: PodFacts) -> None:
@@ -49,11 +51,11 @@ class Remover:
         In a mass delete this affects every second Pod, because the garbage collector deletes them too.
         """
         if await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
-            self._note_sent(self._memories.of(uid), pod)
+            self._note_sent(self._memories.ensure(uid), pod)
         else:
             self._queue.add_after(uid, _STREAM_IS_LATE_SECONDS)
 
     def _note_sent(self, memory: SandboxMemory, pod: PodFacts) -> None:
-        memory.delete_sent = pod.uid
+        memory.deleted_pod_uid = pod.uid
         if pod.attempt_id is not None:
             self._state.ledger.delete_answered(pod.attempt_id)

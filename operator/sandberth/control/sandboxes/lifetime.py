@@ -3,15 +3,14 @@
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.queue.workqueue import WorkQueue
+from sandberth.control.sandboxes import decisions
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
-from sandberth.control.sandboxes.placing import Placer
-from sandberth.control.sandboxes.podends import Ending, ending_of
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.kube.names import FinishedReason, Phase, SandboxCondition
+from sandberth.kube.names import SandboxCondition
 from sandberth.kube.pods import PodFacts
 
 _MOST_CLOCK_SKEW_SECONDS = 86_400.0
@@ -26,51 +25,33 @@ class Lifetime:
     _reader: Reader
     _writer: StatusWriter
     _remover: Remover
-    _placer: Placer
-    _queue: WorkQueue[str]
+    _waits: Waits
 
-    async def start_deadline_passed(self, work: Work, pod: PodFacts) -> bool:
-        """End a Sandbox whose Pod did not run in time; return False while there is time."""
+    async def finish(self, work: Work, finish: decisions.Finish, pod: PodFacts | None) -> None:
+        """Write the final status."""
+        self._waits.stop_waiting(work)
+        await self._writer.write_finished(work, finish, pod)
+
+    async def fail_if_start_is_late(self, work: Work, pod: PodFacts) -> bool:
+        """End a Sandbox whose Pod did not run within the start deadline. Return whether it was ended."""
         if pod.phase != "Pending" or pod.deleting or not pod.created_at:
             return False
-        deadline = work.sandbox.spec.lifetime.start_deadline_seconds
-        left = deadline - self.age_seconds(work, pod)
-        if left > 0:
-            self._queue.add_after(work.uid, left)
+        age = work.now_s - work.memory.attempts.pod_age.start(pod.uid, work.now_s)
+        if work.postpone(work.sandbox.spec.lifetime.start_deadline_seconds - age):
             return False
-        message = f"the Pod did not run within {deadline} s"
-        if not pod.bound:
-            message += ": kube-scheduler did not bind it"
-        if pod.waiting_reason:
-            message += f": {pod.waiting_reason} {pod.waiting_message}".rstrip()
-        await self.finish(work, Phase.FAILED, FinishedReason.START_DEADLINE_EXCEEDED, message, pod=pod)
+        await self.finish(work, decisions.after_start_deadline(work.sandbox, pod), pod)
         return True
 
-    def age_seconds(self, work: Work, pod: PodFacts) -> float:
-        """Return how long this process has known a Pod. Its creationTimestamp comes from another clock."""
-        memory = work.memory
-        if memory.pod_made is None or memory.pod_made[0] != pod.uid:
-            memory.pod_made = (pod.uid, work.now_s)
-        return work.now_s - memory.pod_made[1]
-
-    async def deleted_at_shutdown(self, work: Work) -> bool:
-        """Apply `shutdownPolicy: Delete` in any phase; return False while there is time, or with another policy."""
-        if work.sandbox.spec.lifetime.shutdown_policy != "Delete" or not self._shutdown_is_due(work):
+    async def expire_if_due(self, work: Work, pod: PodFacts | None) -> bool:
+        """End a Sandbox at its shutdown time, unless its Pod has ended by itself. Return whether it was ended."""
+        if work.sandbox.spec.lifetime.shutdown_policy == "Delete" or (pod is not None and pod.terminal):
             return False
-        await self._delete(work)
+        if work.postpone(decisions.seconds_until_shutdown(work.sandbox, self._state.wall_s())):
+            return False
+        await self.finish(work, decisions.after_shutdown_time(work.sandbox, pod), pod)
         return True
 
-    def _shutdown_is_due(self, work: Work) -> bool:
-        """Return whether the shutdown time has come. If it is still ahead, queue the Sandbox for then."""
-        shutdown = work.sandbox.spec.lifetime.shutdown_time
-        if shutdown is None:
-            return False
-        left = shutdown.timestamp() - self._state.wall_s()
-        if left > 0:
-            self._queue.add_after(work.uid, left)
-        return left <= 0
-
-    async def _delete(self, work: Work) -> None:
+    async def delete_sandbox(self, work: Work) -> None:
         """Delete this version of the Sandbox, so that a stored change of its lifetime wins. The Pod follows."""
         version = work.seen.resource_version
         if work.memory.deleted_version == version:
@@ -79,54 +60,34 @@ class Lifetime:
             work.memory.deleted_version = version
         else:
             await self._reader.reread(work)
-            self._queue.add_after(work.uid, _RECHECK_SECONDS)
+            work.requeue(_RECHECK_SECONDS)
 
-    async def expired(self, work: Work, pod: PodFacts | None) -> bool:
-        """End a Sandbox whose shutdown time has come; False while there is time, or if it has ended by itself."""
-        if work.sandbox.spec.lifetime.shutdown_policy == "Delete" or (pod is not None and pod.terminal):
-            return False
-        if not self._shutdown_is_due(work):
-            return False
-        if work.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
-            phase, message = Phase.SUCCEEDED, "the shutdown time has come"
-        else:
-            phase, message = Phase.FAILED, statuses.never_started_message(work.status)
-        await self.finish(work, phase, FinishedReason.EXPIRED, message, pod=pod)
-        return True
-
-    async def finish(
-        self, work: Work, phase: Phase, reason: FinishedReason, message: str, *, pod: PodFacts | None = None
-    ) -> None:
-        """Write the final status."""
-        self._placer.waits_no_more(work)
-        await self._writer.write_finished(work, phase, reason, message, pod=pod)
-
-    async def after_end(self, work: Work, pod: PodFacts | None) -> None:
+    async def clean_up(self, work: Work, pod: PodFacts | None) -> None:
         """Delete a finished Sandbox's Pod if it still runs, and the Sandbox after its TTL. Acknowledge edits."""
-        self._placer.waits_no_more(work)
+        self._waits.stop_waiting(work)
         if pod is not None and not pod.terminal:
             await self._remover.remove(work, pod)
-        ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, self._seconds_since_end(work)
+        ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, work.now_s - self._start_ttl(work)
         if ttl is None or age < ttl:
             if ttl is not None:
-                self._queue.add_after(work.uid, ttl - age)
+                work.requeue(ttl - age)
             if work.status.observed_generation != work.sandbox.generation:
                 await self._writer.write(work, statuses.with_generation(work.status, work.sandbox.generation))
-        elif not await self._reader.is_current(work):
-            self._queue.add(work.uid)
+        elif not await self._reader.confirm_current(work):
+            work.requeue()
         else:
-            await self._delete(work)
+            await self.delete_sandbox(work)
 
-    def _seconds_since_end(self, work: Work) -> float:
-        """Return how long this process has known that a Sandbox has ended. Its finishedAt comes from a node's clock.
+    def _start_ttl(self, work: Work) -> float:
+        """Start the TTL once and return its start. It uses our clock, because finishedAt comes from a node's.
 
-        An age that no clock skew explains counts too: else a TTL longer than the time between restarts would never end.
+        An age beyond any clock skew counts too, or a TTL longer than the time between restarts would never end.
         """
         if work.memory.ended_s is None:
             finished = work.status.condition(SandboxCondition.FINISHED)
             age = 0.0 if finished is None else (work.now - finished.last_transition_time).total_seconds()
             work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
-        return work.now_s - work.memory.ended_s
+        return work.memory.ended_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,16 +102,13 @@ class Suspension:
     _reader: Reader
     _writer: StatusWriter
     _remover: Remover
-    _placer: Placer
-    _queue: WorkQueue[str]
+    _waits: Waits
     _lifetime: Lifetime
 
-    async def holds(self, work: Work, pod: PodFacts | None) -> bool:
-        """Take the next step of a suspension. Return False if there is none, or it is over."""
-        is_stored = work.status.is_suspended and (pod is None or work.number_of(pod) <= work.stored_attempt)
-        if not is_stored and (not work.sandbox.spec.suspended or _has_exited(pod)):
-            return False
-        if await self._lifetime.expired(work, None if is_stored else pod):
+    async def advance(self, work: Work, pod: PodFacts | None) -> bool:
+        """Take the next step of a suspension. Return False if it is over, so that the Sandbox may be placed."""
+        is_stored = decisions.has_stored_suspension(work, pod)
+        if await self._lifetime.expire_if_due(work, None if is_stored else pod):
             return True
         if work.sandbox.spec.suspended:
             await self._store(work, pod)
@@ -160,23 +118,22 @@ class Suspension:
         if work.sandbox.spec.suspended:
             self._discard_warm_pod(work)
             return True
-        if not await self._reader.pod_is_gone(work) or self._discard_warm_pod(work):
-            self._queue.add_after(work.uid, _RECHECK_SECONDS)
+        if not await self._reader.confirm_pod_gone(work) or self._discard_warm_pod(work):
+            work.requeue(_RECHECK_SECONDS)
             return True
-        work.memory.first_seen_s = work.now_s  # the suspension is not part of its start
+        work.memory.attempts.first_seen_s = work.now_s  # The time of a suspension does not count as start latency.
         return False
 
     async def _store(self, work: Work, pod: PodFacts | None) -> None:
         memory = work.memory
-        self._placer.waits_no_more(work)
-        number = max(memory.last_number, work.stored_attempt, 0 if pod is None else work.number_of(pod))
+        self._waits.stop_waiting(work)
+        number = max(memory.attempts.last_number, work.stored_attempt, 0 if pod is None else work.number_of(pod))
         generation = work.sandbox.generation
         await self._writer.write(
             work, statuses.suspended_status(work.status, pod, attempt=number, generation=generation, now=work.now)
         )
         self._state.warm.release(work.uid)
-        memory.claim = memory.record = memory.requirements = memory.taken_by = None
-        memory.retry_at_s = memory.next_attempt_at_s = 0.0
+        memory.reset_for_suspension()
 
     def _discard_warm_pod(self, work: Work) -> bool:
         """Have the pool delete the Pod of an interrupted claim. Return whether a late patch could still claim it."""
@@ -186,8 +143,3 @@ class Suspension:
             return False
         self._state.warm.discard(pod.uid)
         return True
-
-
-def _has_exited(pod: PodFacts | None) -> bool:
-    """Return whether the program ended by itself, which is final."""
-    return pod is not None and pod.terminal and ending_of(pod) in {Ending.COMPLETED, Ending.FAILED}

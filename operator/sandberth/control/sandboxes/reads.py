@@ -1,4 +1,4 @@
-"""Consistent reads before irreversible steps, because the cache may be stale.
+"""Reads from the API server before irreversible steps, because the cache may be stale.
 
 The results are applied to the cache, so the next reconcile sees them.
 """
@@ -15,7 +15,7 @@ class Reader:
     def __init__(self, state: State) -> None:
         self._state = state
 
-    async def is_current(self, work: Work) -> bool:
+    async def confirm_current(self, work: Work) -> bool:
         """Return whether a Sandbox is unchanged. One cached before this process became leader is read again once."""
         if work.uid not in self._state.streams.unverified:
             return True
@@ -32,7 +32,7 @@ class Reader:
         else:
             self._state.streams.observe_sandbox(current)
 
-    async def sandbox_is_gone(self, uid: str, pod: PodFacts) -> bool:
+    async def confirm_sandbox_gone(self, uid: str, pod: PodFacts) -> bool:
         """Return whether a Pod's Sandbox, which the cache has never shown, really does not exist."""
         name = pod.name if pod.claimed is None else pod.claimed.sandbox_name
         current = await self._state.api.get(sandbox_path(pod.namespace, name))
@@ -41,7 +41,7 @@ class Reader:
         self._state.streams.observe_sandbox(current)
         return False
 
-    async def pod_is_gone(self, work: Work) -> bool:
+    async def confirm_pod_gone(self, work: Work) -> bool:
         """Return whether a Pod that is missing from the cache really does not exist."""
         placement = work.status.placement if work.status.is_suspended else None
         name = work.status.pod_name if placement is None else placement.suspended_pod
@@ -52,7 +52,7 @@ class Reader:
         self._state.streams.pods.observe(pod, in_stream=False)
         return self._state.pod_of(work.uid) is None
 
-    async def claimed_pod(self, work: Work) -> PodFacts | None:
+    async def read_claimed_pod(self, work: Work) -> PodFacts | None:
         """Return the warm Pod that a Sandbox's status names, or None if it is gone."""
         pods = self._state.streams.pods
         found = await self._state.api.get(pod_path(work.sandbox.namespace, work.status.pod_name or work.sandbox.name))
@@ -62,7 +62,7 @@ class Reader:
             pods.observe(cached, deleted=True, in_stream=False)
         return pods.get(work.seen.claimed_pod)
 
-    async def pod_of_attempt(self, uid: str, pod: PodFacts) -> PodFacts | None:
+    async def reread_pod(self, uid: str, pod: PodFacts) -> PodFacts | None:
         """Return the Pod of an attempt that is unanswered or has ended. `pod` is the cached one.
 
         The cache may be stale: that Pod may be gone, and a retry may have created another.
@@ -74,7 +74,7 @@ class Reader:
             self._state.streams.pods.observe(convert_pod(found), in_stream=False)
         return self._state.pod_of(uid)
 
-    async def node_is_gone(self, pod: PodFacts) -> bool:
+    async def confirm_node_gone(self, pod: PodFacts) -> bool:
         """Return whether a Pod's Node is deleted or replaced. Reads a Node that the cache does not have."""
         node = self._state.fleet.by_name(pod.node_name)
         if node is not None and pod.node_uid in {"", node.facts.uid}:

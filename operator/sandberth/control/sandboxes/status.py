@@ -4,22 +4,19 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from sandberth.control.sandboxes.podends import UNSEEN_EXITS
 from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
-from sandberth.kube.names import (
-    Phase,
-    PlacedReason,
-    ReadyReason,
-    SandboxCondition,
-)
+from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.objects import moment, next_condition
 from sandberth.kube.pods import ORDINARY_WAITS, PodFacts
 from sandberth.kube.sandbox import Decision as DecisionStatus
 from sandberth.kube.sandbox import NominalSize, SandboxStatus
 
-_WAITING_REASONS = {  # a container's own reason -> the Sandbox's
+# containerd found these containers dead after a node restart, or the kubelet did not find them. Nobody saw their exit,
+# so their exit code is not real.
+UNSEEN_EXITS = frozenset({"ContainerStatusUnknown", "Unknown"})
+_WAITING_REASONS = {  # This maps the reason why a container waits to the reason of the condition Ready.
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
     **dict.fromkeys(
         ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "RegistryUnavailable"),
@@ -88,7 +85,7 @@ def waiting_status(
         update["placement"] = record.model_copy(update={"cold_attempt": cold}) if cold else record
     if requirements is not None:
         update["resources"] = nominal_size(requirements.nominal)
-    if status.is_suspended:  # the wait begins now, so Placed gets a new transition time
+    if status.is_suspended:  # The wait begins now, so Placed gets a new transition time.
         update["conditions"] = tuple(each for each in status.conditions if each.type != SandboxCondition.PLACED)
     status = status.model_copy(update=update)
     status = with_condition(status, SandboxCondition.PLACED, False, reason, message, generation=generation, now=now)
@@ -118,6 +115,13 @@ def suspended_status(
     return status
 
 
+def terminating_status(status: SandboxStatus, generation: int, now: datetime) -> SandboxStatus:
+    """Return the status of a Sandbox that is being deleted."""
+    status = status.model_copy(update={"phase": Phase.TERMINATING})
+    reason, message = ReadyReason.POD_LOST, "the Sandbox is being deleted, and its Pod with it"
+    return with_condition(status, SandboxCondition.READY, False, reason, message, generation=generation, now=now)
+
+
 def pod_status(
     status: SandboxStatus,
     pod: PodFacts,
@@ -137,13 +141,14 @@ def pod_status(
     placement, old_node = _placement_of(status, pod, attempt, record), status.node_name
     started_at = moment(pod.started_at) if phase is not Phase.STARTING else None
     if status.started_at is not None and status.placement is not None and status.placement.attempt == attempt:
-        started_at = status.started_at  # a container's restart moves its own start, not the Sandbox's
+        started_at = status.started_at  # A container's restart does not change when the Sandbox started.
     status = status.model_copy(
         update={
             "phase": phase,
             "node_name": pod.node_name or None,
             "pod_name": pod.name,
-            "pod_ip": pod.pod_ip or None if phase is not Phase.STARTING else None,  # earlier costs a write
+            # Recording the address earlier would need one more status write.
+            "pod_ip": pod.pod_ip or None if phase is not Phase.STARTING else None,
             "observed_generation": generation,
             "started_at": started_at,
             "finished_at": None,
@@ -153,7 +158,7 @@ def pod_status(
         }
     )
     placed = status.condition(SandboxCondition.PLACED)
-    moved = old_node not in {None, pod.node_name}  # kube-scheduler bound it elsewhere
+    moved = old_node not in {None, pod.node_name}  # kube-scheduler has bound the Pod to another node.
     if placed is None or placed.status != "True" or placed.observed_generation != generation or moved:
         is_placed = placed is not None and placed.status == "True" and not moved
         message = placed_message or (placed.message if placed is not None and is_placed else "")
@@ -203,7 +208,7 @@ def finished_status(
             "finished_at": moment(pod.finished_at) or now,
             "placement": _placement_of(status, pod, attempt, record),
         }
-        if pod.started_at and pod.ran and pod.claimed is None:  # a warm Pod started before its Sandbox
+        if pod.started_at and pod.ran and pod.claimed is None:  # A warm Pod starts before its Sandbox.
             update["started_at"] = moment(pod.started_at)
         if pod.pod_ip:
             update["pod_ip"] = pod.pod_ip
@@ -214,7 +219,7 @@ def finished_status(
 
 
 def _readiness(pod: PodFacts, *, node_ready: bool, taken_by: str | None) -> tuple[bool, ReadyReason, str]:
-    if not pod.bound and not pod.deleting:  # no message until kube-scheduler fails, to save a write
+    if not pod.bound and not pod.deleting:  # The message stays empty until kube-scheduler fails, which saves a write.
         return False, ReadyReason.STARTING, SCHEDULER_SAYS + pod.unschedulable if pod.unschedulable else ""
     if not node_ready:
         return False, ReadyReason.NODE_UNREACHABLE, f"node {pod.node_name} is not ready; the Pod counts as alive"

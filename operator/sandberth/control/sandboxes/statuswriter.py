@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 import orjson
@@ -11,12 +12,13 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.events import report_attempt_ended
+from sandberth.control.sandboxes.decisions import Finish
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.waiting import reference_to
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
 from sandberth.kube.errors import ApiError
-from sandberth.kube.names import FinishedReason, Phase, PlacedReason, SandboxCondition
+from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.objects import Condition, utc
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, SandboxStatus
@@ -24,13 +26,13 @@ from sandberth.kube.sandbox import Decision, SandboxStatus
 _PENDING_REWRITE_SECONDS = 10.0
 
 
+@dataclass(frozen=True, slots=True)
 class StatusWriter:
     """Writes statuses. Every write raises ApiError if the Sandbox has changed since it was read."""
 
-    def __init__(self, state: State, reader: Reader, queue: WorkQueue[str]) -> None:
-        self._state = state
-        self._reader = reader
-        self._queue = queue
+    _state: State
+    _reader: Reader
+    _queue: WorkQueue[str]
 
     async def write(self, work: Work, status: SandboxStatus) -> None:
         """Write a changed status to the version that was read, so a newer spec is never marked as placed."""
@@ -63,11 +65,13 @@ class StatusWriter:
         ):
             if old.message == statuses.shortened(message):
                 return
-            left = work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s
-            if left > 0:
-                self._queue.add_after(work.uid, left)
+            if work.postpone(work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s):
                 return
-        await self.write(work, self._waiting(work, reason, message, record=record, requirements=requirements))
+        generation, now = work.sandbox.generation, work.now
+        status = statuses.waiting_status(
+            work.status, reason, message, generation=generation, now=now, record=record, requirements=requirements
+        )
+        await self.write(work, status)
         work.memory.pending_written_s = work.now_s
 
     async def write_still_waiting(self, work: Work) -> None:
@@ -83,20 +87,22 @@ class StatusWriter:
         placement = work.status.placement
         if placement is None or placement.attempt < number:
             placement = Decision(attempt=number)
-        status = self._waiting(work, reason, message, record=placement)
+        status = statuses.waiting_status(
+            work.status, reason, message, generation=work.sandbox.generation, now=work.now, record=placement
+        )
         await self.write(work, status if has_run else status.model_copy(update={"started_at": None}))
         self._state.metrics.attempts_ended.labels(reason.value).inc()
-        report_attempt_ended(self._state, work.seen, reason, message)
-        self._queue.add(work.uid)  # the next step was waiting for this write
+        text = f"{message}; it is placed again"
+        self._state.events.record(self._state.metrics, self._state.now_s(), reference_to(work.seen), reason.value, text)
+        work.requeue()  # The next attempt was waiting for this write.
 
-    async def write_finished(
-        self, work: Work, phase: Phase, reason: FinishedReason, message: str, *, pod: PodFacts | None = None
-    ) -> None:
+    async def write_finished(self, work: Work, finish: Finish, pod: PodFacts | None) -> None:
         """Store the final status; only then may a Pod be removed."""
+        phase, reason, message = finish
         number = 0 if pod is None else work.number_of(pod)
         record, placed = (None, "") if pod is None or not pod.node_name else work.record_of(pod)
         status = work.status
-        if placed:  # a program may end before any status was written
+        if placed:  # A program may end before any status was written.
             status = statuses.with_condition(
                 status,
                 SandboxCondition.PLACED,
@@ -122,12 +128,16 @@ class StatusWriter:
         if final.started_at is not None and final.finished_at is not None:
             lived = (final.finished_at - final.started_at).total_seconds()
             self._state.metrics.lifetime_seconds.labels(reason.value).observe(max(0.0, lived))
-        self._queue.add(work.uid)  # cleanup was waiting for this write
+        work.requeue()  # The removal of the Pod was waiting for this write.
+
+    async def write_terminating(self, work: Work) -> None:
+        """Write that a Sandbox and its Pod are being deleted."""
+        await self.write(work, statuses.terminating_status(work.status, work.sandbox.generation, work.now))
 
     async def write_unreadable(self, seen: CachedSandbox, why: str) -> None:
         """Report in the condition Placed that a Sandbox cannot be parsed. The rest of its status is kept."""
         if not seen.has_whole_status:
-            return  # a write would lose the stored status
+            return  # A write would lose the stored status.
         document = orjson.loads(seen.content)
         generation, status = document["metadata"].get("generation", 0), document["status"]
         status = status if isinstance(status, dict) else {}
@@ -149,7 +159,7 @@ class StatusWriter:
         if not status.get("phase"):
             changes["phase"] = Phase.PENDING
         await self._store(seen, changes)
-        self._queue.add(seen.uid)  # invalid conditions were removed, so it may be readable now
+        self._queue.add(seen.uid)  # Invalid conditions were removed, so the Sandbox may be readable now.
 
     async def _store(self, seen: CachedSandbox, changes: Mapping[str, Any]) -> None:
         """Write the whole status with these changes, because a PUT costs the API server less than a PATCH."""
@@ -158,25 +168,6 @@ class StatusWriter:
         answer = await self._state.api.put_sandbox_status(document["metadata"], status)
         with self._state.without_requeue(seen.uid):
             self._state.streams.observe_sandbox(answer)
-
-    def _waiting(
-        self,
-        work: Work,
-        reason: PlacedReason,
-        message: str,
-        *,
-        record: Decision | None = None,
-        requirements: Requirements | None = None,
-    ) -> SandboxStatus:
-        return statuses.waiting_status(
-            work.status,
-            reason,
-            message,
-            generation=work.sandbox.generation,
-            now=work.now,
-            record=record,
-            requirements=requirements,
-        )
 
 
 def _readable_conditions(found: object) -> list[Condition]:

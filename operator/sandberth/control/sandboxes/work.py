@@ -1,19 +1,21 @@
-"""The inputs of one reconcile of one Sandbox."""
+"""Holds the inputs of one reconcile of one Sandbox."""
 
 from dataclasses import dataclass
 from datetime import datetime
+from math import inf
 
 from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, Sandbox, SandboxStatus
 
-_MOST_ATTEMPTS = 1_000_000  # a larger number in a label is trusted only if the status confirms it
+_MOST_ATTEMPTS = 1_000_000  # A larger number in a label is trusted only if the status confirms it.
 
 
 @dataclass(slots=True)
 class Work:
-    """The Sandbox as it was read, its in-memory state, and the current time."""
+    """Holds the Sandbox as it was read, its memory, and the time at which the reconcile began."""
 
     uid: str
     seen: CachedSandbox
@@ -21,6 +23,20 @@ class Work:
     memory: SandboxMemory
     now_s: float
     now: datetime
+    _queue: WorkQueue[str]
+
+    def requeue(self, after_seconds: float = 0.0) -> None:
+        """Have the Sandbox reconciled again, at the latest after that time."""
+        if after_seconds <= 0:
+            self._queue.add(self.uid)
+        elif after_seconds < inf:
+            self._queue.add_after(self.uid, after_seconds)
+
+    def postpone(self, seconds_left: float) -> bool:
+        """Requeue the Sandbox for a step that is not due yet. Return False, and do nothing, if it is due."""
+        if seconds_left > 0:
+            self.requeue(seconds_left)
+        return seconds_left > 0
 
     @property
     def status(self) -> SandboxStatus:
@@ -35,7 +51,11 @@ class Work:
     @property
     def next_attempt(self) -> int:
         """The number of the next attempt."""
-        return 1 + max(self.memory.last_number, self.stored_attempt)
+        return 1 + max(self.memory.attempts.last_number, self.stored_attempt)
+
+    def has_stored_end_of(self, pod: PodFacts) -> bool:
+        """Return whether the status says that this Pod's attempt has ended."""
+        return self.status.node_name is None and self.stored_attempt >= self.number_of(pod)
 
     def number_of(self, pod: PodFacts) -> int:
         """Return the n of a Pod's attempt ID `<uid>.<n>`; 1 if the label was tampered with.
@@ -48,17 +68,17 @@ class Work:
 
     def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return the decision for a Pod and the message for Placed, which is "" if there is nothing new."""
-        record, decision, message = self.memory.record, None, ""
+        record, decision, message = self.memory.attempts.record, None, ""
         if record is not None and record.number == self.number_of(pod):
             decision, message = record.decision(), record.message
-            if decision.node != pod.node_name:  # kube-scheduler bound it elsewhere
+            if decision.node != pod.node_name:  # kube-scheduler has bound the Pod to another node.
                 decision, message = None, ""
         if self.status.node_name == pod.node_name:
             return decision, message
-        notes = [f"warning: {text}" for text in self.memory.warnings]
-        if self.memory.miss is not None and self.memory.miss[0] == self.number_of(pod):
-            notes.insert(0, self.memory.miss[1])
-        if self.memory.root_is_forbidden:
+        notes = [f"warning: {text}" for text in self.memory.attempts.warnings]
+        if self.memory.claim.missed_attempt == self.number_of(pod):
+            notes.insert(0, self.memory.claim.miss_message)
+        if self.memory.placing.root_is_forbidden:
             notes.insert(0, "it runs as non-root (runAs: NonRoot), because Pod Security forbids root in its namespace")
         template = self.sandbox.spec.pod_template
         if template is not None and template.spec.get("restartPolicy") is None:

@@ -1,11 +1,12 @@
-"""An attempt to get a Pod onto a node, and what is remembered between attempts."""
+"""Describes an attempt to get a Pod onto a node, and what is remembered between attempts."""
 
-from dataclasses import dataclass
-from typing import Self
+from dataclasses import dataclass, field
+from typing import Any, Self
 
-from sandberth.control.scheduling.bindings import Binding
-from sandberth.core.fit import Requirements
 from sandberth.kube.sandbox import Decision
+
+_OVERDUE_TRIES = 3
+_OVERDUE_SECONDS = 0.75
 
 
 @dataclass(slots=True)
@@ -19,15 +20,19 @@ class Attempt:
     number: int
     attempt_id: str
     node_name: str
-    binding: Binding
+    body: dict[str, Any]
     tries: int = 0
-    began_s: float | None = None  # when it was sent first
-    not_before_s: float = 0.0  # from the server's Retry-After
+    began_s: float | None = None
+    not_before_s: float = 0.0  # The server's Retry-After forbids a repetition before this time.
+
+    def is_overdue(self, now_s: float) -> bool:
+        """Return whether the create has been unanswered so often, or for so long, that the status should say so."""
+        return self.began_s is not None and (self.tries >= _OVERDUE_TRIES or now_s - self.began_s >= _OVERDUE_SECONDS)
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A placement decision not yet written to the status, as JSON: an eighth of the model's size.
+    """Holds a placement decision until the status has it. As JSON it needs an eighth of the model's memory.
 
     A burst holds thousands of them, and fragmented memory is not returned to the system.
     """
@@ -37,7 +42,7 @@ class Record:
     message: str
 
     @classmethod
-    def of(cls, number: int, decision: Decision, message: str) -> Self:
+    def encode(cls, number: int, decision: Decision, message: str) -> Self:
         """Return the record of one attempt."""
         return cls(number, decision.model_dump_json(by_alias=True, exclude_none=True).encode(), message)
 
@@ -47,14 +52,39 @@ class Record:
 
 
 @dataclass(slots=True)
+class PodTimer:
+    """Remembers since when something has been true of one Pod, by this process's clock."""
+
+    pod_uid: str | None = None
+    began_s: float = 0.0
+
+    def start(self, pod_uid: str, now_s: float) -> float:
+        """Start the timer unless it already runs for this Pod, and return when it began."""
+        if self.pod_uid != pod_uid:
+            self.pod_uid, self.began_s = pod_uid, now_s
+        return self.began_s
+
+    def stop(self) -> None:
+        """Forget the Pod."""
+        self.pod_uid = None
+
+
+@dataclass(slots=True)
 class Attempts:
-    """The attempts of one owner of a Pod. At most one is open at a time."""
+    """Holds the attempts of one owner of a Pod. At most one is open at a time."""
 
     first_seen_s: float
     attempt: Attempt | None = None
-    record: Record | None = None  # of the last create
-    warnings: tuple[str, ...] = ()  # of the API server about the last create, until the status has them
-    last_number: int = 0  # the largest attempt number seen in its Pods
-    pod_made: tuple[str, float] | None = None  # UID of the Pod, and its creation time by our clock
-    concurrent_creates: int = 0  # creates in flight or waiting when the Pod was created
-    requirements: tuple[int, Requirements] | None = None  # with their generation
+    record: Record | None = None
+    warnings: tuple[str, ...] = ()  # The API server sent these with its response to the last create.
+    last_number: int = 0
+    pod_age: PodTimer = field(default_factory=PodTimer)  # A Pod's creationTimestamp comes from another clock.
+    concurrent_creates: int = 0  # So many creates were in flight or waiting when the Pod was created.
+
+    def count(self, number: int) -> None:
+        """Note that the attempt with this number has made a Pod."""
+        self.last_number = max(self.last_number, number)
+
+    def forget_record(self) -> None:
+        """Drop the decision and the warnings, because the status has them now."""
+        self.record, self.warnings = None, ()

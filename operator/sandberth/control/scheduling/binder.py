@@ -1,6 +1,7 @@
 """Carries out one attempt, and applies its result to the ledger.
 
 An attempt with an unknown outcome is repeated unchanged until the API server answers. No other one starts meanwhile.
+The Pod's name is fixed, so a repeated create cannot make a second one.
 """
 
 from collections.abc import Callable
@@ -11,13 +12,14 @@ from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.core.errors import SandberthError
 from sandberth.kube.errors import ApiError
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.paths import pod_path
+from sandberth.kube.pods import PodFacts, convert_pod
 from sandberth.kube.retries import Outcome, outcome_of
 
 _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 
 
-class Rejected(SandberthError):  # noqa: N818 - an outcome, not a fault
+class Rejected(SandberthError):  # noqa: N818 - This is an outcome, not a fault.
     """The server definitely rejected the create. The reservation is released."""
 
     def __init__(self, error: ApiError) -> None:
@@ -25,11 +27,11 @@ class Rejected(SandberthError):  # noqa: N818 - an outcome, not a fault
         self.error = error
 
 
-class NameTaken(SandberthError):  # noqa: N818 - an outcome, not a fault
+class NameTaken(SandberthError):  # noqa: N818 - This is an outcome, not a fault.
     """Another owner's Pod has the Sandbox's name. The reservation is released."""
 
 
-class Unanswered(SandberthError):  # noqa: N818 - an outcome, not a fault
+class Unanswered(SandberthError):  # noqa: N818 - This is an outcome, not a fault.
     """The outcome is unknown, so the same create must be repeated."""
 
     def __init__(self, error: SandberthError) -> None:
@@ -53,19 +55,20 @@ class Binder:
         if attempt is None:
             raise RuntimeError("no attempt to send")
         try:
-            pod, attempts.warnings = await attempt.binding.send()
+            created, attempts.warnings = await self._state.api.create_pod(attempt.body)
+            pod = convert_pod(created)
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
-            return await self._after_error(uid, attempts, attempt, error, outcome)
+            return await self._resolve_error(uid, attempts, attempt, error, outcome)
         self._state.metrics.creates.labels(Outcome.CREATED.value).inc()
         now_s = self._state.now_s()
-        attempts.pod_made = (pod.uid, now_s)
+        attempts.pod_age.start(pod.uid, now_s)
         if attempt.number == 1 and pod.warm is None:
             self._state.metrics.placing_seconds.observe(now_s - attempts.first_seen_s)
-        return self._created(attempts, attempt, pod)
+        return self._record_pod(attempts, attempt, pod)
 
-    async def _after_error(
+    async def _resolve_error(
         self, uid: str, attempts: Attempts, attempt: Attempt, error: SandberthError, outcome: Outcome
     ) -> PodFacts | None:
         if outcome is Outcome.UNKNOWN:
@@ -76,55 +79,55 @@ class Binder:
             raise Rejected(error) from error
         # Either the name is taken, or an earlier try may have succeeded before this rejection.
         try:
-            pod = await attempt.binding.find()
+            metadata = attempt.body["metadata"]
+            found = await self._state.api.get(pod_path(metadata["namespace"], metadata["name"]))
+            pod = None if found is None else convert_pod(found)
         except SandberthError as unread:
             attempt.tries += 1
             raise Unanswered(unread) from unread
         if pod is None and outcome is Outcome.REFUSED and isinstance(error, ApiError):
             self._release(attempts, attempt)
             raise Rejected(error) from error
-        if pod is None:  # it was deleted meanwhile, so the name is free
+        if pod is None:  # The Pod was deleted meanwhile, so the name is free.
             attempt.tries += 1
             raise Unanswered(error) from error
         if pod.controller_uid != uid:
             self._release(attempts, attempt)
             which = "is still terminating" if pod.deleting else "is not this Sandbox's"
             raise NameTaken(f"the name belongs to a Pod that {which} (UID {pod.uid})") from error
-        return self._adopted(attempts, attempt, pod)
+        return self.adopt(attempts, pod)
 
-    def seen(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
-        """Resolve an unanswered create with the Pod that the cache shows."""
-        if attempts.attempt is None:
+    def adopt(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
+        """Resolve an unanswered create with a Pod that was read or that the cache shows."""
+        attempt = attempts.attempt
+        if attempt is None:
             return pod
-        return self._adopted(attempts, attempts.attempt, pod)
+        if pod.attempt_id != attempt.attempt_id:
+            self._state.ledger.release(attempt.attempt_id)
+        if pod.attempt_id != attempt.attempt_id or pod.node_name != attempt.node_name:
+            attempts.record = None
+        return self._record_pod(attempts, attempt, pod)
 
-    def _created(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
+    def _record_pod(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
         pods, ledger = self._state.streams.pods, self._state.ledger
         attempts.attempt = None
         attempts.concurrent_creates = self._state.api.creates.asked_for
-        attempts.last_number = max(attempts.last_number, attempt.number)
+        attempts.count(attempt.number)
         if pod.terminal:
             ledger.release(attempt.attempt_id)
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
-        elif not pod.node_name:  # kube-scheduler may bind it anywhere
+        elif not pod.node_name:  # kube-scheduler may bind this Pod to any node.
             ledger.release(attempt.attempt_id)
         else:
             ledger.pods_passed(pods.resource_version)
             ledger.create_answered(allocation_of(pod), pod.resource_version)
         if ledger.attempt(attempt.attempt_id) is None:
-            self._on_release()  # the Pod may have ended before the response, so no event follows
+            self._on_release()  # The Pod may have ended before the response, and then no event follows.
         if pod.uid not in pods and pod.resource_version <= pods.resource_version:
-            return None  # the watch has passed this version, so the Pod is already deleted
+            return None  # The watch has passed this version, so the Pod is already deleted.
         with self._state.without_requeue(pod.owner_uid or ""):
             pods.observe(pod, in_stream=False)
         return pods.get(pod.uid)
-
-    def _adopted(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
-        if pod.attempt_id != attempt.attempt_id:
-            self._state.ledger.release(attempt.attempt_id)
-        if pod.attempt_id != attempt.attempt_id or pod.node_name != attempt.node_name:
-            attempts.record = None
-        return self._created(attempts, attempt, pod)
 
     def _release(self, attempts: Attempts, attempt: Attempt) -> None:
         attempts.attempt = None
@@ -134,7 +137,7 @@ class Binder:
 
 def rejection_reason(error: ApiError) -> PlacedReason:
     """Return the condition reason for a definite rejection by namespace or policy."""
-    if any(sign in error.message for sign in _POLICY_SIGNS):  # policies and webhooks choose reason and code at will
+    if any(sign in error.message for sign in _POLICY_SIGNS):  # Policies and webhooks may use any reason and code.
         return PlacedReason.REFUSED_BY_POLICY
     if error.reason in {"Invalid", "BadRequest"} or error.status in {400, 413, 422}:
         return PlacedReason.INVALID_POD

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.scheduling.attempt import Attempts
 from sandberth.core.constraints import Term
 from sandberth.core.fit import Requirements
 from sandberth.core.quantity import cpu_millicores, whole_bytes
@@ -25,7 +24,7 @@ from sandberth.kube.pods import PodSpecError, spec_requests
 from sandberth.kube.sandbox import Sandbox, SandboxSpec
 from sandberth.kube.template import claims_of, parse_host_features, sandbox_refusals
 
-_MOST_CLAIMS = 16  # read per placement; kube-scheduler checks the rest
+_MOST_CLAIMS = 16  # A placement reads at most so many volume claims; kube-scheduler checks the rest.
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,18 +33,17 @@ class Verdict:
 
     requirements: Requirements | None
     message: str = ""
+    depends_on_other_objects: bool = False
 
 
 class Validator:
-    """Checks each generation of a spec once, or at each placement if it depends on other objects."""
+    """Checks a spec, and reads the other objects that it refers to."""
 
     def __init__(self, state: State) -> None:
         self._state = state
 
-    async def of(self, sandbox: Sandbox, memory: Attempts) -> Verdict:
+    async def validate(self, sandbox: Sandbox) -> Verdict:
         """Return the verdict. Raises ApiError or Unreachable if something it depends on cannot be read."""
-        if memory.requirements is not None and memory.requirements[0] == sandbox.generation:
-            return Verdict(memory.requirements[1])
         problems = sandbox_refusals(sandbox)
         if problems:
             problems = sandbox_refusals(sandbox, await self._allowed_host_features())
@@ -56,9 +54,7 @@ class Validator:
             requirements = requirements_of(sandbox.spec, runtime_class, await self.volumes(sandbox.namespace, claims))
         except PodSpecError as error:
             return Verdict(None, str(error))
-        if runtime_class is None and not claims:
-            memory.requirements = (sandbox.generation, requirements)
-        return Verdict(requirements)
+        return Verdict(requirements, depends_on_other_objects=runtime_class is not None or bool(claims))
 
     async def _allowed_host_features(self) -> frozenset[str]:
         own = await self._state.api.get(namespace_path(self._state.settings.namespace))
@@ -109,7 +105,7 @@ def requirements_of(
     pod_spec = base_pod_spec(spec)
     counted = pod_spec
     if runtime_class is not None and runtime_class.pod_overhead and not pod_spec.get("overhead"):
-        counted = {**pod_spec, "overhead": runtime_class.pod_overhead}  # an explicit overhead must be equal
+        counted = {**pod_spec, "overhead": runtime_class.pod_overhead}  # An explicit overhead must equal this.
     try:
         requests = spec_requests(counted)
     except PodSpecError as error:

@@ -55,4 +55,4 @@ def schedule(
     record = decision_record(decision, number, parameters, utc(state.wall_s()))
     message = placed_message(decision, parameters, requirements, ignored, left_to_scheduler)
     state.decisions.add(namespace, owner.name, record, message)
-    return decision, Record.of(number, record, message)
+    return decision, Record.encode(number, record, message)

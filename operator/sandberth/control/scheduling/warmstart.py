@@ -57,15 +57,17 @@ def find_warm_pod(
 def template_shape(state: State, cached: CachedPool) -> Shape | None:
     """Return the shape of a pool's template, or None if no Pod can be built from it."""
     pool = cached.pool
-    if cached.shape is None or cached.shape[0] != pool.metadata.generation:
-        cached.shape = pool.metadata.generation, _shape(state, pool.sandbox, cached)
-    return cached.shape[1]
+    generation, shape = cached.shape or (None, None)
+    if generation != pool.metadata.generation:
+        shape = _shape(state, pool.sandbox, cached)
+        cached.shape = pool.metadata.generation, shape
+    return shape
 
 
 def _shape(state: State, sandbox: Sandbox, cached: CachedPool) -> Shape | None:
     try:
         return shape_of(sandbox, cached.pool.spec, state.settings.run_as)
-    except (PodSpecError, TypeError, RecursionError):  # the last two: nested too deeply, or a number too large
+    except (PodSpecError, TypeError, RecursionError):  # A huge number or deep nesting raises the last two.
         return None
 
 

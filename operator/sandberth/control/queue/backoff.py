@@ -1,0 +1,165 @@
+"""Decides how long a Sandbox waits before its next attempt, and which nodes it avoids. Nothing here does I/O.
+
+A fingerprint identifies a spec without its lifetime. So a corrected spec ends a wait, but a renewal does not.
+Computing one serializes the spec, so that is done only for a Sandbox that has been rejected.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from math import inf
+from random import Random
+
+from sandberth.core.fleet import Node
+from sandberth.kube.names import PlacedReason
+from sandberth.kube.retries import Failure, pause_of, pause_seconds
+from sandberth.kube.sandbox import SandboxSpec
+
+_LONGEST_EXCLUSION_SECONDS = 300.0
+_FIRST_BLIND_RETRY_SECONDS = 15.0
+_LOSSES_FORGOTTEN_SECONDS = 600.0
+_NODES_BEFORE_BACKOFF = 3
+
+
+@dataclass(slots=True)
+class Backoff:
+    """Delays the next attempt of a Sandbox whose creates were rejected, or whose Pods were lost."""
+
+    rejections: int = 0
+    reason: str = ""
+    _fingerprint: int = 0
+    _retry_at_s: float = 0.0
+    _losses: int = 0
+    _lost_attempt: int = 0
+    _lost_at_s: float = 0.0
+    _replace_at_s: float = 0.0
+
+    def is_rejected(self, now_s: float, spec: SandboxSpec) -> bool:
+        """Return whether the last rejection still delays this spec."""
+        return self._retry_at_s > now_s and self._fingerprint == spec.fingerprint
+
+    def seconds_left(self, now_s: float, spec: SandboxSpec) -> float:
+        """Return the time until the next attempt may start. It is not positive if that is now."""
+        return max(self._retry_at_s if self.is_rejected(now_s, spec) else 0.0, self._replace_at_s) - now_s
+
+    def pause_until(self, retry_at_s: float, reason: PlacedReason, fingerprint: int) -> None:
+        """Allow no attempt with this spec before that time."""
+        self._retry_at_s, self.reason, self._fingerprint = retry_at_s, reason, fingerprint
+
+    def count_rejection(self, reason: PlacedReason, fingerprint: int, now_s: float, rng: Random) -> float:
+        """Count a rejection that no node caused, and return the pause that follows it."""
+        self.rejections += 1
+        pause = pause_of(Failure.REFUSED, self.rejections, rng)
+        self.pause_until(now_s + pause, reason, fingerprint)
+        return pause
+
+    def forget_rejections(self) -> None:
+        """Give the next rejection the shortest pause again."""
+        self.rejections = 0
+
+    def count_loss(self, attempt: int, now_s: float, rng: Random) -> None:
+        """Count a lost Pod once. The first is replaced at once, and further ones after growing pauses."""
+        if attempt <= self._lost_attempt:
+            return
+        self._losses = self._losses + 1 if now_s - self._lost_at_s < _LOSSES_FORGOTTEN_SECONDS else 1
+        self._lost_attempt, self._lost_at_s = attempt, now_s
+        if self._losses > 1:
+            self._replace_at_s = now_s + pause_seconds(self._losses - 1, rng)
+
+    def shorten(self, reason: PlacedReason, retry_at_s: float) -> bool:
+        """End a pause with this reason no later than that time. Return whether there is such a pause."""
+        if self.reason != reason or not self._retry_at_s:
+            return False
+        self._retry_at_s = min(self._retry_at_s, retry_at_s)
+        return True
+
+    def end(self) -> None:
+        """Allow the next attempt at once."""
+        self._retry_at_s = self._replace_at_s = 0.0
+
+
+@dataclass(slots=True)
+class _Exclusion:
+    """Excludes a node until it has changed and `until_s` has passed, but no longer than until `expires_s`."""
+
+    until_s: float
+    expires_s: float = inf
+    changes: int | None = None  # The node's change counter is None until the rejected Pod is gone.
+    fingerprint: int | None = None  # This is set only if kube-scheduler could not bind the Pod.
+
+    def is_over(self, now_s: float, changes: int, fingerprint: int) -> bool:
+        if self.fingerprint not in {None, fingerprint} or now_s >= self.expires_s:
+            return True
+        return now_s >= self.until_s and changes != self.changes
+
+
+@dataclass(slots=True)
+class ExcludedNodes:
+    """Tracks the nodes whose kubelet did not run a Sandbox's Pod, or to which kube-scheduler could not bind it."""
+
+    last_message: str = ""
+    failed_starts: int = 0  # These Pods failed through their own fault before they ran.
+    retry_unbindable_at_s: float = 0.0
+    _by_uid: dict[str, _Exclusion] = field(default_factory=dict)
+    _counted_pod: str | None = None
+    _kubelet_rejections: int = 0
+    _failed_bindings: int = 0
+
+    @property
+    def has_unbindable(self) -> bool:
+        """Whether a node is excluded because kube-scheduler could not bind the Pod to it."""
+        return any(each.fingerprint is not None for each in self._by_uid.values())
+
+    def count_rejection(self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, pod_failed: bool) -> None:
+        """Exclude the node that did not run a Pod. Each Pod counts once."""
+        if self._counted_pod == pod_uid:
+            return
+        self._counted_pod = pod_uid
+        self.failed_starts += pod_failed
+        if node is not None:
+            self._kubelet_rejections += 1
+            count, longest = self._kubelet_rejections, _LONGEST_EXCLUSION_SECONDS
+            pause = pause_seconds(count, rng, longest=longest)
+            # The API does not show every shortage of a kubelet, so retry even without a visible change.
+            blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
+            self._by_uid[node.facts.uid] = _Exclusion(now_s + pause, now_s + blind_pause, node.changes)
+
+    def count_failed_binding(
+        self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, fingerprint: int, first_pause: float
+    ) -> bool:
+        """Exclude the node that a Pod was not bound to. Return whether so many failed that the Sandbox must pause."""
+        if self._counted_pod == pod_uid:
+            return False
+        self._counted_pod = pod_uid
+        self._failed_bindings += 1
+        pauses, tries_since = divmod(self._failed_bindings, _NODES_BEFORE_BACKOFF)
+        pause = pause_seconds(pauses + 1, rng, first=first_pause, longest=_LONGEST_EXCLUSION_SECONDS)
+        self.retry_unbindable_at_s = now_s + pause
+        if node is not None:
+            self._by_uid[node.facts.uid] = _Exclusion(now_s + pause, fingerprint=fingerprint)
+        return tries_since == 0
+
+    def forget_counts(self) -> None:
+        """Start counting again, because a Pod runs."""
+        self.failed_starts = self._kubelet_rejections = self._failed_bindings = 0
+
+    def refresh(self, nodes: Mapping[str, Node], now_s: float, spec: SandboxSpec) -> frozenset[str]:
+        """Drop the exclusions that are over, and return the UIDs of the nodes that remain excluded."""
+        for uid, each in list(self._by_uid.items()):
+            node = nodes.get(uid)
+            if node is not None and each.changes is None:
+                each.changes = node.changes
+            if node is None or each.is_over(now_s, node.changes, spec.fingerprint):
+                del self._by_uid[uid]
+        return frozenset(self._by_uid)
+
+    def next_end_s(self, now_s: float) -> float:
+        """Return the next time at which an exclusion may end, or infinity."""
+        ends = (each.until_s if now_s < each.until_s else each.expires_s for each in self._by_uid.values())
+        return min(ends, default=inf)
+
+    def limit_unbindable(self) -> bool:
+        """Let unlimited exclusions end at `retry_unbindable_at_s`. Return whether there were any."""
+        unlimited = [each for each in self._by_uid.values() if each.expires_s == inf]
+        for each in unlimited:
+            each.expires_s = self.retry_unbindable_at_s
+        return bool(unlimited)

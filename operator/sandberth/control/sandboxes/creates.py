@@ -1,0 +1,91 @@
+"""Sends the create of a Sandbox's open attempt, and reports a rejection or a missing response in the status."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+
+from pydantic import ValidationError
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.decisions import run_as
+from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.waiting import Waits
+from sandberth.control.sandboxes.work import Work
+from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
+from sandberth.core.errors import SandberthError
+from sandberth.kube.names import PlacedReason, RunAs
+from sandberth.kube.pods import PodFacts
+
+_REPORT_SILENCE_AFTER_SECONDS = 1.5  # A shorter delay would cost normal creates a status write.
+
+
+@dataclass(frozen=True, slots=True)
+class Creates:
+    """Creates the Pods of Sandboxes."""
+
+    _state: State
+    _binder: Binder
+    _writer: StatusWriter
+    _waits: Waits
+
+    async def send(self, work: Work) -> PodFacts | None:
+        """Send the attempt's create. Return the Pod if it was created and the Sandbox is unchanged."""
+        try:
+            pod = await self._send_once(work)
+        except Rejected as rejected:
+            is_root = work.sandbox.spec.image and run_as(work, self._state.settings.run_as) is RunAs.ROOT
+            if is_root and "violates PodSecurity" in rejected.error.message:
+                work.memory.placing.root_is_forbidden = True
+                work.requeue()
+            else:
+                await self._reject(work, rejection_reason(rejected.error), rejected.error.message)
+        except NameTaken as taken:
+            await self._reject(work, PlacedReason.POD_NAME_TAKEN, str(taken))
+        except Unanswered as error:
+            attempt = work.memory.attempts.attempt
+            self._waits.retry_create(work.uid, attempt, error.error)
+            if attempt is not None and attempt.is_overdue(self._state.now_s()):
+                await self._report_unanswered(work, f"the create is not answered, the same one is sent again: {error}")
+        else:
+            work.memory.backoff.forget_rejections()
+            if pod is not None and self._state.streams.sandboxes.get(work.uid) is work.seen:
+                return pod
+            work.requeue()
+        return None
+
+    async def _send_once(self, work: Work) -> PodFacts | None:
+        """Send the create, and report in the status if the response is slow."""
+        attempts = work.memory.attempts
+        if attempts.attempt is not None and attempts.attempt.began_s is None:
+            attempts.attempt.began_s = work.now_s
+        sending = asyncio.ensure_future(self._binder.send(work.uid, attempts))
+        try:
+            done, _ = await asyncio.wait({sending}, timeout=_REPORT_SILENCE_AFTER_SECONDS)
+            if not done and not work.memory.backoff.rejections:  # An earlier rejection is the more useful message.
+                with suppress(SandberthError):  # A failed status write must not lose the create's response.
+                    await self._report_unanswered(work, "the create is not answered yet")
+            return await sending
+        finally:
+            sending.cancel()
+
+    async def _reject(self, work: Work, reason: PlacedReason, message: str) -> None:
+        self._waits.back_off(work, reason, message)
+        await self._writer.write_waiting(work, reason, message, requirements=work.memory.placing.requirements)
+
+    async def _report_unanswered(self, work: Work, message: str) -> None:
+        newest = self._state.streams.sandboxes.get(work.uid)
+        if newest is work.seen and work.sandbox.deletion_timestamp is None:
+            await self._writer.write_waiting(work, PlacedReason.CREATE_UNANSWERED, message)
+            self._adopt_own_write(work)
+
+    def _adopt_own_write(self, work: Work) -> None:
+        """Update `work` with the status written during the create, unless the Sandbox changed otherwise."""
+        newest = self._state.streams.sandboxes.get(work.uid)
+        if newest is None or newest is work.seen:
+            return
+        try:
+            sandbox = newest.parse()
+        except ValidationError:
+            return
+        if sandbox.generation == work.sandbox.generation and sandbox.deletion_timestamp is None:
+            work.seen, work.sandbox = newest, sandbox

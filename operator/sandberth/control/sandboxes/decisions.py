@@ -1,0 +1,169 @@
+"""Decides what happens to a Sandbox. Each function returns a value and changes nothing."""
+
+from enum import Enum, auto
+from math import inf
+from typing import NamedTuple
+
+from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.work import Work
+from sandberth.kube.names import FinishedReason, Phase, PlacedReason, RunAs
+from sandberth.kube.pods import PodFacts
+from sandberth.kube.sandbox import Sandbox
+
+MAX_FAILED_STARTS = 3
+_REJECTED = "Pod was rejected: "  # The kubelet's message begins like this if it does not admit a Pod.
+_FAULTS_OF_THE_POD = frozenset({"AppArmor", "SysctlForbidden"})  # Other nodes would reject such a Pod too.
+# A Pod has one of these reasons if its node or the control plane ended it, through no fault of the program.
+_LOSSES = frozenset({"Evicted", "NodeLost", "NodeShutdown", "Preempting", "Shutdown", "Terminated"})
+_STATUS_DELAY_SECONDS = 0.05
+_STATUS_DELAY_PER_CREATE_SECONDS = 0.2
+_MAX_STATUS_DELAY_SECONDS = 10.0  # Clients give up on a Sandbox that shows no node for too long.
+
+
+class Finish(NamedTuple):
+    """The Sandbox gets this final status."""
+
+    phase: Phase
+    reason: FinishedReason
+    message: str
+
+
+class Retry(NamedTuple):
+    """The attempt ends, and the Sandbox is placed again."""
+
+    reason: PlacedReason
+    message: str
+
+
+class Ending(Enum):
+    """Says how a Pod ended."""
+
+    COMPLETED = auto()
+    FAILED = auto()  # The program itself failed, which is final.
+    LOST = auto()  # The Pod was evicted, or its node shut down or restarted.
+    NODE_REFUSED = auto()  # The kubelet did not admit the Pod.
+    NEVER_RAN = auto()  # The Pod failed for another reason before any container ran.
+
+
+def ending_of(pod: PodFacts) -> Ending:
+    """Return how a terminal Pod ended.
+
+    A Pod that is being deleted ends because of that: the kubelet reports it terminal before the object goes.
+    """
+    if pod.deleting:
+        return Ending.LOST
+    if pod.phase == "Succeeded":
+        return Ending.COMPLETED
+    if pod.message.startswith(_REJECTED):
+        return Ending.NEVER_RAN if pod.reason in _FAULTS_OF_THE_POD else Ending.NODE_REFUSED
+    if pod.reason in _LOSSES or pod.disruption is not None or pod.exit_reason in statuses.UNSEEN_EXITS:
+        return Ending.LOST
+    if not pod.ran and pod.exit_code is None and pod.reason != "DeadlineExceeded":
+        return Ending.NEVER_RAN
+    return Ending.FAILED
+
+
+def after_terminal_pod(sandbox: Sandbox, pod: PodFacts, failed_starts: int) -> Finish | Retry:
+    """Decide what follows a terminal Pod. The program's own exit is final; other endings may lead to a new attempt."""
+    ending = ending_of(pod)
+    why = statuses.loss_message(pod) if ending is Ending.LOST else statuses.exit_message(pod)
+    if ending is Ending.COMPLETED:
+        return Finish(Phase.SUCCEEDED, FinishedReason.COMPLETED, why)
+    if ending is Ending.FAILED:
+        return _failure(why)
+    if ending is Ending.LOST and sandbox.spec.recovery == "Never":
+        return _failure(f"the Pod was lost on {pod.node_name}, and recovery is Never: {why}")
+    if ending is Ending.LOST:
+        return Retry(PlacedReason.POD_LOST, f"the Pod was lost on {pod.node_name}: {why}")
+    if failed_starts >= MAX_FAILED_STARTS:
+        return _failure(f"{MAX_FAILED_STARTS} Pods failed before they ran; the last on {pod.node_name}: {why}")
+    return Retry(PlacedReason.NODES_REFUSED, f"rejected by {pod.node_name}: {why}")
+
+
+def after_missing_pod(sandbox: Sandbox, taken_by: str | None) -> Finish | Retry:
+    """Decide what follows when the Pod of a Sandbox no longer exists. `taken_by` says why, if that is known."""
+    node, why = sandbox.status.node_name, f": {taken_by}" if taken_by else ""
+    if node is None:
+        return Retry(PlacedReason.POD_LOST, f"the Pod went before it was recorded{why}")
+    if sandbox.spec.recovery == "Never":
+        return _failure(f"the Pod on {node} is gone, and recovery is Never{why}")
+    return Retry(PlacedReason.POD_LOST, f"the Pod on {node} is gone{why}")
+
+
+def after_shutdown_time(sandbox: Sandbox, pod: PodFacts | None) -> Finish:
+    """Return the final status of an expired Sandbox. It has succeeded only if its program has started."""
+    if sandbox.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
+        return Finish(Phase.SUCCEEDED, FinishedReason.EXPIRED, "the shutdown time has come")
+    return Finish(Phase.FAILED, FinishedReason.EXPIRED, statuses.never_started_message(sandbox.status))
+
+
+def after_start_deadline(sandbox: Sandbox, pod: PodFacts) -> Finish:
+    """Return the final status of a Sandbox whose Pod did not run in time."""
+    message = f"the Pod did not run within {sandbox.spec.lifetime.start_deadline_seconds} s"
+    if not pod.bound:
+        message += ": kube-scheduler did not bind it"
+    if pod.waiting_reason:
+        message += f": {pod.waiting_reason} {pod.waiting_message}".rstrip()
+    return Finish(Phase.FAILED, FinishedReason.START_DEADLINE_EXCEEDED, message)
+
+
+def _failure(message: str) -> Finish:
+    return Finish(Phase.FAILED, FinishedReason.FAILED, message)
+
+
+def seconds_until_shutdown(sandbox: Sandbox, wall_s: float) -> float:
+    """Return the time until `shutdownTime`, or infinity if there is none."""
+    shutdown = sandbox.spec.lifetime.shutdown_time
+    return inf if shutdown is None else shutdown.timestamp() - wall_s
+
+
+def expects_pod(work: Work) -> bool:
+    """Return whether a Pod was created whose end the status does not record yet."""
+    return work.status.node_name is not None or work.memory.attempts.last_number > work.stored_attempt
+
+
+def is_suspending(work: Work, pod: PodFacts | None) -> bool:
+    """Return whether a suspension is asked for or not yet over. A program's own exit comes first, and is final."""
+    return has_stored_suspension(work, pod) or (
+        bool(work.sandbox.spec.suspended)
+        and not (pod is not None and pod.terminal and ending_of(pod) in {Ending.COMPLETED, Ending.FAILED})
+    )
+
+
+def has_stored_suspension(work: Work, pod: PodFacts | None) -> bool:
+    """Return whether the status says Suspended, and no later attempt has a Pod."""
+    return work.status.is_suspended and (pod is None or work.number_of(pod) <= work.stored_attempt)
+
+
+def run_as(work: Work, default: str) -> RunAs:
+    """Return as which user the next Pod runs."""
+    return RunAs.NON_ROOT if work.memory.placing.root_is_forbidden else RunAs(work.sandbox.spec.run_as or default)
+
+
+def first_status_delay_seconds(work: Work, pod: PodFacts) -> float | None:
+    """Return how long a new Pod's first status waits, so that one write covers placement and start. Others get None.
+
+    The delay grows in a burst, when starts are seen later and a saved write matters more.
+    """
+    is_new = pod.bound and pod.phase == "Pending" and not pod.deleting and not pod.waiting_message
+    if not is_new or work.status.node_name is not None or work.stored_attempt >= work.number_of(pod):
+        return None
+    others = max(0, work.memory.attempts.concurrent_creates - 1)
+    delay = _STATUS_DELAY_SECONDS + _STATUS_DELAY_PER_CREATE_SECONDS * others
+    return min(delay, _MAX_STATUS_DELAY_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)
+
+
+def is_outdated(work: Work, pod: PodFacts) -> bool:
+    """Return whether the spec changed after this Pod was created and before Placed was written.
+
+    A Pod with a later generation than the Sandbox means that the cached Sandbox is stale. A change of `lifetime` does
+    not affect the Pod, but without a digest only the process that created it knows whether anything else changed.
+    """
+    return (
+        work.status.node_name is None
+        and work.stored_attempt < work.number_of(pod)  # Otherwise somebody cleared nodeName after Placed.
+        and pod.generation is not None
+        and pod.generation < work.sandbox.generation
+        and work.memory.placing.made_from != (pod.generation, work.sandbox.spec.fingerprint)
+        and pod.spec_digest != work.sandbox.spec.digest
+    )

@@ -1,0 +1,131 @@
+"""Decides when a Sandbox is tried again: when capacity or quota is freed, or after a backoff. Reports long waits."""
+
+from collections.abc import Iterator
+
+from pydantic import ValidationError
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.phases import PhaseCounts
+from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.queue.quota import QuotaQueues
+from sandberth.control.queue.unschedulable import Waiting
+from sandberth.control.queue.workqueue import WorkQueue
+from sandberth.control.sandboxes.memory import Memories
+from sandberth.control.sandboxes.work import Work
+from sandberth.control.scheduling.attempt import Attempt
+from sandberth.control.telemetry.events import About
+from sandberth.core.errors import SandberthError
+from sandberth.core.fit import Requirements
+from sandberth.core.preemption import Demand
+from sandberth.kube import names
+from sandberth.kube.names import PlacedReason, SandboxCondition
+from sandberth.kube.retries import Failure, failure_of, pause_after, retry_after_seconds
+
+REPORT_AFTER_SECONDS = 30.0  # Shorter waits are normal and need no Event.
+
+
+class Waits:
+    """Owns the queues of the Sandboxes that wait for capacity or quota, and schedules the retries of failures."""
+
+    def __init__(self, state: State, memories: Memories, queue: WorkQueue[str]) -> None:
+        self._state = state
+        self._memories = memories
+        self._queue = queue
+        self._errors: dict[str, int] = {}  # This counts each Sandbox's failed reconciles in a row.
+        self.for_node: Waiting[tuple[Requirements, frozenset[str]]] = Waiting(queue.add)
+        self.for_quota = QuotaQueues(self._retry_within_quota)
+
+    def without_node(self) -> list[Demand]:
+        """Return what the Sandboxes need that found no node, in order of arrival."""
+        return [Demand(requirements, count, excluded) for (requirements, excluded), count in self.for_node.groups()]
+
+    def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
+        """Yield the UID and the API server's message for each waiting Sandbox that a quota has rejected since then."""
+        return self.for_quota.messages(namespace, since_s)
+
+    def retry_without_node(self) -> None:
+        """Try the Sandboxes without a node again."""
+        self.for_node.wake_soon()
+
+    def stop_waiting(self, work: Work) -> None:
+        """Remove a Sandbox from both queues, because it has a Pod or needs none."""
+        work.memory.placing.waits_since_s = None
+        self.for_node.remove(work.uid)
+        self.for_quota.remove(work.sandbox.namespace, work.uid)
+
+    def forget(self, uid: str) -> None:
+        """Remove a Sandbox that is deleted or cannot be tried now, so that it does not block others."""
+        self.for_node.remove(uid)
+        self.for_quota.forget(uid)
+
+    def back_off(self, work: Work, reason: PlacedReason, message: str) -> None:
+        """Pause after a rejection that no node caused."""
+        self.for_node.remove(work.uid)
+        if reason is PlacedReason.QUOTA_EXCEEDED:
+            self.for_quota.add(work.sandbox.namespace, work.uid, message, work.now_s)
+        else:
+            self.for_quota.remove(work.sandbox.namespace, work.uid)
+        fingerprint = work.sandbox.spec.fingerprint
+        work.requeue(work.memory.backoff.count_rejection(reason, fingerprint, work.now_s, self._state.rng))
+
+    def shorten_backoff(self, uid: str, reason: PlacedReason, after_seconds: float = 0.0) -> None:
+        """Retry a Sandbox that was rejected for this reason, because the cause is gone."""
+        memory = self._memories.get(uid)
+        if memory is not None and memory.backoff.shorten(reason, self._state.now_s() + after_seconds):
+            self._queue.add_after(uid, after_seconds)
+
+    def _retry_within_quota(self, uid: str, after_seconds: float) -> None:
+        # Kubernetes may need longer to recount the quota, so the backoff starts again from its shortest pause.
+        if (memory := self._memories.get(uid)) is not None:
+            memory.backoff.forget_rejections()
+        self.shorten_backoff(uid, PlacedReason.QUOTA_EXCEEDED, after_seconds)
+
+    def retry_create(self, uid: str, attempt: Attempt | None, error: SandberthError) -> None:
+        """Schedule the repetition of an unanswered create."""
+        self._state.metrics.retries.labels("create", failure_of(error)).inc()
+        pause = pause_after(error, 1 if attempt is None else attempt.tries, self._state.rng)
+        if attempt is not None and retry_after_seconds(error):
+            attempt.not_before_s = self._state.now_s() + pause
+        self._queue.add_after(uid, pause)
+
+    def retry_reconcile(self, uid: str, error: SandberthError) -> float:
+        """Schedule the repetition of a failed reconcile, and return the pause before it."""
+        self._state.metrics.retries.labels("sandbox", failure_of(error)).inc()
+        count = self._errors[uid] = self._errors.get(uid, 0) + 1
+        pause = pause_after(error, count, self._state.rng)
+        self._queue.add_after(uid, pause)
+        # Renewals cause conflicts, and those must not cost a Sandbox its place in the queue.
+        if count > 1 and failure_of(error) is not Failure.MOVED_ON:
+            self.forget(uid)
+        return pause
+
+    def forget_errors(self, uid: str) -> None:
+        """Give the next failed reconcile the shortest pause again."""
+        self._errors.pop(uid, None)
+
+
+def reference_to(seen: CachedSandbox) -> About:
+    """Return the object reference for Events about a Sandbox."""
+    return About(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
+
+
+def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
+    """Record Events for Sandboxes that have long waited for one reason. Rate-limited ones follow later."""
+    now_s = state.now_s()
+    for uid, reason in phase_counts.overdue(REPORT_AFTER_SECONDS):
+        seen = state.streams.sandboxes.get(uid)
+        if seen is not None and not state.events.allows(reference_to(seen), reason, now_s):
+            continue
+        phase_counts.mark_reported(uid, reason)
+        if seen is not None:
+            state.events.record(state.metrics, now_s, reference_to(seen), reason, _wait_message(seen))
+
+
+def _wait_message(seen: CachedSandbox) -> str:
+    """Return the Event message for a wait, from the condition Placed."""
+    try:
+        placed = seen.parse().status.condition(SandboxCondition.PLACED)
+    except ValidationError:
+        placed = None
+    message = "" if placed is None else placed.message
+    return f"has waited for more than {REPORT_AFTER_SECONDS:.0f} s: {message}"
