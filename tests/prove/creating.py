@@ -1,4 +1,4 @@
-"""The adversary's moves around a create, and around the Pod stream; the others are in `rules.py`."""
+"""Defines the adversary's moves that concern creates and the Pod watch. The other moves are in `rules.py`."""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -15,15 +15,15 @@ BUSY = ApiError(500, "InternalError", "try again")
 
 
 class Creating:
-    """One world, one operator at a time, and an adversary between them."""
+    """Lets an adversary decide in which order a simulated cluster and one operator hear from each other."""
 
     def __init__(self, below: Callable[[int], int], *, side_type: type[Side] = Side) -> None:
         self.below = below
         self.side_type = side_type
         self.world = World(1 + below(3), kubelet_reports=bool(below(3)))
         self.boxes = [Box(f"box-{index}", f"s{self.world.next()}", Attempts(0.0)) for index in range(2 + below(3))]
-        self.stray: list[Request] = []  # creates that nobody waits for, and deletes
-        self.cursor = 0  # how far the Pod stream is
+        self.stray: list[Request] = []  # These are deletes, and creates whose sender has stopped waiting.
+        self.cursor = 0  # The Pod watch has delivered so many events.
         self.restarts = 0
         self.side = side_type()
         self._first_lists()
@@ -31,7 +31,7 @@ class Creating:
     # --- picking ---
 
     def pick(self, items: Sequence[T]) -> T | None:
-        """Return one of them, None of none."""
+        """Return one of the items, or None if there are none."""
         return items[self.below(len(items))] if items else None
 
     def chance(self, one_in: int) -> bool:
@@ -71,20 +71,20 @@ class Creating:
         names = list(side.knowledge.nodes)
         if box is None or not names:
             return
-        if box.memory.last_number > box.stored:  # a look before the last attempt is called lost
+        if box.memory.last_number > box.stored:  # The operator reads the Pod before it calls an attempt lost.
             pod = self.world.pods.get(box.name)
             if pod is not None and pod.owner_uid == box.uid:
                 self.side.knowledge.shown(pod.facts())
                 side.pods.observe(pod.facts(), in_stream=False)
                 return
             box.stored = box.memory.last_number
-        if self.chance(6):  # the Sandbox was deleted and made anew
+        if self.chance(6):  # The Sandbox was deleted and created again.
             box.uid, box.memory, box.stored = f"s{self.world.next()}", Attempts(0.0), 0
         name = names[self.below(len(names))]
         side.start(box, side.knowledge.nodes[name], name, SIZES[self.size()], bound=self.below(3) < 2)
 
     def execute(self) -> None:
-        """The server carries a request out."""
+        """Let the server carry out a request."""
         waiting = [box.request for box in self.boxes if box.request is not None and not box.request.executed]
         request = self.pick([*waiting, *self.stray])
         if request is not None:
@@ -106,7 +106,7 @@ class Creating:
                 self.side.deleted(request.attempt_id)
 
     def _settle_strays(self, answered: Request) -> None:
-        """An earlier try of an attempt is not carried out after a later one, except where nobody can know."""
+        """Drop most earlier tries of an answered attempt, and mark the rest as unknowable to the operator."""
         for request in list(self.stray):
             if request.kind == "create" and request.attempt_id == answered.attempt_id and not request.ghost:
                 request.ghost = True
@@ -114,7 +114,7 @@ class Creating:
                     self.stray.remove(request)
 
     def refuse(self) -> None:
-        """The server refuses a create: for good, or for the moment, perhaps after carrying it out."""
+        """Let a request fail definitely or temporarily, in the second case perhaps after it was carried out."""
         request = self.pick([box.request for box in self.boxes if box.request is not None and not box.request.executed])
         if request is None:
             return
@@ -129,13 +129,13 @@ class Creating:
             request.answer = BUSY
 
     def answer(self) -> None:
-        """An answer arrives, at once or long after it was given."""
+        """Deliver a response, which may have been delayed."""
         box = self.pick([box for box in self.boxes if box.request is not None and box.request.executed])
         if box is not None and box.request is not None:
             self._answer(box, box.request)
 
     def answer_again(self) -> None:
-        """An old answer is heard once more."""
+        """Deliver an old response a second time."""
         facts = self.pick(self.side.answers)
         if facts is not None and all(
             box.attempt is None or box.attempt.attempt_id != facts.attempt_id for box in self.boxes
@@ -149,13 +149,13 @@ class Creating:
             self._settled(attempt.attempt_id, request.answer.uid)
 
     def _settled(self, attempt_id: str, pod_uid: str) -> None:
-        """One Pod was taken for the answer: of another one that two tries made, only the stream can tell."""
+        """Note which Pod resolved an attempt. Only the watch can reveal a second Pod from another try."""
         for pod in self.world.pods.values():
             if pod.attempt_id == attempt_id and pod.uid != pod_uid:
                 pod.expected = False
 
     def time_out(self) -> None:
-        """An answer does not arrive; whether the request was or will be carried out is anybody's guess."""
+        """Lose a response. The request may have been carried out, or may be later."""
         box = self.pick([box for box in self.boxes if box.request is not None])
         if box is None or box.request is None:
             return
@@ -164,7 +164,7 @@ class Creating:
         self.side.answer(box, Unreachable("POST", "/pods", TimeoutError()))
 
     def look(self) -> None:
-        """The reconciler looks at a Sandbox: a Pod in the cache answers, else the same create goes out again."""
+        """Reconcile a Sandbox: a cached Pod resolves its open create, and otherwise the create is repeated."""
         box = self.pick([box for box in self.boxes if box.flight is None])
         if box is not None:
             self._look(box)
@@ -184,19 +184,19 @@ class Creating:
     # --- the Pod stream ---
 
     def watch(self) -> None:
-        """The next event of the Pod stream."""
+        """Deliver the next event of the Pod watch."""
         if self.cursor < len(self.world.log):
             facts, deleted = self.world.log[self.cursor]
             self.cursor += 1
             self.side.pod_event(facts, deleted=deleted)
 
     def watch_on(self) -> None:
-        """The stream catches up."""
+        """Deliver all outstanding events of the Pod watch."""
         while self.cursor < len(self.world.log):
             self.watch()
 
     def relist(self) -> None:
-        """A list takes the place of some events: what came and went in between is never seen."""
+        """Replace some events by a list, so that Pods which came and went in between are never seen."""
         behind = len(self.world.log) - self.cursor
         if not behind:
             return

@@ -1,4 +1,4 @@
-"""The operator's side: a ledger, driven by the very code that drives it in production.
+"""Simulates the operator: a ledger that is driven by the same code as in production.
 
 The Pod cache is the production store, a create goes through `Binder.send` (suspended wherever it waits for the
 server), and a change of a Pod reaches the ledger through `EventHandlers.pod`. What is left out is everything that
@@ -30,7 +30,7 @@ from tests.prove.world import NAMESPACE, REQUESTS, Letter, Pod, Request
 
 
 class _Wire:
-    """Waits for the server: the coroutine that sends is suspended until the adversary delivers an answer."""
+    """Suspends the sending coroutine until the adversary delivers an answer."""
 
     def __init__(self, request: Request) -> None:
         self.request = request
@@ -57,14 +57,14 @@ class _Uncounted:
 
 @contextmanager
 def facts_as_answers() -> Iterator[None]:
-    """Let the server answer with facts, not JSON, for as long as schedules run."""
+    """Let the simulated server answer with PodFacts instead of JSON while schedules run."""
     with patch.object(binder, "convert_pod", lambda facts: facts):
         yield
 
 
 @dataclass(slots=True, eq=False)
 class Box:
-    """One Sandbox: its memory, the attempt number in its status, and the create under way."""
+    """Holds a Sandbox's attempts, the attempt number in its status, and its create in flight."""
 
     name: str
     uid: str
@@ -79,9 +79,9 @@ class Box:
 
 
 class Side:
-    """One operator process, from its start to its end."""
+    """Simulates one operator process, from its start to its end."""
 
-    ledger_type: type[Ledger] = Ledger  # what the mutants replace
+    ledger_type: type[Ledger] = Ledger  # The mutants replace this class.
 
     def __init__(self) -> None:
         self.ledger = self.ledger_type()
@@ -89,9 +89,9 @@ class Side:
         self.pods: Store[PodFacts] = Store()
         self.pods_of: dict[str, set[str]] = {}
         self.now_s = 1_000.0
-        self.fault: Exception | None = None  # what a listener raised: the store lets nothing of that through
-        self.answers: list[PodFacts] = []  # of creates that succeeded: any of them may be heard again
-        self.creates = Limiter(1)  # unused: as many are under way as the adversary likes
+        self.fault: Exception | None = None  # The store swallows a listener's exception, so it is kept here.
+        self.answers: list[PodFacts] = []  # Any response to a successful create may be delivered again.
+        self.creates = Limiter(1)  # The limit is not applied, because the adversary decides what is in flight.
         state = SimpleNamespace(
             api=self,
             metrics=_Uncounted(),
@@ -123,10 +123,10 @@ class Side:
     async def get(self, path: str) -> PodFacts | None:
         return cast("PodFacts | None", await _Wire(Request("get", path.rpartition("/")[2])))
 
-    # --- what it hears ---
+    # --- events that the operator receives ---
 
     def node_is(self, name: str, uid: str | None) -> None:
-        """A Node exists now, or is gone."""
+        """Deliver that a Node exists, or that it is gone if `uid` is None."""
         old = self.knowledge.nodes.get(name)
         self.knowledge.node_is(name, uid)
         if uid is not None:
@@ -135,7 +135,7 @@ class Side:
             self.ledger.node_vanished(old)
 
     def pod_event(self, facts: PodFacts, *, deleted: bool) -> None:
-        """One event of the watch, in its order."""
+        """Deliver one event of the Pod watch."""
         if deleted:
             self.knowledge.ended(facts.uid)
         else:
@@ -144,7 +144,7 @@ class Side:
         self.pods.observe(facts, deleted=deleted)
 
     def listed(self, items: list[PodFacts], version: int) -> None:
-        """A list of all Pods as they were at a version: what lies between is never seen."""
+        """Deliver a list of all Pods at one version. The events before it are never seen."""
         known = self.knowledge
         present = {facts.uid for facts in items}
         for uid in [uid for uid, pod in known.pods.items() if pod.resource_version <= version and uid not in present]:
@@ -155,7 +155,7 @@ class Side:
         self.take_list(items, version)
 
     def take_list(self, items: list[PodFacts], version: int) -> None:
-        """Have the cache take a list in."""
+        """Replace the cache's Pods with a list."""
         self.pods.replace(items, version)
 
     def pod_event_of_a_trip(self, facts: PodFacts, order: int) -> None:
@@ -172,7 +172,7 @@ class Side:
         ledger.pod_ended(facts.uid, facts.attempt_id, facts.node_name)
 
     def held(self, boxes: list[Box]) -> dict[str, str]:
-        """Return the node on which each attempt holds room, for all the operator knows."""
+        """Return the node on which each attempt holds capacity, as far as the operator can know."""
         held = {box.attempt.attempt_id: box.attempt.body["pod"].node_name for box in boxes if box.attempt is not None}
         for pod in self.knowledge.pods.values():
             if pod.attempt_id is not None and not pod.terminal:
@@ -180,7 +180,7 @@ class Side:
         return held
 
     def report(self, letter: Letter, boxes: list[Box]) -> bool:
-        """A report arrives. Returns whether the ledger took it as the model says it should."""
+        """Deliver a report. Return whether the ledger accepted or dropped it as the model expects."""
         self.now_s += 1
         is_news = self.knowledge.is_news(letter.order, letter.report)
         taken = self.ledger.accept_report(letter.report, self.now_s)
@@ -188,7 +188,7 @@ class Side:
             self.knowledge.reported(letter.order, letter.report, self.held(boxes))
         return taken == is_news
 
-    # --- what it does ---
+    # --- the operator's actions ---
 
     def pod_of(self, box: Box) -> PodFacts | None:
         """Return the Pod of a Sandbox as the cache shows it."""
@@ -196,7 +196,7 @@ class Side:
         return self.pods.get(next(iter(uids))) if uids else None
 
     def start(self, box: Box, node_uid: str, node_name: str, size: Resources, *, bound: bool) -> None:
-        """Reserve room on a node and send the create, of a Pod that is bound there or of one that is only pinned."""
+        """Reserve capacity on a node, and send the create of a Pod that is bound or only pinned to it."""
         number = 1 + max(box.memory.last_number, box.stored)
         attempt_id = f"{box.uid}.{number}"
         self.ledger.reserve(attempt_id, node_uid, size, REQUESTS[size])
@@ -215,7 +215,7 @@ class Side:
         self._step(box, lambda flight: flight.send(None))
 
     def answer(self, box: Box, answer: PodFacts | SandberthError | None) -> None:
-        """Hand the flight what it waits for."""
+        """Resume the suspended create with a response or an error."""
         attempt = box.attempt
         assert attempt is not None
         if isinstance(answer, SandberthError):
@@ -228,7 +228,7 @@ class Side:
         self._settle(box, attempt)
 
     def answer_again(self, facts: PodFacts) -> None:
-        """An answer that was taken in is heard once more; nothing may come of it."""
+        """Deliver a response a second time, which must change nothing."""
         self.ledger.pods_passed(self.pods.resource_version)
         self.ledger.create_answered(allocation_of(facts), facts.resource_version)
 
@@ -248,10 +248,10 @@ class Side:
             self.unanswered(box)
 
     def unanswered(self, box: Box) -> None:
-        """The outcome of a create is unknown: the attempt and its room stay as they are."""
+        """Keep the attempt and its reservation, because the outcome of the create is unknown."""
 
     def look(self, box: Box) -> PodFacts | None:
-        """Look at a Sandbox as the reconciler does first: a Pod in the cache answers an open create."""
+        """Resolve an open create with the cached Pod, as the reconciler does first."""
         pod = self.pod_of(box)
         if pod is not None and box.attempt is not None and box.flight is None:
             attempt = box.attempt
@@ -260,11 +260,11 @@ class Side:
         return pod
 
     def deleted(self, attempt_id: str) -> None:
-        """The answer to a delete, or that there was nothing to delete."""
+        """Deliver the response to a delete, which may say that there was nothing to delete."""
         self.ledger.delete_answered(attempt_id)
 
     def stop(self, boxes: list[Box]) -> None:
-        """End the process: what it was waiting for is forgotten."""
+        """End the process, which forgets its open creates."""
         for box in boxes:
             if box.flight is not None:
                 box.flight.close()

@@ -1,4 +1,4 @@
-"""An API server that fits into a test: one Sandbox's worth of objects, and the answers that a test wants."""
+"""Runs the Sandbox reconciler against an in-memory API server whose responses a test can choose."""
 
 import copy
 from math import inf
@@ -18,12 +18,12 @@ from sandberth.kube.pods import convert_pod
 from tests.builders import a_fleet
 
 Object = dict[str, Any]
-MOMENT_SECONDS = 0.06  # a timer that is due within this is seen to end in the same step
+MOMENT_SECONDS = 0.06  # `Bench.step` also runs a timer that is due within this time.
 LOST_ANSWER = Unreachable("POST", "/api/v1/pods", TimeoutError())
 
 
 class FakeApi:
-    """Pods and Sandboxes by path; `refusals` are the errors that the next creates end in, None lets one through.
+    """Stores Pods and Sandboxes by path. The next creates raise the errors in `refusals`; None lets one succeed.
 
     A create that is refused with LOST_ANSWER is carried out all the same. `calls` lists the writes in their order.
     """
@@ -85,7 +85,7 @@ class FakeApi:
 
 
 class Bench:
-    """A reconciler on a fake API server; `step` does what one event would have done."""
+    """Runs a reconciler on a fake API server. `step` reconciles a Sandbox as one event would."""
 
     def __init__(self, fleet: Fleet | None = None) -> None:
         self.api = FakeApi()
@@ -132,7 +132,7 @@ class Bench:
         return self.api.objects[pod_path("team", name)]
 
     def pod_becomes(self, name: str = "box", **status: Any) -> None:
-        """Have the kubelet write a Pod's status, and the stream show it."""
+        """Change a Pod's status as a kubelet would, and deliver the watch event."""
         pod = self.pod(name)
         pod["status"] |= status
         pod["metadata"]["resourceVersion"] = self.api.next_version()
@@ -149,11 +149,11 @@ class Bench:
         self.state.streams.sandboxes.observe(cached_sandbox(body), deleted=True)
 
     def show(self, pod: Object, *, deleted: bool = False) -> None:
-        """Have the Pod stream show a state."""
+        """Deliver a watch event for this Pod."""
         self.state.streams.pods.observe(convert_pod(pod), deleted=deleted)
 
     def _note_pauses(self, queue: Any) -> None:
-        """Note how long each timer was set for: how much of it is left depends on the machine."""
+        """Record the delay of each timer, because the time left on it depends on the machine's speed."""
         add_after = queue.add_after
 
         def noted(uid: str, seconds: float) -> None:
@@ -167,10 +167,10 @@ class Bench:
     async def step(self, uid: str, times: int = 1) -> None:
         queue = self.reconciler.queue
         for _ in range(times):
-            queue._lanes.clear()  # no worker is there to take up what was added
+            queue._lanes.clear()  # No worker runs here, so drop what was queued.
             queue._queued.clear()
             await self.reconciler.reconcile(uid)
-            if self._pauses.pop(uid, inf) <= MOMENT_SECONDS:  # its timer may have run off: a machine may stand still
+            if self._pauses.pop(uid, inf) <= MOMENT_SECONDS:  # On a slow machine the timer may already have fired.
                 queue._cancel_timer(uid)
                 self.now_s += MOMENT_SECONDS
                 await self.reconciler.reconcile(uid)

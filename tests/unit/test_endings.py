@@ -1,16 +1,25 @@
-"""How a terminal Pod ended."""
+"""Tests how the end of a Pod is classified, and what is decided for its Sandbox."""
 
 import pytest
 
-from sandberth.control.sandboxes.decisions import Ending, ending_of
+from sandberth.control.sandboxes.decisions import (
+    Ending,
+    Finish,
+    Retry,
+    after_missing_pod,
+    after_terminal_pod,
+    ending_of,
+)
+from sandberth.kube.names import FinishedReason, Phase, PlacedReason
+from sandberth.kube.sandbox import Sandbox
 from tests.unit.pods import a_failed_pod, a_running_pod
 
 
-def test_exit_code_0_is_completed() -> None:
+def test_pod_with_exit_code_0_has_completed() -> None:
     assert ending_of(a_running_pod(phase="Succeeded")) is Ending.COMPLETED
 
 
-def test_another_exit_code_is_failed() -> None:
+def test_pod_with_a_nonzero_exit_code_has_failed() -> None:
     assert ending_of(a_failed_pod()) is Ending.FAILED
 
 
@@ -33,14 +42,14 @@ def test_another_exit_code_is_failed() -> None:
         "OfALaterKubelet",
     ],
 )
-def test_a_kubelet_that_does_not_admit_a_pod_refuses_it(reason: str) -> None:
+def test_pod_that_the_kubelet_did_not_admit_counts_as_refused_by_the_node(reason: str) -> None:
     pod = a_failed_pod(reason=reason, message="Pod was rejected: no", ran=False, exit_code=None)
 
     assert ending_of(pod) is Ending.NODE_REFUSED
 
 
 @pytest.mark.parametrize("reason", ["Evicted", "NodeShutdown", "Terminated", "Preempting", "NodeLost"])
-def test_a_pod_that_its_node_ended_is_lost_though_its_program_has_an_exit_code(reason: str) -> None:
+def test_pod_ended_by_its_node_is_lost_despite_an_exit_code(reason: str) -> None:
     assert ending_of(a_failed_pod(reason=reason, exit_code=137)) is Ending.LOST
 
 
@@ -49,29 +58,55 @@ def test_a_pod_that_was_disrupted_is_lost() -> None:
 
 
 @pytest.mark.parametrize(("code", "reason"), [(137, "ContainerStatusUnknown"), (255, "Unknown")])
-def test_a_pod_whose_end_nobody_saw_is_lost(code: int, reason: str) -> None:
+def test_pod_whose_exit_the_kubelet_did_not_observe_is_lost(code: int, reason: str) -> None:
     assert ending_of(a_failed_pod(exit_code=code, exit_reason=reason)) is Ending.LOST
 
 
-def test_a_program_that_exits_like_one_whose_end_nobody_saw_failed() -> None:
+def test_real_exit_code_255_counts_as_failed_and_not_as_lost() -> None:
     assert ending_of(a_failed_pod(exit_code=255, exit_reason="Error")) is Ending.FAILED
 
 
 @pytest.mark.parametrize("phase", ["Succeeded", "Failed"])
-def test_a_pod_that_ends_while_it_is_deleted_is_lost_whatever_its_program_said(phase: str) -> None:
+def test_pod_that_ends_while_being_deleted_is_lost_whatever_its_exit_code(phase: str) -> None:
     assert ending_of(a_failed_pod(phase=phase, deleting=True)) is Ending.LOST
 
 
-def test_a_pod_that_failed_before_any_container_ran_never_ran() -> None:
+def test_pod_rejected_for_a_forbidden_sysctl_counts_as_never_ran() -> None:
     assert (
         ending_of(a_failed_pod(ran=False, exit_code=None, reason="SysctlForbidden", message="Pod was rejected: no"))
         is Ending.NEVER_RAN
     )
 
 
-def test_a_pod_that_was_out_of_time_before_it_ran_failed_by_its_own_deadline() -> None:
+def test_pod_that_exceeded_its_active_deadline_before_running_has_failed() -> None:
     assert ending_of(a_failed_pod(ran=False, exit_code=None, reason="DeadlineExceeded")) is Ending.FAILED
 
 
-def test_a_program_that_was_out_of_memory_failed() -> None:
+def test_oom_killed_pod_has_failed() -> None:
     assert ending_of(a_failed_pod(exit_code=137, exit_reason="OOMKilled")) is Ending.FAILED
+
+
+def a_placed_sandbox(node="node-a", **spec):
+    metadata = {"name": "box", "namespace": "team", "uid": "uid-box"}
+    spec |= {"image": "busybox", "resources": {"cpu": "1", "memory": "1Gi"}}
+    return Sandbox.model_validate({"metadata": metadata, "spec": spec, "status": {"nodeName": node}})
+
+
+def test_sandbox_whose_pod_is_gone_is_placed_again_by_default():
+    outcome = after_missing_pod(a_placed_sandbox(), "it was evicted")
+
+    assert outcome == Retry(PlacedReason.POD_LOST, "the Pod on node-a is gone: it was evicted")
+
+
+def test_recovery_never_fails_a_sandbox_without_its_pod_only_if_it_was_placed():
+    placed, unplaced = (after_missing_pod(a_placed_sandbox(node, recovery="Never"), None) for node in ("node-a", None))
+
+    assert placed == Finish(Phase.FAILED, FinishedReason.FAILED, "the Pod on node-a is gone, and recovery is Never")
+    assert unplaced == Retry(PlacedReason.POD_LOST, "the Pod went before it was recorded")
+
+
+@pytest.mark.parametrize(("failed_starts", "reason"), [(2, PlacedReason.NODES_REFUSED), (3, FinishedReason.FAILED)])
+def test_sandbox_fails_after_the_third_pod_that_never_ran(failed_starts, reason):
+    pod = a_failed_pod(ran=False, exit_code=None)
+
+    assert after_terminal_pod(a_placed_sandbox(), pod, failed_starts).reason is reason

@@ -1,4 +1,4 @@
-"""Events: one for each object and reason, counted after that, few however much happens, and only from a leader."""
+"""Tests that Events are merged by object and reason, rate-limited, and sent only by the leader."""
 
 from collections.abc import Callable
 from typing import Any, cast
@@ -45,8 +45,8 @@ class EventApi:
         return self.events[name]
 
 
-class Teller:
-    """Events with an API server, metrics and a clock."""
+class Recorder:
+    """Records and sends Events, with a fake API server and clock."""
 
     def __init__(self) -> None:
         self.now_s = 1000.0
@@ -54,7 +54,7 @@ class Teller:
         self.metrics = Metrics()
         self.events = Events()
 
-    def tell(self, name: str = "box", message: str = "no room", reason: str = "NoEligibleNode", **more: Any) -> None:
+    def record(self, name: str = "box", message: str = "no room", reason: str = "NoEligibleNode", **more: Any) -> None:
         about = About("sandberth.dev/v1alpha1", "Sandbox", "team", name, f"uid-{name}")
         self.events.record(self.metrics, self.now_s, about, reason, message, **more)
 
@@ -69,13 +69,13 @@ class Teller:
         return value or 0.0
 
 
-async def test_an_event_says_what_it_is_about_and_who_says_so() -> None:
-    teller = Teller()
-    teller.tell()
+async def test_event_names_its_object_and_its_source() -> None:
+    recorder = Recorder()
+    recorder.record()
 
-    await teller.post()
+    await recorder.post()
 
-    (event,) = teller.api.events.values()
+    (event,) = recorder.api.events.values()
     assert event["involvedObject"] == {
         "apiVersion": "sandberth.dev/v1alpha1",
         "kind": "Sandbox",
@@ -88,143 +88,143 @@ async def test_an_event_says_what_it_is_about_and_who_says_so() -> None:
     assert event["count"] == 1
 
 
-async def test_what_happens_again_soon_is_counted_and_not_sent() -> None:
-    teller = Teller()
-    teller.tell()
-    await teller.post()
+async def test_event_repeated_soon_is_not_sent_again() -> None:
+    recorder = Recorder()
+    recorder.record()
+    await recorder.post()
 
     for _ in range(50):
-        teller.now_s += 1
-        teller.tell(message="still no room")
+        recorder.now_s += 1
+        recorder.record(message="still no room")
 
-    assert await teller.post() == []
+    assert await recorder.post() == []
 
 
-async def test_what_still_happens_after_a_while_is_sent_once_with_its_number() -> None:
-    teller = Teller()
-    teller.tell()
-    await teller.post()
-    teller.tell()
-    teller.now_s += AGAIN_SECONDS
-    teller.tell(message="still no room")
+async def test_event_repeated_after_the_interval_is_patched_with_its_count() -> None:
+    recorder = Recorder()
+    recorder.record()
+    await recorder.post()
+    recorder.record()
+    recorder.now_s += AGAIN_SECONDS
+    recorder.record(message="still no room")
 
-    assert await teller.post() == ["patch"]
+    assert await recorder.post() == ["patch"]
 
-    (event,) = teller.api.events.values()
+    (event,) = recorder.api.events.values()
     assert (event["count"], event["message"]) == (3, "still no room")
 
 
-async def test_what_happens_again_while_its_event_is_under_way_is_counted_in_it() -> None:
-    teller = Teller()
-    teller.api.meanwhile = teller.tell
-    teller.tell()
+async def test_event_repeated_while_it_is_being_sent_causes_no_extra_request() -> None:
+    recorder = Recorder()
+    recorder.api.meanwhile = recorder.record
+    recorder.record()
 
-    first = [await teller.post(), await teller.post()]
-    teller.now_s += AGAIN_SECONDS
-    teller.tell()
-    again = [await teller.post(), await teller.post()]
+    first = [await recorder.post(), await recorder.post()]
+    recorder.now_s += AGAIN_SECONDS
+    recorder.record()
+    again = [await recorder.post(), await recorder.post()]
 
     assert first == [["create"], []]
     assert again == [["patch"], []]
-    assert teller.count("sent") == 2
+    assert recorder.count("sent") == 2
 
 
-async def test_one_that_has_expired_meanwhile_is_made_anew() -> None:
-    teller = Teller()
-    teller.tell()
-    await teller.post()
-    teller.api.events.clear()
-    teller.now_s += AGAIN_SECONDS
-    teller.tell()
+async def test_expired_event_is_created_again() -> None:
+    recorder = Recorder()
+    recorder.record()
+    await recorder.post()
+    recorder.api.events.clear()
+    recorder.now_s += AGAIN_SECONDS
+    recorder.record()
 
-    assert await teller.post() == ["patch", "create"]
-    assert len(teller.api.events) == 1
-
-
-async def test_another_reason_or_another_object_is_another_event() -> None:
-    teller = Teller()
-    teller.tell("a")
-    teller.tell("b")
-    teller.tell("a", reason="PodLost")
-
-    assert await teller.post() == ["create"] * 3
+    assert await recorder.post() == ["patch", "create"]
+    assert len(recorder.api.events) == 1
 
 
-async def test_a_flood_of_one_reason_is_a_few_events_and_the_next_says_how_many_it_stands_for() -> None:
-    teller = Teller()
+async def test_each_object_and_reason_gets_its_own_event() -> None:
+    recorder = Recorder()
+    recorder.record("a")
+    recorder.record("b")
+    recorder.record("a", reason="PodLost")
+
+    assert await recorder.post() == ["create"] * 3
+
+
+async def test_flood_of_events_is_rate_limited_and_the_next_event_counts_the_dropped_ones() -> None:
+    recorder = Recorder()
     for number in range(500):
-        teller.tell(f"box-{number}")
-    teller.tell("other", reason="PodLost")
+        recorder.record(f"box-{number}")
+    recorder.record("other", reason="PodLost")
 
-    assert len(await teller.post()) == BURST + 1, "one reason does not silence another"
-    teller.now_s += SECONDS_EACH
-    teller.tell("next")
-    await teller.post()
+    assert len(await recorder.post()) == BURST + 1, "one reason does not silence another"
+    recorder.now_s += SECONDS_EACH
+    recorder.record("next")
+    await recorder.post()
 
-    assert f"({500 - BURST} more like this were dropped)" in list(teller.api.events.values())[-1]["message"]
-    assert teller.count("left-out") == 500 - BURST
-    assert teller.count("sent") == BURST + 1
+    assert f"({500 - BURST} more like this were dropped)" in list(recorder.api.events.values())[-1]["message"]
+    assert recorder.count("left-out") == 500 - BURST
+    assert recorder.count("sent") == BURST + 1
 
 
-async def test_memory_is_bounded_however_many_are_told() -> None:
-    teller = Teller()
+async def test_number_of_remembered_events_is_bounded() -> None:
+    recorder = Recorder()
     for number in range(3000):
-        teller.now_s += SECONDS_EACH
-        teller.tell(f"box-{number}")
-        await teller.post()
+        recorder.now_s += SECONDS_EACH
+        recorder.record(f"box-{number}")
+        await recorder.post()
     for number in range(500):
-        teller.tell(f"many-{number}", burst=10_000, reason="InvalidFlag")
+        recorder.record(f"many-{number}", burst=10_000, reason="InvalidFlag")
 
-    assert len(teller.events._sent) == 1000
-    assert len(teller.events._pending) == 200
-
-
-async def test_what_a_standby_saw_long_ago_is_not_told_when_it_leads() -> None:
-    teller = Teller()
-    teller.tell()
-    teller.now_s += 61
-
-    assert await teller.post() == []
-    teller.tell()
-    assert await teller.post() == ["create"], "and it is told when it happens again"
+    assert len(recorder.events._sent) == 1000
+    assert len(recorder.events._pending) == 200
 
 
-async def test_one_that_is_refused_is_not_tried_again_at_once(caplog: pytest.LogCaptureFixture) -> None:
-    teller = Teller()
-    teller.api.error = ApiError(403, "Forbidden", "the namespace is being terminated")
-    teller.tell()
-    await teller.post()
-    teller.tell()
+async def test_old_event_recorded_by_a_standby_is_not_sent_when_it_becomes_leader() -> None:
+    recorder = Recorder()
+    recorder.record()
+    recorder.now_s += 61
 
-    assert await teller.post() == []
-    assert teller.count("failed") == 1
+    assert await recorder.post() == []
+    recorder.record()
+    assert await recorder.post() == ["create"], "and it is sent when it happens again"
+
+
+async def test_rejected_event_is_not_retried_at_once(caplog: pytest.LogCaptureFixture) -> None:
+    recorder = Recorder()
+    recorder.api.error = ApiError(403, "Forbidden", "the namespace is being terminated")
+    recorder.record()
+    await recorder.post()
+    recorder.record()
+
+    assert await recorder.post() == []
+    assert recorder.count("failed") == 1
     assert "could not be sent" in caplog.text
 
 
-async def test_a_case_that_the_leader_before_has_told_is_no_failure(caplog: pytest.LogCaptureFixture) -> None:
-    one, other = Teller(), Teller()
+async def test_event_already_created_by_the_former_leader_is_no_failure(caplog: pytest.LogCaptureFixture) -> None:
+    one, other = Recorder(), Recorder()
     other.api = one.api
-    one.tell(case="version 7")
+    one.record(case="version 7")
     await one.post()
-    other.tell(case="version 7")
+    other.record(case="version 7")
 
     assert await other.post() == ["create"]
     assert len(one.api.events) == 1
     assert "could not be sent" not in caplog.text
 
 
-async def test_what_happens_again_under_another_leader_is_told_anew_and_counted_on() -> None:
-    one, other = Teller(), Teller()
+async def test_new_leader_updates_and_keeps_counting_an_existing_event() -> None:
+    one, other = Recorder(), Recorder()
     other.api = one.api
-    one.tell()
+    one.record()
     await one.post()
-    other.tell(message="still no room")
+    other.record(message="still no room")
 
     first = await other.post()
     (event,) = one.api.events.values()
     message = event["message"]
     other.now_s += AGAIN_SECONDS
-    other.tell(message="no room at all")
+    other.record(message="no room at all")
     await other.post()
 
     assert first == ["create", "patch"]
@@ -233,13 +233,13 @@ async def test_what_happens_again_under_another_leader_is_told_anew_and_counted_
 
 
 @pytest.mark.parametrize("character", ["x", "ß", "船"])
-async def test_a_message_is_cut_to_what_the_api_server_takes(character: str) -> None:
-    teller = Teller()
-    teller.tell(message=character * 5000)
+async def test_event_message_is_cut_to_the_api_servers_limit(character: str) -> None:
+    recorder = Recorder()
+    recorder.record(message=character * 5000)
 
-    await teller.post()
+    await recorder.post()
 
-    (event,) = teller.api.events.values()
+    (event,) = recorder.api.events.values()
     assert len(event["message"].encode()) <= 1024
     assert event["message"].endswith("…")
 
@@ -255,10 +255,10 @@ def with_zombies(bench: Bench) -> list[Node]:
     return list(fleet.nodes.values())
 
 
-async def test_of_many_nodes_with_zombies_all_are_told_in_the_end_and_none_is_counted_twice() -> None:
+async def test_every_node_with_zombies_eventually_gets_exactly_one_event() -> None:
     bench, api = Bench(a_fleet(*(a_node(f"node-{number}") for number in range(BURST + 3)))), EventApi()
     nodes = with_zombies(bench)
-    for _ in range(10):  # they are looked at again and again
+    for _ in range(10):  # The same nodes are checked many times.
         for node in nodes:
             report_orphans(bench.state, node)
     await bench.state.events.post(cast("Any", api), bench.state.metrics, bench.now_s)
@@ -290,7 +290,7 @@ async def test_an_event_about_a_node_names_no_namespace_and_is_kept_in_default()
 
 
 class Waits:
-    """A reconciler whose only node is too small, with the Events of its waits."""
+    """Runs a reconciler whose only node is too small, and collects its Events."""
 
     def __init__(self) -> None:
         self.bench = Bench()
@@ -302,23 +302,23 @@ class Waits:
         for name in names:
             await self.bench.step(self.bench.apply(name, resources={"cpu": "1000", "memory": "1Gi"}))
 
-    async def told(self) -> list[str]:
-        """Look at the waits; return the names of all Sandboxes that Events are about."""
+    async def reported(self) -> list[str]:
+        """Report long waits, and return the names of all Sandboxes that Events are about."""
         report_long_waits(self.bench.state, self.phase_counts)
         await self.bench.state.events.post(cast("Any", self.api), self.bench.state.metrics, self.bench.now_s)
         return [event["involvedObject"]["name"] for event in self.api.events.values()]
 
 
-async def test_a_wait_is_told_once_when_it_has_been_long_with_what_the_status_says() -> None:
+async def test_long_wait_gets_one_event_with_the_status_message() -> None:
     waits = Waits()
     await waits.apply("box")
 
     waits.bench.now_s += REPORT_AFTER_SECONDS - 1
-    early = await waits.told()
+    early = await waits.reported()
     waits.bench.now_s += 2
-    first = await waits.told()
+    first = await waits.reported()
     waits.bench.now_s += 3600
-    await waits.told()
+    await waits.reported()
 
     assert early == []
     assert first == ["box"]
@@ -328,26 +328,26 @@ async def test_a_wait_is_told_once_when_it_has_been_long_with_what_the_status_sa
     assert event["count"] == 1
 
 
-async def test_a_wait_that_ends_in_time_is_not_told() -> None:
+async def test_short_wait_gets_no_event() -> None:
     waits = Waits()
     await waits.apply("box")
     waits.bench.delete("box")
 
     waits.bench.now_s += REPORT_AFTER_SECONDS + 1
 
-    assert await waits.told() == []
+    assert await waits.reported() == []
 
 
-async def test_of_many_long_waits_all_are_told_in_the_end_at_the_rate_that_is_allowed() -> None:
+async def test_many_long_waits_all_get_events_within_the_rate_limit() -> None:
     waits = Waits()
     names = [f"box-{number}" for number in range(BURST + 3)]
     await waits.apply(*names)
     waits.bench.now_s += REPORT_AFTER_SECONDS + 1
 
-    assert len(await waits.told()) == BURST
-    assert len(await waits.told()) == BURST, "not before time has passed"
+    assert len(await waits.reported()) == BURST
+    assert len(await waits.reported()) == BURST, "not before time has passed"
     waits.bench.now_s += 3 * SECONDS_EACH
-    assert sorted(await waits.told()) == sorted(names)
+    assert sorted(await waits.reported()) == sorted(names)
     assert waits.bench.state.metrics.registry.get_sample_value(
         "sandberth_events_total", {"reason": "NoEligibleNode", "outcome": "left-out"}
     ) in {None, 0.0}

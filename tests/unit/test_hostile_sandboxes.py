@@ -1,4 +1,4 @@
-"""Sandboxes that no model can hold, tampered ones, and clocks that differ: told, and nothing else is touched."""
+"""Tests that unreadable or tampered Sandboxes and skewed clocks do no harm."""
 
 import json
 from typing import Any
@@ -34,7 +34,7 @@ def placed(bench: Bench) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("value", [nested(300), 10**20], ids=["deep", "beyond 64 bits"])
-async def test_a_spec_that_cannot_be_kept_is_told_and_costs_no_pod(bench: Bench, value: object) -> None:
+async def test_spec_that_cannot_be_cached_is_reported_and_gets_no_pod(bench: Bench, value: object) -> None:
     metadata = {"name": "box", "namespace": "team", "uid": "uid-box", "generation": 1}
     bench.put_sandbox({"metadata": metadata, "spec": a_template(x=value)})
 
@@ -46,7 +46,7 @@ async def test_a_spec_that_cannot_be_kept_is_told_and_costs_no_pod(bench: Bench,
     assert "nested too deeply" in placed(bench)["message"]
 
 
-async def test_a_status_that_cannot_be_kept_is_not_replaced(bench: Bench) -> None:
+async def test_status_that_cannot_be_cached_is_not_overwritten(bench: Bench) -> None:
     metadata = {"name": "box", "namespace": "team", "uid": "uid-box", "generation": 1}
     stored = {"phase": "Succeeded", "placement": {"x": nested(300)}}
     bench.put_sandbox({"metadata": metadata, "spec": a_template(), "status": stored})
@@ -57,7 +57,7 @@ async def test_a_status_that_cannot_be_kept_is_not_replaced(bench: Bench) -> Non
     assert bench.status() == stored
 
 
-async def test_a_sandbox_that_cannot_be_read_is_told_once(bench: Bench) -> None:
+async def test_unreadable_sandbox_is_reported_in_one_status_write(bench: Bench) -> None:
     uid = bench.apply(lifetime={"shutdownTime": "0000-01-01T00:00:00Z"})
 
     await bench.step(uid, times=3)
@@ -66,7 +66,7 @@ async def test_a_sandbox_that_cannot_be_read_is_told_once(bench: Bench) -> None:
     assert "lifetime.shutdownTime" in placed(bench)["message"]
 
 
-def test_a_sandbox_that_can_be_kept_is_kept_whole() -> None:
+def test_moderately_nested_spec_is_cached_unchanged() -> None:
     metadata = {"name": "box", "namespace": "team", "uid": "u", "resourceVersion": "7"}
 
     seen = cached_sandbox({"metadata": metadata, "spec": a_template(x=nested(50))})
@@ -76,30 +76,32 @@ def test_a_sandbox_that_can_be_kept_is_kept_whole() -> None:
 
 
 @pytest.mark.parametrize("levels", [10, 300])
-def test_deep_documents_are_decoded(levels: int) -> None:
+def test_deeply_nested_json_is_decoded(levels: int) -> None:
     assert decoded(json.dumps(nested(levels)).encode()) == nested(levels)
 
 
-def test_what_is_no_json_is_a_value_error() -> None:
+def test_decoding_invalid_json_raises_value_error() -> None:
     with pytest.raises(ValueError, match="Expecting"):
         decoded(b"<html>")
 
 
 @pytest.mark.parametrize("skew_seconds", [-3600.0, 700.0])
-async def test_a_clock_that_differs_from_the_servers_ends_no_start(bench: Bench, skew_seconds: float) -> None:
+async def test_clock_skew_against_the_api_server_does_not_trigger_the_start_deadline(
+    bench: Bench, skew_seconds: float
+) -> None:
     server_s = 1_900_000_000.0
     bench.state.wall_s = lambda: server_s + skew_seconds
     uid = bench.apply()
 
     await bench.step(uid)
-    bench.pod()["metadata"]["creationTimestamp"] = "2030-03-17T17:46:40Z"  # server_s
+    bench.pod()["metadata"]["creationTimestamp"] = "2030-03-17T17:46:40Z"  # This is the time `server_s`.
     bench.pod_becomes(phase="Pending")
     await bench.step(uid)
 
     assert bench.status()["phase"] == "Starting"
 
 
-async def test_the_start_deadline_counts_from_our_own_create(bench: Bench) -> None:
+async def test_start_deadline_counts_from_the_operators_own_create(bench: Bench) -> None:
     uid = bench.apply(lifetime={"startDeadlineSeconds": 30})
     await bench.step(uid)
     bench.pod()["metadata"]["creationTimestamp"] = "2030-03-17T17:46:40Z"
@@ -111,7 +113,7 @@ async def test_the_start_deadline_counts_from_our_own_create(bench: Bench) -> No
     assert bench.status()["phase"] == "Failed"
 
 
-async def test_clearing_the_nodes_name_by_hand_after_an_edit_leaves_the_pod_alone(bench: Bench) -> None:
+async def test_clearing_node_name_by_hand_after_an_edit_does_not_delete_the_pod(bench: Bench) -> None:
     uid = bench.apply()
     await bench.step(uid)
     bench.pod_becomes(phase="Running")
@@ -129,13 +131,13 @@ async def test_clearing_the_nodes_name_by_hand_after_an_edit_leaves_the_pod_alon
 
 
 @pytest.mark.parametrize("field", ["automountServiceAccountToken", "restartPolicy", "securityContext"])
-def test_null_is_absent_and_gets_the_secure_default(field: str) -> None:
+def test_null_template_field_gets_the_secure_default(field: str) -> None:
     given = SandboxSpec.model_validate(a_template(**{field: None}))
 
     assert base_pod_spec(given) == base_pod_spec(SandboxSpec.model_validate(a_template()))
 
 
-def test_null_in_a_containers_security_context_is_absent() -> None:
+def test_null_in_a_containers_security_context_gets_the_secure_default() -> None:
     context = {"allowPrivilegeEscalation": None, "capabilities": {"drop": None}}
     containers = [{"name": "main", "image": "busybox", "securityContext": context}]
 
@@ -145,7 +147,7 @@ def test_null_in_a_containers_security_context_is_absent() -> None:
     assert secured == {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
 
 
-def test_a_windows_pod_gets_nothing_that_windows_refuses() -> None:
+def test_windows_pod_gets_no_linux_security_context() -> None:
     pod_spec = base_pod_spec(SandboxSpec.model_validate(a_template(os={"name": "windows"})))
 
     assert "securityContext" not in pod_spec
@@ -153,7 +155,7 @@ def test_a_windows_pod_gets_nothing_that_windows_refuses() -> None:
 
 
 @pytest.mark.parametrize("number", ["999999999", "0", "-1", "2147483647"])
-async def test_a_number_of_an_attempt_that_makes_no_sense_is_not_counted_on_from(bench: Bench, number: str) -> None:
+async def test_implausible_attempt_number_in_a_pod_label_is_ignored(bench: Bench, number: str) -> None:
     uid = bench.apply()
     await bench.step(uid)
     bench.pod()["metadata"]["labels"]["sandberth.dev/attempt"] = f"{uid}.{number}"
@@ -166,7 +168,7 @@ async def test_a_number_of_an_attempt_that_makes_no_sense_is_not_counted_on_from
     assert bench.status()["placement"]["attempt"] == 2
 
 
-async def test_the_largest_number_of_an_attempt_that_is_believed_has_a_next_one(bench: Bench) -> None:
+async def test_largest_trusted_attempt_number_can_be_incremented(bench: Bench) -> None:
     uid = bench.apply()
     await bench.step(uid)
     bench.pod()["metadata"]["labels"]["sandberth.dev/attempt"] = f"{uid}.1000000"
@@ -179,7 +181,7 @@ async def test_the_largest_number_of_an_attempt_that_is_believed_has_a_next_one(
 
 
 @pytest.mark.parametrize("time", ["0000-01-01T00:00:00Z", "10000-01-01T00:00:00Z"])
-async def test_a_pod_whose_times_are_beyond_the_calendar_is_followed_without_them(bench: Bench, time: str) -> None:
+async def test_pod_timestamps_out_of_range_are_ignored(bench: Bench, time: str) -> None:
     uid = bench.apply()
     await bench.step(uid)
     bench.pod_becomes(phase="Running", containerStatuses=[{"name": "main", "state": {"running": {"startedAt": time}}}])

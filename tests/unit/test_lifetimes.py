@@ -1,4 +1,4 @@
-"""Shutdown time, start deadline and TTL, also where the clocks of nodes and API server are wrong."""
+"""Tests shutdown time, start deadline and TTL, also with wrong clocks on nodes and API server."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -13,7 +13,7 @@ AN_HOUR_AGO = (datetime.now(UTC) - timedelta(hours=1)).isoformat()
 
 
 @pytest.mark.parametrize(("memory", "why"), [("500Ti", "InsufficientMemory"), ("1Gi", "Starting")])
-async def test_a_sandbox_that_expires_before_it_runs_is_no_success(memory, why):
+async def test_sandbox_that_expires_before_it_runs_has_failed(memory, why):
     bench = Bench()
     end = datetime.now(UTC) + timedelta(days=1)
     uid = bench.apply(resources={"cpu": "1", "memory": memory}, lifetime={"shutdownTime": end.isoformat()})
@@ -23,7 +23,7 @@ async def test_a_sandbox_that_expires_before_it_runs_is_no_success(memory, why):
     await bench.step(uid)
 
     assert bench.status()["phase"] == "Failed"
-    for stored_phase in ("Failed", "Succeeded"):  # the second is what an older operator stored
+    for stored_phase in ("Failed", "Succeeded"):  # An older operator stored Succeeded.
         bench.status()["phase"] = stored_phase
         assert not verdict(bench.sandbox(), Goal.FINISHED, existed=True).is_met
         with pytest.raises(SandboxFailed, match=f"before the program started.*{why}"):
@@ -49,7 +49,7 @@ async def test_a_node_whose_clock_is_behind_does_not_shorten_the_ttl():
         assert ("delete sandbox" in bench.api.verbs()) == is_deleted
 
 
-async def test_restarts_delay_a_long_ttl_by_a_day_at_most():
+async def test_operator_restarts_delay_a_long_ttl_by_a_day_at_most():
     bench = Bench()
     uid = await finished(bench, ttl=7 * 86_400)
 

@@ -60,10 +60,10 @@ def test_limiter_halves_its_limit_once_for_a_batch_of_busy_responses(clock: Cloc
     limiter = Limiter(64, clock=clock)
 
     for _ in range(64):
-        limiter.answered(0.1, busy=True)
+        limiter.adjust(0.1, busy=True)
     assert limiter.limit == 32
     clock.now += 1
-    limiter.answered(0.1, busy=True)
+    limiter.adjust(0.1, busy=True)
 
     assert limiter.limit == 16
 
@@ -71,37 +71,37 @@ def test_limiter_halves_its_limit_once_for_a_batch_of_busy_responses(clock: Cloc
 def test_limiter_lowers_its_limit_on_slow_responses_down_to_the_minimum(clock: Clock) -> None:
     limiter = Limiter(64, least=2, clock=clock)
 
-    limiter.answered(1.5)
+    limiter.adjust(1.5)
     assert limiter.limit == pytest.approx(51.2)
     for _ in range(100):
         clock.now += 1
-        limiter.answered(5.0)
+        limiter.adjust(5.0)
 
     assert limiter.limit == 2
 
 
 async def test_limiter_raises_its_limit_on_fast_responses_up_to_the_maximum(clock: Clock) -> None:
     limiter = Limiter(8, clock=clock)
-    limiter.answered(0.1, busy=True)
+    limiter.adjust(0.1, busy=True)
     assert limiter.limit == 4
 
     for _ in range(4):
-        limiter.answered(0.01)
+        limiter.adjust(0.01)
     assert 4.8 < limiter.limit <= 5
     for _ in range(1000):
-        limiter.answered(0.01)
+        limiter.adjust(0.01)
 
     assert limiter.limit == 8
 
 
 async def test_limiter_admits_waiting_requests_when_its_limit_rises(clock: Clock) -> None:
     limiter, entered, leave = Limiter(2, least=1, clock=clock), list[int](), asyncio.Event()
-    limiter.answered(0.1, busy=True)
+    limiter.adjust(0.1, busy=True)
     tasks = [asyncio.create_task(inside(limiter, entered, number, leave)) for number in range(2)]
     await asyncio.sleep(0.1)
     assert entered == [0]
 
-    limiter.answered(0.01)
+    limiter.adjust(0.01)
     await asyncio.sleep(0.1)
 
     assert entered == [0, 1]

@@ -1,4 +1,4 @@
-"""The operator's parts as they are put together, without running it: probes, and what a change means elsewhere."""
+"""Tests the probes and the wiring of the operator's parts."""
 
 import asyncio
 import json
@@ -33,7 +33,7 @@ async def operator(server: ScriptedServer) -> AsyncIterator[Operator]:
         yield Operator(Settings(), server.access, client, leadership=leadership, lease_client=client)
 
 
-async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(server, operator):
+async def test_operator_is_not_ready_while_listing_sandboxes_keeps_failing(server, operator):
     resync, operator._is_synced = operator.resync, True
     answers = []
     for now_s, answer in (
@@ -50,7 +50,7 @@ async def test_an_operator_that_gets_no_list_of_sandboxes_any_more_is_not_ready(
     assert answers == ["ready", "ready", "sandboxes cannot be read", "ready"]
 
 
-async def test_an_operator_that_gets_no_list_any_more_is_not_ready(
+async def test_operator_is_not_ready_while_listing_pods_keeps_failing(
     server: ScriptedServer, operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = 1000.0
@@ -99,7 +99,7 @@ def a_sandbox(uid: str, version: int = 8) -> dict[str, Any]:
     return {"metadata": {"uid": uid, "name": "box", "namespace": "team", "resourceVersion": str(version)}}
 
 
-async def test_a_foreign_pod_that_is_seen_before_the_sandbox_it_names_is_not_its_pod(operator: Operator) -> None:
+async def test_pod_in_another_namespace_is_not_adopted_even_if_seen_before_the_sandbox(operator: Operator) -> None:
     state, pods = operator.state, operator.state.streams.pods
     pods.observe(operator._handlers.decode_pod(a_pod("uid-box", namespace="evil")))
     pods.observe(operator._handlers.decode_pod(a_pod("uid-box")))
@@ -116,37 +116,37 @@ async def test_a_foreign_pod_that_is_seen_before_the_sandbox_it_names_is_not_its
     assert attempt is None or attempt.pod_uid == "pod-team"
 
 
-async def test_a_pod_that_follows_its_sandbox_out_is_looked_at_again_when_it_is_gone(operator: Operator) -> None:
+async def test_terminating_pod_of_a_deleted_sandbox_queues_work_only_when_it_is_gone(operator: Operator) -> None:
     operator.sandboxes._is_active = True
     pods, queue = operator.state.streams.pods, operator.sandboxes.queue
-    told = [len(queue)]
+    queued = [len(queue)]
 
     for version in (7, 8, 9):
         pods.observe(operator._handlers.decode_pod(a_pod("uid-gone", version=version, deleting=True)))
-    told.append(len(queue))
+    queued.append(len(queue))
     pods.end(Key("pod-team", "team", "box", 10))
-    told.append(len(queue))
+    queued.append(len(queue))
 
-    assert told == [0, 0, 1]
+    assert queued == [0, 0, 1]
 
 
-async def test_a_pod_that_goes_is_looked_at_where_its_sandbox_stays_or_its_create_is_not_answered(
+async def test_terminating_pod_queues_work_if_its_sandbox_exists_or_its_create_is_unanswered(
     operator: Operator,
 ) -> None:
     streams, queue = operator.state.streams, operator.sandboxes.queue
     streams.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
     operator.sandboxes.memories.ensure("uid-asked").attempts.attempt = Attempt(1, "uid-asked.1", "node-a", {})
     operator.sandboxes._is_active = True
-    told = [len(queue)]
+    queued = [len(queue)]
 
     for owner, namespace in (("uid-stays", "team"), ("uid-asked", "other")):
         streams.pods.observe(operator._handlers.decode_pod(a_pod(owner, namespace=namespace, deleting=True)))
-        told.append(len(queue))
+        queued.append(len(queue))
 
-    assert told == [0, 1, 2]
+    assert queued == [0, 1, 2]
 
 
-async def test_the_page_tells_what_part_this_process_plays(server: ScriptedServer) -> None:
+async def test_dashboard_shows_the_role_of_this_process_and_the_leader(server: ScriptedServer) -> None:
     now_s = 100.0
     async with Client(server.access) as client:
         leadership = Leadership(elected=True, now_s=lambda: now_s)
@@ -154,22 +154,22 @@ async def test_the_page_tells_what_part_this_process_plays(server: ScriptedServe
         operator = Operator(settings, server.access, client, leadership=leadership, lease_client=client)
         assert operator.page is not None
 
-        def told() -> tuple[str, str]:
+        def role_and_leader() -> tuple[str, str]:
             assert operator.page is not None
             process = json.loads(operator.page.compose())["process"]
             return process["role"], process["leader"]
 
-        parts = [told()]
+        parts = [role_and_leader()]
         operator._is_synced = True
         assert operator.election is not None
         operator.election._body = {"spec": {"holderIdentity": "sandberth-operator-b_4ff4c0de"}}
-        parts.append(told())
+        parts.append(role_and_leader())
         leadership.extend(now_s + 10)
-        parts.append(told())
+        parts.append(role_and_leader())
         operator._is_active = True
-        parts.append(told())
+        parts.append(role_and_leader())
         now_s += 11
-        parts.append(told())
+        parts.append(role_and_leader())
 
     leader = "sandberth-operator-b"
     assert parts == [
@@ -181,7 +181,7 @@ async def test_the_page_tells_what_part_this_process_plays(server: ScriptedServe
     ]
 
 
-async def test_without_its_port_there_is_no_page(operator: Operator) -> None:
+async def test_dashboard_is_off_without_a_port(operator: Operator) -> None:
     assert operator.page is None
 
 
@@ -193,20 +193,20 @@ def begin_work(operator: Operator) -> asyncio.Task[None]:
     return asyncio.create_task(works())
 
 
-async def test_an_event_that_cannot_be_made_does_not_end_the_operator(
+async def test_error_while_recording_events_does_not_stop_the_operator(
     operator: Operator, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     state, sent = operator.state, asyncio.Event()
-    looks = iter([ValueError("odd"), None])
+    errors = iter([ValueError("odd"), None])
 
-    def tell(*_: Any) -> None:
-        if error := next(looks, None):
+    def report(*_: Any) -> None:
+        if error := next(errors, None):
             raise error
 
     async def create(*_: Any) -> None:
         sent.set()
 
-    monkeypatch.setattr(manager, "report_long_waits", tell)
+    monkeypatch.setattr(manager, "report_long_waits", report)
     monkeypatch.setattr(manager, "_EVENTS_SECONDS", 0.01)
     monkeypatch.setattr(state.api, "create_event", create)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
@@ -224,21 +224,21 @@ async def test_an_event_that_cannot_be_made_does_not_end_the_operator(
     assert "ValueError: odd" in caplog.text
 
 
-async def test_an_api_server_that_takes_no_events_holds_up_no_view(
+async def test_hanging_event_request_does_not_delay_node_status_writes(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    state, asked, looked = operator.state, asyncio.Event(), asyncio.Event()
+    state, asked, written = operator.state, asyncio.Event(), asyncio.Event()
 
     async def hangs(*_: Any) -> None:
         asked.set()
         await asyncio.Event().wait()
 
-    async def looks(*_: Any) -> bool:
-        looked.set()
+    async def write_view(*_: Any) -> bool:
+        written.set()
         return False
 
     monkeypatch.setattr(state.api, "create_event", hangs)
-    monkeypatch.setattr(operator.nodes.capacities, "write_view", looks)
+    monkeypatch.setattr(operator.nodes.capacities, "write_view", write_view)
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
@@ -247,12 +247,12 @@ async def test_an_api_server_that_takes_no_events_holds_up_no_view(
     working = begin_work(operator)
     async with asyncio.timeout(60):
         await asked.wait()
-        await looked.wait()
+        await written.wait()
     working.cancel()
     await asyncio.gather(working, return_exceptions=True)
 
 
-async def test_a_standby_remembers_no_node_that_is_gone(operator: Operator) -> None:
+async def test_standby_forgets_deleted_nodes(operator: Operator) -> None:
     nodes = operator.state.streams.nodes
     for number in range(3):
         node = Node(Metadata(f"node-{number}", f"uid-{number}", str(number + 1)))

@@ -1,4 +1,4 @@
-"""From a Sandbox's spec to its node, or to a message that names what is missing."""
+"""Tests which node a Sandbox gets, and the message if it gets none."""
 
 import pytest
 
@@ -20,7 +20,7 @@ async def placed(bench, name="box", **pod):
     ("pod", "node"),
     [({}, "linux"), ({"os": {"name": "windows"}}, "windows"), ({"nodeSelector": {OS: "windows"}}, "windows")],
 )
-async def test_only_nodes_with_its_operating_system_are_used(pod, node):
+async def test_sandbox_is_placed_only_on_nodes_with_its_operating_system(pod, node):
     bench = Bench(a_fleet(*(a_node(name, labels={OS: name}) for name in ("linux", "windows"))))
 
     assert {(await placed(bench, f"box-{number}", **pod))[0] for number in range(6)} == {node}
@@ -49,7 +49,7 @@ def asking(**limits):
         (asking(cpu=1, memory=["1Gi"]), "limits[memory]"),
     ],
 )
-async def test_the_message_names_what_is_wrong_or_missing(pod, words):
+async def test_pending_message_names_the_invalid_field_or_the_missing_resource(pod, words):
     node, message = await placed(
         Bench(a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))), **pod
     )
@@ -58,7 +58,7 @@ async def test_the_message_names_what_is_wrong_or_missing(pod, words):
     assert words in message
 
 
-async def test_the_message_names_the_container_that_failed():
+async def test_failure_message_names_the_container_that_failed():
     bench = Bench()
     await placed(bench)
     ends = [{"name": name, "state": {"terminated": {"exitCode": code}}} for name, code in (("main", 0), ("upload", 3))]

@@ -1,4 +1,4 @@
-"""Warm Pods in the ledger, in the score, and when they give way."""
+"""Tests how warm Pods count in the ledger and the score, and when they are preempted."""
 
 from collections import Counter
 from random import Random
@@ -32,7 +32,7 @@ def fleet_with(**warm):
     return fleet
 
 
-def test_a_claim_changes_no_sum_whichever_id_the_reports_list():
+def test_claiming_a_warm_pod_changes_no_sum_whichever_attempt_id_reports_list():
     fleet = fleet_with(a=1)
     account = fleet.by_name("a").account
     fleet.accept_report(a_report("uid-of-a", 2, allocated=a_size(), sandboxes={"a.0": a_size()}), NOW_S)
@@ -47,7 +47,7 @@ def test_a_claim_changes_no_sum_whichever_id_the_reports_list():
     verify_sums(fleet.ledger)
 
 
-def test_warm_pods_are_no_load_for_a_cold_start():
+def test_warm_pods_do_not_count_as_load_for_a_cold_start():
     fleet = fleet_with(a=6, b=0)
     hold(fleet, "b", pod_uid="busy", nominal=a_size())
 
@@ -80,7 +80,7 @@ def test_a_burst_of_claims_evens_out_the_load_without_a_report():
         (Demand(some_requirements(memory_bytes=2 * GIB), by_scheduler=True, on_every_node=True), {"a": 2, "b": 1}),
     ],
 )
-def test_only_as_many_give_way_as_help(demand, victims):
+def test_preemption_deletes_only_the_warm_pods_that_a_demand_needs(demand, victims):
     fleet = fleet_with(a=8, b=7)
     plan = Plan(fleet, EXACT)
 
@@ -91,7 +91,7 @@ def test_only_as_many_give_way_as_help(demand, victims):
 
 
 @pytest.mark.parametrize("leaving", ["a-3", "b-3"])
-def test_a_pod_that_is_leaving_already_is_the_victim_again(leaving):
+def test_preemption_prefers_a_warm_pod_that_is_already_being_deleted(leaving):
     plan = Plan(fleet_with(a=8, b=8), EXACT, {leaving})
 
     plan.add(Demand(some_requirements()))
@@ -110,7 +110,7 @@ def test_a_pod_that_is_leaving_already_is_the_victim_again(leaving):
         ([("pods", "many", 4, 4)], 0),
     ],
 )
-def test_only_as_many_give_way_as_the_quota_needs(rejections, count):
+def test_preemption_deletes_only_the_warm_pods_that_the_quota_needs(rejections, count):
     owner = {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "uid": "pool", "controller": True}
     container = {"resources": {"requests": {"cpu": "250m"}, "limits": {"cpu": "1"}}}
     pod = convert_pod({"metadata": {"ownerReferences": [owner]}, "spec": {"containers": [container]}})
@@ -119,7 +119,7 @@ def test_only_as_many_give_way_as_the_quota_needs(rejections, count):
     assert len(quota_victims([text.format(*each) for each in rejections], [pod] * 4)) == count
 
 
-def test_the_least_loaded_node_makes_room():
+def test_preemption_chooses_the_least_loaded_node():
     fleet = fleet_with(a=7, b=8)
     hold(fleet, "a", pod_uid="busy", nominal=a_size())
     plan = Plan(fleet, EXACT)

@@ -1,4 +1,4 @@
-"""The work queue: coalescing, one worker a key, timers, and faults that stay with their key."""
+"""Tests how the work queue merges keys, runs timers and isolates failures."""
 
 import asyncio
 from collections import Counter
@@ -13,7 +13,7 @@ from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
 
 
 class Gate:
-    """Work that waits to be let go, so that a test decides what happens meanwhile."""
+    """Blocks each piece of work until it is released, so that a test decides what happens meanwhile."""
 
     def __init__(self) -> None:
         self.started: asyncio.Queue[str] = asyncio.Queue()
@@ -45,11 +45,11 @@ async def running(work: Callable[[str], Awaitable[None]], workers: int = 4) -> A
 
 async def until_idle(queue: WorkQueue[str]) -> None:
     async with asyncio.timeout(10):
-        while not queue.is_idle:  # noqa: ASYNC110 - nothing announces it
+        while not queue.is_idle:  # noqa: ASYNC110 - No event signals that the queue is idle.
             await asyncio.sleep(0)
 
 
-async def test_work_that_has_nothing_to_wait_for_lets_others_have_their_turn() -> None:
+async def test_work_that_never_awaits_does_not_starve_the_event_loop() -> None:
     done: list[str] = []
 
     async def work(key: str) -> None:
@@ -76,7 +76,7 @@ async def test_a_key_added_many_times_is_worked_on_once() -> None:
     assert len(queue) == 1
 
 
-async def test_a_key_added_while_it_is_worked_on_is_worked_on_once_more_and_never_twice_at_once() -> None:
+async def test_key_added_during_processing_is_processed_again_but_never_concurrently() -> None:
     gate = Gate()
     async with running(gate) as queue:
         queue.add("a")
@@ -95,7 +95,7 @@ async def test_a_key_added_while_it_is_worked_on_is_worked_on_once_more_and_neve
         assert gate.most_at_once == 1
 
 
-async def test_a_key_that_waits_for_long_does_not_hold_up_the_others() -> None:
+async def test_slow_key_does_not_delay_other_keys() -> None:
     gate = Gate()
     async with running(gate, workers=2) as queue:
         queue.add("slow")
@@ -106,7 +106,7 @@ async def test_a_key_that_waits_for_long_does_not_hold_up_the_others() -> None:
         assert await asyncio.wait_for(gate.started.get(), 30) == "other"
 
 
-async def test_of_two_timers_the_earlier_counts() -> None:
+async def test_earlier_of_two_timers_for_a_key_wins() -> None:
     gate = Gate()
     async with running(gate) as queue:
         queue.add_after("a", 3600)
@@ -116,7 +116,7 @@ async def test_of_two_timers_the_earlier_counts() -> None:
         assert await asyncio.wait_for(gate.started.get(), 30) == "a"
 
 
-async def test_work_at_once_takes_the_timers_place() -> None:
+async def test_adding_a_key_cancels_its_timer() -> None:
     gate = Gate()
     async with running(gate) as queue:
         queue.add_after("a", 3600)
@@ -126,7 +126,7 @@ async def test_work_at_once_takes_the_timers_place() -> None:
         assert not queue._timers
 
 
-async def test_no_time_left_means_at_once() -> None:
+async def test_add_after_without_a_delay_queues_the_key_at_once() -> None:
     gate = Gate()
     async with running(gate) as queue:
         queue.add_after("a", 0)
@@ -135,7 +135,7 @@ async def test_no_time_left_means_at_once() -> None:
         assert {await gate.started.get(), await gate.started.get()} == {"a", "b"}
 
 
-async def test_work_that_raises_is_tried_again_and_stops_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_work_is_retried_and_does_not_stop_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queues, "_FIRST_BACKOFF_SECONDS", 0.001)
     seen: Counter[str] = Counter()
     finished: asyncio.Queue[str] = asyncio.Queue()
@@ -168,7 +168,7 @@ async def test_the_queue_is_idle_only_when_nothing_is_queued_or_worked_on() -> N
         assert not queue.is_idle
 
 
-async def test_a_closed_queue_finishes_what_is_under_way_and_takes_up_nothing_more() -> None:
+async def test_closed_queue_finishes_running_work_and_starts_no_more() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
     task = asyncio.create_task(queue.run({"": WorkerPool(3)}))
@@ -183,7 +183,7 @@ async def test_a_closed_queue_finishes_what_is_under_way_and_takes_up_nothing_mo
     assert gate.done == ["under way"]
 
 
-async def test_a_flood_in_one_lane_holds_up_neither_the_other_lanes_nor_another_tenant() -> None:
+async def test_flood_in_one_worker_pool_delays_neither_other_pools_nor_other_tenants() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate, lambda key: (key.partition("/")[0], key.split("/")[1]))
     task = asyncio.create_task(queue.run({"create": WorkerPool(1), "delete": WorkerPool(1)}))
@@ -205,7 +205,7 @@ async def test_a_flood_in_one_lane_holds_up_neither_the_other_lanes_nor_another_
         await task
 
 
-async def test_a_lanes_gate_lets_fewer_through_than_it_has_workers() -> None:
+async def test_gate_limits_a_worker_pool_below_its_number_of_workers() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
     task = asyncio.create_task(queue.run({"": WorkerPool(8, Limiter(2))}))
@@ -236,7 +236,7 @@ async def test_a_queue_that_is_closed_before_it_runs_does_nothing() -> None:
     assert gate.done == []
 
 
-async def test_a_key_that_waits_changes_over_to_the_lane_where_it_belongs_now() -> None:
+async def test_queued_key_moves_to_another_worker_pool_when_added_again() -> None:
     gate = Gate()
     lane_of = {"a": "slow", "b": "slow"}
     queue: WorkQueue[str] = WorkQueue(gate, lambda key: (lane_of[key], ""))

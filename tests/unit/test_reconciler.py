@@ -1,4 +1,4 @@
-"""One Sandbox through the reconciler, where the order of the writes and the answers of the server decide."""
+"""Tests the order of the Sandbox reconciler's writes, and its reactions to the API server's responses."""
 
 import asyncio
 from typing import Any
@@ -29,7 +29,7 @@ def placed_reason(bench: Bench, name: str = "box") -> str | None:
     return reason
 
 
-async def test_a_sandbox_costs_one_create_and_one_patch_to_its_place(bench: Bench) -> None:
+async def test_placing_a_sandbox_costs_one_create_and_one_status_write(bench: Bench) -> None:
     uid = bench.apply()
 
     await bench.step(uid)
@@ -40,7 +40,7 @@ async def test_a_sandbox_costs_one_create_and_one_patch_to_its_place(bench: Benc
     assert bench.status()["phase"] == "Starting"
 
 
-async def test_a_create_without_an_answer_is_sent_again_word_by_word_and_its_pod_adopted(bench: Bench) -> None:
+async def test_unanswered_create_is_repeated_unchanged_and_its_pod_is_adopted(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [BUSY, LOST_ANSWER]
 
@@ -55,15 +55,15 @@ async def test_a_create_without_an_answer_is_sent_again_word_by_word_and_its_pod
     assert [account.in_progress for account in bench.state.ledger.accounts()] == [0]
 
 
-async def test_the_pod_of_a_later_try_is_the_answer_where_the_cache_still_shows_that_of_the_first(bench: Bench) -> None:
+async def test_unanswered_create_adopts_the_newer_pod_if_the_cache_shows_a_deleted_one(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [LOST_ANSWER, LOST_ANSWER]
     await bench.step(uid)
     first = dict(bench.pod())
     bench.show(first)
-    del bench.api.objects[pod_path("team", "box")]  # somebody deletes it, and the stream has yet to say so
+    del bench.api.objects[pod_path("team", "box")]  # The Pod is deleted, but the watch has not shown that yet.
     with pytest.raises(Unreachable):
-        await bench.api.create_pod(bench.api.calls[0][1])  # a second try, its answer lost too
+        await bench.api.create_pod(bench.api.calls[0][1])  # The response to a second try is lost too.
 
     await bench.step(uid)
     bench.show(first, deleted=True)
@@ -75,7 +75,7 @@ async def test_the_pod_of_a_later_try_is_the_answer_where_the_cache_still_shows_
     assert [account.held_cpu for account in bench.state.ledger.accounts()] == [1000]
 
 
-async def test_a_pod_that_only_the_cache_still_shows_answers_no_create(bench: Bench) -> None:
+async def test_unanswered_create_is_repeated_if_its_cached_pod_no_longer_exists(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [LOST_ANSWER]
     await bench.step(uid)
@@ -89,7 +89,7 @@ async def test_a_pod_that_only_the_cache_still_shows_answers_no_create(bench: Be
     assert [account.held_cpu for account in bench.state.ledger.accounts()] == [1000]
 
 
-async def test_an_unknown_create_keeps_its_room(bench: Bench) -> None:
+async def test_unanswered_create_keeps_its_reservation(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [BUSY]
 
@@ -99,7 +99,7 @@ async def test_an_unknown_create_keeps_its_room(bench: Bench) -> None:
     assert bench.woken == []
 
 
-async def test_a_refused_create_gives_its_room_back_and_wakes_those_who_wait_for_room(bench: Bench) -> None:
+async def test_rejected_create_releases_its_reservation_and_retries_waiting_sandboxes(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [OVER_QUOTA]
 
@@ -110,7 +110,7 @@ async def test_a_refused_create_gives_its_room_back_and_wakes_those_who_wait_for
     assert placed_reason(bench) == PlacedReason.QUOTA_EXCEEDED
 
 
-async def test_a_refusal_after_a_lost_answer_is_believed_only_when_there_is_no_pod(bench: Bench) -> None:
+async def test_rejection_of_a_repeated_create_is_ignored_if_the_first_try_made_the_pod(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [LOST_ANSWER, OVER_QUOTA]
 
@@ -120,7 +120,7 @@ async def test_a_refusal_after_a_lost_answer_is_believed_only_when_there_is_no_p
     assert placed_reason(bench) == PlacedReason.PLACED
 
 
-async def test_a_refused_sandbox_is_not_tried_before_its_pause_is_over(bench: Bench) -> None:
+async def test_rejected_sandbox_is_not_retried_before_its_backoff_ends(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [OVER_QUOTA] * 2
 
@@ -133,7 +133,7 @@ async def test_a_refused_sandbox_is_not_tried_before_its_pause_is_over(bench: Be
     assert bench.api.verbs().count("status") == 1, "the reason is the same"
 
 
-async def test_one_let_into_the_quota_has_the_next_of_its_namespace_tried(bench: Bench) -> None:
+async def test_admitting_a_sandbox_within_quota_retries_the_next_in_its_namespace(bench: Bench) -> None:
     first, second = bench.apply("first"), bench.apply("second")
     bench.api.refusals = [OVER_QUOTA] * 2
     await bench.step(first)
@@ -153,7 +153,7 @@ async def test_one_let_into_the_quota_has_the_next_of_its_namespace_tried(bench:
     assert not bench.reconciler.waits.for_quota
 
 
-async def test_a_sandbox_that_is_deleted_while_over_the_quota_takes_no_turn_with_it(bench: Bench) -> None:
+async def test_deleting_the_first_sandbox_over_quota_retries_the_next(bench: Bench) -> None:
     first, second = bench.apply("first"), bench.apply("second")
     bench.api.refusals = [OVER_QUOTA] * 2
     await bench.step(first)
@@ -168,7 +168,7 @@ async def test_a_sandbox_that_is_deleted_while_over_the_quota_takes_no_turn_with
     assert not bench.reconciler.waits.for_quota
 
 
-async def test_the_end_of_an_attempt_is_stored_before_its_pod_goes_and_before_the_next_one_starts(
+async def test_end_of_an_attempt_is_stored_before_its_pod_is_deleted_or_replaced(
     bench: Bench,
 ) -> None:
     uid = bench.apply()
@@ -188,7 +188,7 @@ async def test_the_end_of_an_attempt_is_stored_before_its_pod_goes_and_before_th
     assert bench.status()["placement"]["attempt"] == 2
 
 
-async def test_a_kubelet_that_refused_is_asked_again_in_the_end_also_if_nothing_changed() -> None:
+async def test_node_that_rejected_a_pod_is_retried_after_growing_pauses_even_if_unchanged() -> None:
     bench = Bench(a_fleet(a_node()))
     uid = bench.apply()
 
@@ -206,7 +206,7 @@ async def test_a_kubelet_that_refused_is_asked_again_in_the_end_also_if_nothing_
     assert bench.api.verbs().count("create") == 1, "its own Pod's end is no change"
     assert placed_reason(bench) == PlacedReason.NODES_REFUSED
 
-    bench.now_s += 8  # in all more than 15 s and a fifth
+    bench.now_s += 8  # In total this exceeds the 15 s pause and its 20 % jitter.
     await bench.step(uid)
     assert bench.api.verbs().count("create") == 2
     await refused()
@@ -215,7 +215,7 @@ async def test_a_kubelet_that_refused_is_asked_again_in_the_end_also_if_nothing_
     assert bench.api.verbs().count("create") == 2, "the pauses grow"
 
 
-async def test_a_final_status_is_stored_before_the_pod_goes(bench: Bench) -> None:
+async def test_final_status_is_stored_before_the_pod_is_deleted(bench: Bench) -> None:
     uid = bench.apply()
     await bench.step(uid)
     bench.show(bench.pod())
@@ -230,7 +230,7 @@ async def test_a_final_status_is_stored_before_the_pod_goes(bench: Bench) -> Non
     assert bench.status()["phase"] == "Failed"
 
 
-async def test_a_lost_pod_is_replaced_at_once_and_the_next_lost_one_after_a_pause(bench: Bench) -> None:
+async def test_first_lost_pod_is_replaced_at_once_and_the_second_after_a_pause(bench: Bench) -> None:
     uid = bench.apply()
     await bench.step(uid)
     for _ in range(2):
@@ -246,7 +246,7 @@ async def test_a_lost_pod_is_replaced_at_once_and_the_next_lost_one_after_a_paus
     assert bench.status()["placement"]["attempt"] == 3
 
 
-async def test_a_recovery_is_no_start_also_where_another_process_saw_that(bench: Bench) -> None:
+async def test_replacing_a_lost_pod_after_an_operator_restart_does_not_count_as_a_start(bench: Bench) -> None:
     def starts() -> float | None:
         return bench.state.metrics.registry.get_sample_value("sandberth_start_seconds_count")
 
@@ -258,7 +258,7 @@ async def test_a_recovery_is_no_start_also_where_another_process_saw_that(bench:
     uid = bench.apply()
     await runs()
     first = starts()
-    bench.reconciler.memories.clear()  # as after a restart
+    bench.reconciler.memories.clear()  # A restart loses the memory.
     await bench.step(uid)
     bench.now_s += 86_400
     bench.pod_goes()
@@ -270,13 +270,13 @@ async def test_a_recovery_is_no_start_also_where_another_process_saw_that(bench:
     assert (first, starts()) == (1.0, 1.0)
 
 
-async def test_a_sandbox_deleted_while_its_create_is_unknown_is_followed_to_the_answer(bench: Bench) -> None:
+async def test_deleted_sandbox_repeats_its_unanswered_create_and_then_deletes_the_pod(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [LOST_ANSWER]
     await bench.step(uid)
 
     bench.delete()
-    await bench.step(uid)  # sends the same create again, and learns that its Pod is there
+    await bench.step(uid)  # This repeats the create and finds that the Pod exists.
     bench.show(bench.pod())
     await bench.step(uid, times=2)
 
@@ -286,7 +286,7 @@ async def test_a_sandbox_deleted_while_its_create_is_unknown_is_followed_to_the_
     assert uid not in bench.reconciler.memories
 
 
-async def test_a_pod_that_was_set_free_meanwhile_is_not_deleted_with_its_sandbox(bench: Bench) -> None:
+async def test_pod_orphaned_meanwhile_is_not_deleted_with_its_sandbox(bench: Bench) -> None:
     uid = bench.apply()
     await bench.step(uid)
     bench.show(bench.pod())
@@ -302,7 +302,7 @@ async def test_a_pod_that_was_set_free_meanwhile_is_not_deleted_with_its_sandbox
     assert bench.api.verbs().count("delete") == 1
 
 
-async def test_errors_in_a_row_have_growing_pauses_and_a_success_forgets_them(bench: Bench) -> None:
+async def test_failed_reconciles_back_off_and_a_success_resets_the_backoff(bench: Bench) -> None:
     refused = ApiError(403, "Forbidden", "no")
     unclear = ApiError(500, "InternalError", "no")
 
@@ -322,7 +322,7 @@ async def test_errors_in_a_row_have_growing_pauses_and_a_success_forgets_them(be
 @pytest.mark.parametrize(
     ("change", "stays"), [({"lifetime": {"shutdownTime": LATER}}, True), ({"image": "new"}, False)]
 )
-async def test_a_spec_changed_before_the_first_status_has_its_pod_replaced_but_for_its_lifetime(
+async def test_spec_change_before_the_first_status_replaces_the_pod_unless_only_lifetime_changed(
     bench: Bench, change: dict[str, Any], stays: bool
 ) -> None:
     uid = bench.apply()
@@ -339,11 +339,11 @@ async def test_a_spec_changed_before_the_first_status_has_its_pod_replaced_but_f
     assert (bench.status().get("phase") == "Running") is stays
 
 
-async def test_a_pod_that_another_operator_made_from_an_older_spec_is_replaced(bench: Bench) -> None:
+async def test_pod_that_a_former_leader_made_from_an_older_spec_is_replaced(bench: Bench) -> None:
     uid = bench.apply()
     await bench.reconciler.reconcile(uid)
     late = bench.pod()
-    after = Bench()  # it took over, and saw neither that Pod nor that spec
+    after = Bench()  # The new leader has seen neither that Pod nor that spec.
     after.api.objects = bench.api.objects
     corrected = after.sandbox()
     corrected["spec"]["image"] = "corrected"
@@ -356,23 +356,23 @@ async def test_a_pod_that_another_operator_made_from_an_older_spec_is_replaced(b
     assert after.api.calls[1][1]["uid"] == late["metadata"]["uid"]
 
 
-async def test_a_shutdown_time_is_kept_also_where_the_answer_to_the_create_was_lost(bench: Bench) -> None:
+async def test_shutdown_timer_is_set_even_if_the_create_response_was_lost(bench: Bench) -> None:
     uid = bench.apply(lifetime={"shutdownTime": LATER})
     bench.api.refusals = [LOST_ANSWER]
     await bench.step(uid)
     pod = bench.pod()
     pod["status"] = {"phase": "Running"}
     pod["metadata"]["resourceVersion"] = bench.api.next_version()
-    bench.reconciler.queue._cancel_timer(uid)  # it rang
+    bench.reconciler.queue._cancel_timer(uid)  # Act as if the timer had fired.
 
     await bench.step(uid)
-    bench.show(pod)  # no news
+    bench.show(pod)  # The watch event brings nothing new.
 
     assert bench.status()["phase"] == "Running"
     assert uid in bench.reconciler.queue._timers
 
 
-async def test_room_that_a_late_answer_gives_back_wakes_those_who_wait_for_it(bench: Bench) -> None:
+async def test_resolving_a_create_whose_pod_has_ended_retries_waiting_sandboxes(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [LOST_ANSWER]
     await bench.step(uid)
@@ -385,7 +385,7 @@ async def test_room_that_a_late_answer_gives_back_wakes_those_who_wait_for_it(be
     assert bench.woken == ["all"]
 
 
-async def test_a_sandbox_that_waits_for_its_volumes_node_is_looked_at_again(bench: Bench) -> None:
+async def test_sandbox_whose_volume_fits_no_node_is_requeued_by_a_timer(bench: Bench) -> None:
     claim, volume = {"spec": {"volumeName": "disk"}}, {"spec": {"nodeAffinity": {"required": ELSEWHERE}}}
     bench.api.objects |= {claim_path("team", "data"): claim, volume_path("disk"): volume}
     mounted = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
@@ -398,7 +398,7 @@ async def test_a_sandbox_that_waits_for_its_volumes_node_is_looked_at_again(benc
     assert uid in bench.reconciler.queue._timers
 
 
-async def test_a_pod_of_a_later_generation_says_that_the_sandbox_is_not_the_newest_and_stays(bench: Bench) -> None:
+async def test_pod_with_a_later_generation_than_the_cached_sandbox_is_not_deleted(bench: Bench) -> None:
     uid = bench.apply()
     await bench.step(uid)
     pod = bench.pod()
@@ -413,7 +413,7 @@ async def test_a_pod_of_a_later_generation_says_that_the_sandbox_is_not_the_newe
     assert "delete" not in bench.api.verbs()
 
 
-async def test_a_finished_sandbox_is_deleted_in_the_version_that_was_looked_at_and_read_again_where_it_changed(
+async def test_ttl_does_not_delete_a_sandbox_whose_ttl_was_extended_meanwhile(
     bench: Bench,
 ) -> None:
     uid = bench.apply(lifetime={"ttlSecondsAfterFinished": 0})
@@ -430,7 +430,7 @@ async def test_a_finished_sandbox_is_deleted_in_the_version_that_was_looked_at_a
     assert deletes[0]["resourceVersion"] != int(stored["metadata"]["resourceVersion"])
 
 
-async def test_a_create_that_is_refused_after_a_long_time_says_why(
+async def test_slow_rejected_create_reports_the_delay_once_and_then_the_rejection(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sandberth.control.sandboxes.creates._REPORT_SILENCE_AFTER_SECONDS", 0.01)
@@ -439,30 +439,30 @@ async def test_a_create_that_is_refused_after_a_long_time_says_why(
     async def slowly(body: dict[str, Any]) -> dict[str, Any]:
         async with asyncio.timeout(10):
             await asyncio.sleep(0.05)
-            while not bench.api.calls:  # noqa: ASYNC110 - that it takes long is told first, also by a stalled machine
+            while not bench.api.calls:  # noqa: ASYNC110 - The delay must be reported first, even on a slow machine.
                 await asyncio.sleep(0.01)
         return await create(body)
 
     monkeypatch.setattr(bench.api, "create_pod", slowly)
     uid = bench.apply()
     bench.api.refusals = [OVER_QUOTA] * 3
-    told = []
+    reasons = []
     for _ in range(3):
         await bench.step(uid)
-        told.append(placed_reason(bench))
+        reasons.append(placed_reason(bench))
         bench.now_s += 100.0
 
-    assert told == [PlacedReason.QUOTA_EXCEEDED] * 3
-    assert bench.api.verbs() == ["status", "create", "status", "create", "create"], "told only once that it takes long"
+    assert reasons == [PlacedReason.QUOTA_EXCEEDED] * 3
+    assert bench.api.verbs() == ["status", "create", "status", "create", "create"], "the delay is reported only once"
 
 
-async def test_a_pause_that_the_server_asks_for_is_kept_whatever_happens_to_the_sandbox(bench: Bench) -> None:
+async def test_create_waits_for_retry_after_even_if_the_sandbox_is_reconciled_earlier(bench: Bench) -> None:
     uid = bench.apply()
     bench.api.refusals = [ApiError(429, "TooManyRequests", "later", retry_after_seconds=30.0)]
     await bench.step(uid)
 
     bench.now_s += 20.0
-    await bench.step(uid, times=3)  # somebody labels it, again and again
+    await bench.step(uid, times=3)  # Label changes would cause such reconciles.
     early = bench.api.verbs().count("create")
     bench.now_s += 20.0
     await bench.step(uid)
@@ -470,7 +470,7 @@ async def test_a_pause_that_the_server_asks_for_is_kept_whatever_happens_to_the_
     assert (early, bench.api.verbs().count("create")) == (1, 2)
 
 
-async def test_a_pod_that_runs_at_once_costs_one_status_and_one_that_does_not_is_told_after_a_moment(
+async def test_first_status_is_delayed_so_that_a_quick_start_costs_one_write(
     bench: Bench,
 ) -> None:
     quick, slow = bench.apply("quick"), bench.apply("slow")
@@ -491,7 +491,7 @@ async def test_a_pod_that_runs_at_once_costs_one_status_and_one_that_does_not_is
 
 
 @pytest.mark.parametrize(("creates", "patience_s"), [(0, 0.05), (1, 0.05), (11, 2.05), (48, 9.45), (96, 10.0)])
-async def test_a_start_is_told_the_later_the_more_creates_are_under_way(
+async def test_first_status_delay_grows_with_the_number_of_concurrent_creates(
     bench: Bench, creates: int, patience_s: float
 ) -> None:
     uid = bench.apply()
@@ -515,7 +515,7 @@ async def test_a_start_is_told_the_later_the_more_creates_are_under_way(
     ],
     ids=["image", "refused"],
 )
-async def test_what_goes_wrong_at_a_start_is_told_at_once(bench: Bench, status: dict[str, Any]) -> None:
+async def test_start_problem_is_written_to_the_status_without_delay(bench: Bench, status: dict[str, Any]) -> None:
     uid = bench.apply()
     await bench.reconciler.reconcile(uid)
 
@@ -525,7 +525,7 @@ async def test_what_goes_wrong_at_a_start_is_told_at_once(bench: Bench, status: 
     assert bench.api.verbs().count("status") == 1
 
 
-async def test_what_there_is_to_do_has_its_own_lane_and_the_namespace_its_turn(bench: Bench) -> None:
+async def test_sandbox_is_queued_in_the_worker_pool_of_its_next_step(bench: Bench) -> None:
     uid, lanes = bench.apply(), []
 
     lanes.append(bench.reconciler._pool_of(uid))
@@ -540,7 +540,7 @@ async def test_what_there_is_to_do_has_its_own_lane_and_the_namespace_its_turn(b
 
 
 @pytest.mark.parametrize("obstacle", ["unreadable", "paused", "failing"])
-async def test_a_waiting_sandbox_that_cannot_be_tried_lets_the_next_one_go_first(obstacle):
+async def test_waiting_sandbox_that_cannot_be_tried_lets_the_next_one_go_first(obstacle):
     bench = Bench()
     first, second = (bench.apply(name, resources={"cpu": "1", "memory": "500Ti"}) for name in ("first", "second"))
     await bench.step(first)
@@ -560,7 +560,7 @@ async def test_a_waiting_sandbox_that_cannot_be_tried_lets_the_next_one_go_first
     assert tried == [second]
 
 
-async def test_a_resource_that_no_node_lists_goes_to_kube_scheduler_and_its_pod_may_be_deleted_there():
+async def test_unlisted_resource_goes_to_kube_scheduler_and_a_deleted_unbound_pod_is_reported_lost():
     bench = Bench()
     uid = bench.apply(resources={"cpu": "1", "memory": "1Gi", "extended": {"example.com/gpu": 1}})
     await bench.step(uid)

@@ -1,4 +1,4 @@
-"""`shutdownPolicy: Delete`, and what a renewed shutdown time must leave alone."""
+"""Tests `shutdownPolicy: Delete`, and that renewing the shutdown time changes nothing else."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def until(year):
 
 
 @pytest.mark.parametrize("state", ["Running", "Succeeded", "waiting", "suspended"])
-async def test_the_shutdown_has_a_timer_and_costs_one_delete_in_every_state(state):
+async def test_shutdown_policy_delete_sets_a_timer_and_deletes_once_in_every_state(state):
     bench = Bench()
     spec = {"waiting": {"resources": TOO_LARGE}, "suspended": {"suspended": True}}.get(state, {})
     uid = bench.apply(lifetime=until(2098), **spec)
@@ -31,7 +31,7 @@ async def test_the_shutdown_has_a_timer_and_costs_one_delete_in_every_state(stat
     assert bench.api.verbs() == ["delete sandbox"]
 
 
-async def test_a_stored_renewal_wins_over_a_stale_cache():
+async def test_renewed_sandbox_is_not_deleted_on_the_basis_of_a_stale_cache():
     bench = Bench()
     uid = bench.apply(lifetime=until(2098))
     await bench.step(uid)
@@ -48,7 +48,7 @@ async def test_a_stored_renewal_wins_over_a_stale_cache():
 
 
 @pytest.mark.parametrize(("change", "verb"), [({"lifetime": until(2099)}, "status"), ({"image": "new"}, "delete")])
-async def test_a_new_leader_tells_a_renewal_from_a_correction(change, verb):
+async def test_new_leader_keeps_the_pod_after_a_renewal_and_replaces_it_after_a_spec_change(change, verb):
     bench = Bench()
     uid = bench.apply(lifetime=until(2098))
     await bench.reconciler.reconcile(uid)
@@ -61,7 +61,7 @@ async def test_a_new_leader_tells_a_renewal_from_a_correction(change, verb):
 
 
 @pytest.mark.parametrize(("change", "creates"), [({"lifetime": until(2099)}, 1), ({"image": "new"}, 2)])
-async def test_only_a_correction_ends_a_backoff(change, creates):
+async def test_spec_change_ends_a_backoff_but_a_renewal_does_not(change, creates):
     bench = Bench()
     bench.api.refusals = [ApiError(403, "Forbidden", "exceeded quota: q")]
     uid = bench.apply()
@@ -75,7 +75,7 @@ async def test_only_a_correction_ends_a_backoff(change, creates):
 
 
 @pytest.mark.parametrize("cpu", ["1", "2"], ids=["same size", "other size"])
-async def test_renewals_and_their_conflicts_keep_the_waiting_order(cpu):
+async def test_renewals_and_their_write_conflicts_keep_the_order_of_waiting_sandboxes(cpu):
     node = a_node()
     bench = Bench(a_fleet(node))
     whole = {"cpu": "1", "memory": str(node.allocatable.memory_bytes)}

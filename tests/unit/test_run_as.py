@@ -1,4 +1,4 @@
-"""Which user and capabilities the Pod of a Sandbox with `image` gets."""
+"""Tests which user and capabilities the Pod of a Sandbox with `image` gets."""
 
 from dataclasses import replace
 
@@ -22,7 +22,7 @@ NON_ROOT = NOTHING | {"runAsNonRoot": True, "runAsUser": 65532}
         ("RootWithoutCapabilities", None, NOTHING),
     ],
 )
-async def test_the_sandbox_chooses_and_the_installation_gives_the_default(default, asked, context):
+async def test_run_as_in_the_spec_overrides_the_installations_default(default, asked, context):
     bench = Bench()
     bench.state.settings = replace(bench.state.settings, run_as=default)
 
@@ -31,7 +31,7 @@ async def test_the_sandbox_chooses_and_the_installation_gives_the_default(defaul
     assert bench.pod()["spec"]["containers"][0]["securityContext"] == context
 
 
-async def test_a_rejection_of_non_root_too_is_reported_and_not_repeated_at_once():
+async def test_pod_security_rejection_of_the_non_root_retry_is_reported_and_backs_off():
     bench = Bench()
     bench.api.refusals = [ApiError(403, "Forbidden", 'violates PodSecurity "restricted:latest"')] * 5
 

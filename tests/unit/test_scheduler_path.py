@@ -1,4 +1,4 @@
-"""A Sandbox whose Pod kube-scheduler binds: its room, the node that is given up, and the next one."""
+"""Tests Sandboxes whose Pod is bound by kube-scheduler."""
 
 from dataclasses import replace
 from typing import Any
@@ -59,7 +59,7 @@ def is_bound(bench: Bench, node_name: str) -> None:
 
 
 async def give_up(bench: Bench, uid: str) -> None:
-    """Have kube-scheduler fail for the whole time that it is given, and the Pod go."""
+    """Let kube-scheduler fail until the time limit has passed, and then remove the Pod."""
     cannot_be_bound(bench)
     await bench.step(uid)
     bench.now_s += 30.1
@@ -67,7 +67,7 @@ async def give_up(bench: Bench, uid: str) -> None:
     bench.pod_goes()
 
 
-async def test_the_way_through_the_scheduler_costs_one_create_and_two_statuses(bench: Bench) -> None:
+async def test_start_through_kube_scheduler_costs_one_create_and_two_status_writes(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     bench.show(bench.pod())
@@ -86,7 +86,7 @@ async def test_the_way_through_the_scheduler_costs_one_create_and_two_statuses(b
     assert bench.status()["phase"] == "Running"
 
 
-async def test_an_unbound_pod_holds_its_room_once_where_it_is_pinned(bench: Bench) -> None:
+async def test_unbound_pod_is_counted_once_on_the_node_it_is_pinned_to(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     node = chosen(bench)
@@ -99,7 +99,7 @@ async def test_an_unbound_pod_holds_its_room_once_where_it_is_pinned(bench: Benc
     assert held(bench) == {node: 1000}
 
 
-async def test_a_new_operator_finds_the_room_of_an_unbound_pod(bench: Bench) -> None:
+async def test_restarted_operator_counts_the_capacity_of_an_unbound_pod(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
 
@@ -113,7 +113,7 @@ async def test_a_new_operator_finds_the_room_of_an_unbound_pod(bench: Bench) -> 
     assert "create" not in after.api.verbs()
 
 
-async def test_a_pod_bound_to_another_node_takes_its_room_along_and_the_status_says_so(bench: Bench) -> None:
+async def test_binding_to_another_node_moves_the_allocation_and_updates_the_status(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     other = {"node-a": "node-b", "node-b": "node-a"}[chosen(bench)]
@@ -126,7 +126,7 @@ async def test_a_pod_bound_to_another_node_takes_its_room_along_and_the_status_s
     assert placed(bench)["message"].startswith(f"runs on {other};")
 
 
-async def test_what_the_scheduler_says_is_told_and_the_node_given_up_only_after_its_time(bench: Bench) -> None:
+async def test_kube_scheduler_rejection_is_reported_but_the_pod_is_kept_until_the_time_limit(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     cannot_be_bound(bench)
@@ -141,7 +141,7 @@ async def test_what_the_scheduler_says_is_told_and_the_node_given_up_only_after_
     assert "delete" not in bench.api.verbs()
 
 
-async def test_the_end_is_stored_before_an_unschedulable_pod_goes_and_the_next_is_pinned_elsewhere(
+async def test_unschedulable_pod_is_deleted_after_the_status_write_and_replaced_on_another_node(
     bench: Bench,
 ) -> None:
     uid = apply(bench)
@@ -169,14 +169,14 @@ async def test_the_end_is_stored_before_an_unschedulable_pod_goes_and_the_next_i
     assert bench.status()["placement"]["attempt"] == 2
 
 
-async def test_a_pod_that_is_bound_just_before_it_would_be_deleted_lives(bench: Bench) -> None:
+async def test_pod_bound_just_before_its_delete_is_kept(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     cannot_be_bound(bench)
     await bench.step(uid)
     bench.now_s += 30.1
     await bench.step(uid)
-    bench.pod()["spec"]["nodeName"] = chosen(bench)  # the stream does not show it yet
+    bench.pod()["spec"]["nodeName"] = chosen(bench)  # The watch does not show the binding yet.
     bench.pod()["metadata"]["resourceVersion"] = bench.api.next_version()
 
     await bench.step(uid)
@@ -189,7 +189,7 @@ async def test_a_pod_that_is_bound_just_before_it_would_be_deleted_lives(bench: 
     assert held(bench) == {chosen(bench): 1000}
 
 
-async def test_an_operator_killed_between_the_stored_end_and_the_delete_leaves_it_to_the_next_one(bench: Bench) -> None:
+async def test_new_leader_deletes_an_unschedulable_pod_whose_end_is_already_stored(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     cannot_be_bound(bench)
@@ -206,7 +206,7 @@ async def test_an_operator_killed_between_the_stored_end_and_the_delete_leaves_i
     assert after.api.verbs() == ["delete"]
 
 
-async def test_with_every_node_given_up_it_waits_with_the_schedulers_words_and_tries_again_after_a_rest(
+async def test_sandbox_unschedulable_on_every_node_reports_why_and_retries_after_a_backoff(
     bench: Bench,
 ) -> None:
     uid = apply(bench)
@@ -225,12 +225,12 @@ async def test_with_every_node_given_up_it_waits_with_the_schedulers_words_and_t
     bench.now_s += 11
     await bench.step(uid, times=5)
     assert bench.api.verbs().count("create") == 2
-    bench.now_s += 8  # in all more than 15 s and a fifth
+    bench.now_s += 8  # In total this exceeds the 15 s pause and its 20 % jitter.
     await bench.step(uid)
     assert bench.api.verbs().count("create") == 3
 
 
-async def test_three_nodes_in_a_row_are_followed_by_a_rest_in_which_the_spec_may_be_corrected() -> None:
+async def test_three_unschedulable_nodes_start_a_backoff_that_a_spec_change_ends() -> None:
     bench = Bench(a_fleet(*(a_node(f"node-{number}") for number in range(9))))
     uid = apply(bench)
     nodes = []
@@ -251,7 +251,7 @@ async def test_three_nodes_in_a_row_are_followed_by_a_rest_in_which_the_spec_may
     assert bench.api.verbs().count("create") == 4
 
 
-async def test_a_node_that_goes_takes_no_unbound_pod_with_it_even_without_recovery(bench: Bench) -> None:
+async def test_unbound_pod_on_a_deleted_node_is_replaced_even_with_recovery_never(bench: Bench) -> None:
     uid = apply(bench, recovery="Never")
     await bench.step(uid)
     bench.show(bench.pod())
@@ -266,7 +266,7 @@ async def test_a_node_that_goes_takes_no_unbound_pod_with_it_even_without_recove
     assert bench.status()["phase"] == "Starting"
 
 
-async def test_a_sandbox_deleted_while_its_pod_is_unbound_leaves_nothing(bench: Bench) -> None:
+async def test_deleting_a_sandbox_with_an_unbound_pod_frees_its_pod_and_capacity(bench: Bench) -> None:
     uid = apply(bench)
     await bench.step(uid)
     bench.show(bench.pod())
@@ -281,7 +281,7 @@ async def test_a_sandbox_deleted_while_its_pod_is_unbound_leaves_nothing(bench: 
     assert uid not in bench.reconciler.memories
 
 
-async def test_an_unknown_create_of_a_pinned_pod_is_repeated_word_by_word(bench: Bench) -> None:
+async def test_unanswered_create_of_a_pinned_pod_is_repeated_unchanged(bench: Bench) -> None:
     uid = apply(bench)
     bench.api.refusals = [LOST_ANSWER]
 
@@ -292,7 +292,7 @@ async def test_an_unknown_create_of_a_pinned_pod_is_repeated_word_by_word(bench:
     assert held(bench) == {chosen(bench): 1000}
 
 
-async def test_a_pod_whose_node_a_webhook_took_away_holds_no_room_and_waits_for_any(bench: Bench) -> None:
+async def test_pod_unpinned_by_a_webhook_holds_no_capacity_until_it_is_bound(bench: Bench) -> None:
     uid = apply(bench)
     bench.api.refusals = [LOST_ANSWER]
     await bench.step(uid)
@@ -309,7 +309,7 @@ async def test_a_pod_whose_node_a_webhook_took_away_holds_no_room_and_waits_for_
     assert held(bench) == {"node-b": 1000}
 
 
-async def test_the_start_deadline_also_ends_a_pod_that_nobody_binds(bench: Bench) -> None:
+async def test_start_deadline_fails_a_sandbox_whose_pod_is_never_bound(bench: Bench) -> None:
     uid = apply(bench, lifetime={"startDeadlineSeconds": 60})
     await bench.step(uid)
     bench.pod()["metadata"]["creationTimestamp"] = "2026-01-02T03:04:05Z"
@@ -327,7 +327,7 @@ async def test_the_start_deadline_also_ends_a_pod_that_nobody_binds(bench: Bench
 
 
 def with_volume(bench: Bench, node_name: str) -> None:
-    """Have the claim be bound already, to a volume that only one node can mount."""
+    """Bind the claim to a volume that only one node can mount."""
     here = {"key": "metadata.name", "operator": "In", "values": [node_name]}
     affinity = {"required": {"nodeSelectorTerms": [{"matchFields": [here]}]}}
     bench.api.objects[claim_path("team", "data")] = {"spec": {"volumeName": "volume"}}
@@ -335,9 +335,7 @@ def with_volume(bench: Bench, node_name: str) -> None:
 
 
 @pytest.mark.parametrize("node_name", ["node-a", "node-b"])
-async def test_a_claim_that_is_bound_to_a_volume_leads_to_a_node_that_can_mount_it(
-    bench: Bench, node_name: str
-) -> None:
+async def test_bound_volume_claim_leads_to_a_node_that_can_mount_the_volume(bench: Bench, node_name: str) -> None:
     with_volume(bench, node_name)
 
     await bench.step(apply(bench))
@@ -345,7 +343,7 @@ async def test_a_claim_that_is_bound_to_a_volume_leads_to_a_node_that_can_mount_
     assert chosen(bench) == node_name
 
 
-async def test_a_volume_that_no_node_can_mount_is_named_as_the_cause(bench: Bench) -> None:
+async def test_volume_that_no_node_can_mount_is_named_in_the_status(bench: Bench) -> None:
     with_volume(bench, "node-z")
 
     await bench.step(apply(bench))
@@ -354,7 +352,7 @@ async def test_a_volume_that_no_node_can_mount_is_named_as_the_cause(bench: Benc
     assert f"2 {Rejection.VOLUME}" in placed(bench)["message"]
 
 
-async def test_without_the_right_to_read_claims_kube_scheduler_is_asked(
+async def test_sandbox_is_placed_even_if_its_volume_claim_may_not_be_read(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with_volume(bench, "node-z")
@@ -374,14 +372,14 @@ async def test_without_the_right_to_read_claims_kube_scheduler_is_asked(
 # --- without a node for long: kube-scheduler may choose any ---
 
 
-def without_room(after: float | None) -> Bench:
+def without_capacity(after: float | None) -> Bench:
     bench = Bench(a_fleet(a_node("node-a", cordoned=True)))
     bench.state.settings = replace(bench.state.settings, scheduler_after_seconds=after)
     return bench
 
 
-async def test_a_sandbox_without_room_waits_for_ever_unless_told_otherwise() -> None:
-    bench = without_room(None)
+async def test_sandbox_without_capacity_is_not_left_to_kube_scheduler_by_default() -> None:
+    bench = without_capacity(None)
     uid = bench.apply()
     for _ in range(3):
         await bench.step(uid)
@@ -390,8 +388,8 @@ async def test_a_sandbox_without_room_waits_for_ever_unless_told_otherwise() -> 
     assert bench.api.verbs() == ["status"]
 
 
-async def test_a_sandbox_without_room_for_long_is_left_to_kube_scheduler_and_placed_where_that_binds_it() -> None:
-    bench = without_room(60)
+async def test_sandbox_without_capacity_is_left_to_kube_scheduler_after_the_configured_time() -> None:
+    bench = without_capacity(60)
     uid = bench.apply(placement={"architecture": "arm64"}, lifetime={"startDeadlineSeconds": 600})
     await bench.step(uid)
     bench.now_s += 59
@@ -426,8 +424,8 @@ async def test_a_sandbox_without_room_for_long_is_left_to_kube_scheduler_and_pla
     assert bench.api.verbs().count("create") == 1
 
 
-async def test_a_spec_that_is_corrected_while_kube_scheduler_has_it_is_made_anew() -> None:
-    bench = without_room(60)
+async def test_spec_change_deletes_a_pod_that_was_left_to_kube_scheduler() -> None:
+    bench = without_capacity(60)
     uid = bench.apply()
     await bench.step(uid)
     bench.now_s += 61
@@ -446,8 +444,8 @@ async def test_a_spec_that_is_corrected_while_kube_scheduler_has_it_is_made_anew
     assert bench.api.verbs().count("create") == 1, "it waits again first"
 
 
-async def test_an_architecture_that_the_template_contradicts_is_left_to_nobody() -> None:
-    bench = without_room(60)
+async def test_sandbox_with_contradictory_architectures_gets_no_pod() -> None:
+    bench = without_capacity(60)
     template = {"containers": [{"name": "main", "image": "busybox"}], "nodeSelector": {"kubernetes.io/arch": "amd64"}}
     spec = {"podTemplate": {"spec": template}, "placement": {"architecture": "arm64"}}
     bench.put_sandbox({"metadata": {"name": "box", "namespace": "team", "uid": "u", "generation": 1}, "spec": spec})

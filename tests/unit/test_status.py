@@ -1,4 +1,4 @@
-"""From what is known of a Sandbox to its status."""
+"""Tests how the status of a Sandbox is built."""
 
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -44,7 +44,7 @@ def reason(status: SandboxStatus, kind: SandboxCondition) -> str | None:
 # --- conditions ---
 
 
-def test_a_conditions_transition_time_moves_only_with_its_value() -> None:
+def test_condition_transition_time_changes_only_with_its_value() -> None:
     ready = SandboxCondition.READY
     first = statuses.with_condition(SandboxStatus(), ready, False, "Starting", "", generation=1, now=NOW)
     same = statuses.with_condition(first, ready, False, "ImagePullFailed", "no such image", generation=2, now=LATER)
@@ -54,7 +54,7 @@ def test_a_conditions_transition_time_moves_only_with_its_value() -> None:
     assert [c.last_transition_time if c else None for c in conditions] == [NOW, NOW, LATER]
 
 
-def test_conditions_stand_in_the_order_that_the_columns_rely_on() -> None:
+def test_conditions_keep_the_order_that_printer_columns_rely_on() -> None:
     status = SandboxStatus()
     for kind in reversed(SandboxCondition):
         status = statuses.with_condition(status, kind, True, "Because", "", generation=1, now=NOW)
@@ -63,14 +63,14 @@ def test_conditions_stand_in_the_order_that_the_columns_rely_on() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 1023, 1024, 1025, 50_000])
-def test_a_message_fits_into_a_condition_whatever_the_server_said(length: int) -> None:
+def test_long_message_is_shortened_to_fit_into_a_condition(length: int) -> None:
     shortened = statuses.shortened("x" * length)
 
     assert len(shortened) == min(length, 1024)
     assert shortened.endswith("…") == (length > 1024)
 
 
-# --- a Pod that lives ---
+# --- with a live Pod ---
 
 
 def test_a_pending_pod_makes_its_sandbox_starting_without_address_and_start_time() -> None:
@@ -82,7 +82,7 @@ def test_a_pending_pod_makes_its_sandbox_starting_without_address_and_start_time
     assert reason(status, SandboxCondition.READY) == ReadyReason.STARTING
 
 
-def test_a_running_pod_makes_its_sandbox_running_with_all_that_a_user_needs() -> None:
+def test_running_pod_gives_its_sandbox_phase_node_address_and_size() -> None:
     status = followed(a_running_pod())
 
     assert status.phase is Phase.RUNNING
@@ -93,13 +93,13 @@ def test_a_running_pod_makes_its_sandbox_running_with_all_that_a_user_needs() ->
     assert reason(status, SandboxCondition.READY) == ReadyReason.POD_READY
 
 
-def test_the_same_pod_seen_twice_changes_nothing() -> None:
+def test_unchanged_pod_gives_an_unchanged_status() -> None:
     status = followed(a_running_pod())
 
     assert followed(a_running_pod(), status, now=LATER) == status
 
 
-def test_a_container_that_was_restarted_does_not_move_the_sandboxs_start() -> None:
+def test_container_restart_does_not_change_the_sandboxs_start_time() -> None:
     status = followed(a_running_pod())
 
     later = followed(a_running_pod(started_at="2026-01-02T09:00:00Z", restarts=1), status)
@@ -108,7 +108,7 @@ def test_a_container_that_was_restarted_does_not_move_the_sandboxs_start() -> No
     assert later.restarts == 1
 
 
-def test_the_next_attempt_has_a_start_of_its_own() -> None:
+def test_new_attempt_gets_its_own_start_time() -> None:
     status = followed(a_running_pod())
 
     later = followed(a_running_pod(started_at="2026-01-02T09:00:00Z"), status, attempt=2)
@@ -126,7 +126,7 @@ def test_a_pod_that_is_being_deleted_makes_its_sandbox_terminating() -> None:
     assert "EvictionByEvictionAPI" in ready.message
 
 
-def test_a_pod_that_nobody_is_known_to_take_away_is_said_to_be_deleted() -> None:
+def test_pod_deleted_for_an_unknown_reason_is_reported_as_being_deleted() -> None:
     ready = followed(a_running_pod(deleting=True)).condition(SandboxCondition.READY)
 
     assert ready is not None
@@ -151,7 +151,7 @@ def test_a_pod_on_a_node_that_is_not_ready_counts_as_alive_and_unreachable() -> 
         ("CreateContainerConfigError", ReadyReason.STARTING),
     ],
 )
-def test_a_pod_that_waits_says_for_what(waits_for: str, expected: ReadyReason) -> None:
+def test_waiting_container_sets_the_reason_of_the_ready_condition(waits_for: str, expected: ReadyReason) -> None:
     status = followed(a_pod(waiting_reason=waits_for, waiting_message="so the kubelet"))
 
     ready = status.condition(SandboxCondition.READY)
@@ -160,7 +160,7 @@ def test_a_pod_that_waits_says_for_what(waits_for: str, expected: ReadyReason) -
     assert ("so the kubelet" in ready.message) == (waits_for not in {"", "ContainerCreating"})
 
 
-def test_the_record_of_a_decision_is_kept_for_its_own_attempt_only() -> None:
+def test_placement_record_is_kept_only_for_its_own_attempt() -> None:
     record = DecisionStatus(attempt=1, node="node-1", score=0.25)
     status = followed(a_running_pod(), record=record)
 
@@ -171,7 +171,7 @@ def test_the_record_of_a_decision_is_kept_for_its_own_attempt_only() -> None:
     assert moved.placement == DecisionStatus(attempt=1, node="node-2")
 
 
-def test_the_reason_of_a_placement_outlives_a_change_of_the_lifetime() -> None:
+def test_placed_message_is_kept_after_a_lifetime_change() -> None:
     status = followed(a_running_pod(), placed_message="node-1 has the lowest load")
 
     later = followed(a_running_pod(), status, generation=2)
@@ -184,7 +184,7 @@ def test_the_reason_of_a_placement_outlives_a_change_of_the_lifetime() -> None:
 # --- no Pod ---
 
 
-def test_a_sandbox_that_waits_has_no_place() -> None:
+def test_waiting_status_has_no_node_or_pod() -> None:
     status = statuses.waiting_status(followed(a_running_pod()), PlacedReason.POD_LOST, "gone", generation=3, now=LATER)
 
     assert status.phase is Phase.PENDING
@@ -193,14 +193,14 @@ def test_a_sandbox_that_waits_has_no_place() -> None:
     assert reason(status, SandboxCondition.READY) == ReadyReason.POD_LOST
 
 
-def test_a_sandbox_that_never_had_a_pod_has_no_ready_condition_to_be_false() -> None:
+def test_sandbox_that_never_had_a_pod_has_no_ready_condition() -> None:
     status = statuses.waiting_status(SandboxStatus(), PlacedReason.NO_ELIGIBLE_NODE, "full", generation=1, now=NOW)
 
     assert status.condition(SandboxCondition.READY) is None
 
 
 @pytest.mark.parametrize("sampler", list(Sampler))
-def test_a_record_names_the_sampler_and_counts_all_that_were_compared(sampler: Sampler) -> None:
+def test_placement_record_names_the_sampler_and_counts_the_compared_nodes(sampler: Sampler) -> None:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(30)))
     parameters = Parameters(12, sampler=sampler)
     decision = choose(fleet, some_requirements(), parameters=parameters, rng=Random(0), now_s=NOW_S)
@@ -213,7 +213,7 @@ def test_a_record_names_the_sampler_and_counts_all_that_were_compared(sampler: S
     assert "of 12 compared" in placed_message(decision, parameters, some_requirements(), [])
 
 
-def test_no_node_is_explained_by_counts_the_largest_first() -> None:
+def test_no_node_message_lists_the_most_frequent_rejection_first() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1, Rejection.NODE_NOT_READY: 4})
 
     message = no_node_message(decision, 5, some_requirements())
@@ -223,7 +223,7 @@ def test_no_node_is_explained_by_counts_the_largest_first() -> None:
     assert no_node_message(decision, 0, some_requirements()) == "the cluster has no nodes"
 
 
-def test_a_preferred_node_that_does_not_exist_is_named() -> None:
+def test_no_node_message_names_a_preferred_node_that_does_not_exist() -> None:
     decision = Decision(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
     assert "the preferred node nowhere does not exist" in no_node_message(
@@ -231,10 +231,10 @@ def test_a_preferred_node_that_does_not_exist_is_named() -> None:
     )
 
 
-# --- the end ---
+# --- final statuses ---
 
 
-def test_the_end_keeps_what_was_known_of_the_place() -> None:
+def test_final_status_keeps_the_placement() -> None:
     status = statuses.finished_status(
         followed(a_running_pod()),
         Phase.FAILED,
@@ -254,7 +254,7 @@ def test_the_end_keeps_what_was_known_of_the_place() -> None:
     assert reason(status, SandboxCondition.PLACED) == PlacedReason.PLACED
 
 
-def test_the_end_tells_of_the_last_attempt_even_if_its_start_was_never_written() -> None:
+def test_final_status_records_the_last_attempt_even_if_its_start_was_never_written() -> None:
     earlier = followed(a_running_pod())
 
     status = statuses.finished_status(
@@ -264,7 +264,7 @@ def test_the_end_tells_of_the_last_attempt_even_if_its_start_was_never_written()
     assert status.placement == DecisionStatus(attempt=3, node="node-2")
 
 
-def test_a_sandbox_that_ends_without_a_pod_ends_now() -> None:
+def test_sandbox_that_finishes_without_a_pod_uses_the_current_time() -> None:
     status = statuses.finished_status(SandboxStatus(), Phase.SUCCEEDED, "Expired", "", generation=1, now=LATER)
 
     assert (status.finished_at, status.node_name, status.placement) == (LATER, None, None)
@@ -283,7 +283,7 @@ def test_a_sandbox_that_ends_without_a_pod_ends_now() -> None:
         (a_failed_pod(exit_code=None, exit_reason=""), "the Pod failed"),
     ],
 )
-def test_how_a_program_ended_is_said_in_words(pod: PodFacts, words: str) -> None:
+def test_exit_message_describes_how_the_program_ended(pod: PodFacts, words: str) -> None:
     assert statuses.exit_message(pod) == words
 
 
@@ -302,5 +302,5 @@ def test_how_a_program_ended_is_said_in_words(pod: PodFacts, words: str) -> None
         ),
     ],
 )
-def test_what_lost_a_pod_is_said_instead_of_how_its_program_exited(pod: PodFacts, words: str) -> None:
+def test_loss_message_names_the_cause_instead_of_the_exit_code(pod: PodFacts, words: str) -> None:
     assert statuses.loss_message(pod) == words

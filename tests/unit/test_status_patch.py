@@ -1,4 +1,4 @@
-"""The smallest patch between two statuses, and instants as the API stores them."""
+"""Tests the smallest patch between two statuses, and the precision of timestamps."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -19,23 +19,23 @@ OBJECTS = st.dictionaries(st.sampled_from("abc"), VALUES, max_size=3)
 
 
 @given(old=OBJECTS, new=OBJECTS)
-def test_a_merge_patch_turns_the_one_into_the_other(old: dict[str, Any], new: dict[str, Any]) -> None:
+def test_applying_a_merge_patch_turns_the_old_object_into_the_new(old: dict[str, Any], new: dict[str, Any]) -> None:
     assert statuses.patched(old, statuses.merge_patch(old, new)) == new
 
 
 @given(same=OBJECTS)
-def test_nothing_is_patched_where_nothing_differs(same: dict[str, Any]) -> None:
+def test_merge_patch_of_equal_objects_is_empty(same: dict[str, Any]) -> None:
     assert statuses.merge_patch(same, same) == {}
 
 
-def test_a_patch_holds_only_what_differs_and_null_for_what_went() -> None:
+def test_merge_patch_holds_changed_fields_and_null_for_removed_ones() -> None:
     status = SandboxStatus(pod_ip="10.0.0.1", pod_name="box")
     other = status.model_copy(update={"pod_ip": None, "restarts": 2})
 
     assert statuses.merge_patch(status.to_api(), other.to_api()) == {"podIP": None, "restarts": 2}
 
 
-def test_what_a_patch_does_not_name_stays() -> None:
+def test_applying_a_patch_keeps_fields_that_it_does_not_name() -> None:
     stored = {"podIP": "10.0.0.1", "ofANewerVersion": {"a": 1}, "placement": {"attempt": 1, "new": True}}
 
     changed = statuses.patched(stored, {"podIP": None, "placement": {"attempt": 2}})
@@ -43,6 +43,6 @@ def test_what_a_patch_does_not_name_stays() -> None:
     assert changed == {"ofANewerVersion": {"a": 1}, "placement": {"attempt": 2, "new": True}}
 
 
-def test_an_instant_is_kept_to_the_second_as_the_api_stores_it() -> None:
+def test_timestamps_are_truncated_to_whole_seconds() -> None:
     assert utc(1_767_323_045.987) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     assert moment("2026-01-02T03:04:05Z") == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)

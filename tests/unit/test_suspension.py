@@ -1,4 +1,4 @@
-"""Suspend and resume where the order of events decides: restarts, stale caches and two leaders."""
+"""Tests suspend and resume with restarts, stale caches and two leaders."""
 
 import copy
 from datetime import UTC, datetime
@@ -41,7 +41,7 @@ async def change(bench, **spec):
     await bench.step(UID, 2)
 
 
-async def test_each_round_stores_the_status_before_the_delete_and_has_no_backoff(bench):
+async def test_each_suspension_stores_the_status_before_the_delete_and_resumes_without_backoff(bench):
     for _ in range(4):
         await change(bench, suspended=True)
         bench.pod_goes()
@@ -51,7 +51,7 @@ async def test_each_round_stores_the_status_before_the_delete_and_has_no_backoff
 
 
 @pytest.mark.parametrize("phase", ["Running", "Succeeded", "Failed"])
-async def test_a_new_leader_resumes_only_after_the_old_pod_and_ignores_its_exit(bench, phase):
+async def test_new_leader_resumes_only_after_the_old_pod_is_gone_and_ignores_its_exit(bench, phase):
     await change(bench, suspended=True)
     bench.edit(suspended=False)
     bench.pod_becomes(phase=phase)
@@ -67,7 +67,7 @@ async def test_a_new_leader_resumes_only_after_the_old_pod_and_ignores_its_exit(
 
 @pytest.mark.parametrize("phase", ["Running", "Succeeded"])
 @pytest.mark.parametrize("edit", [{}, {"resources": TOO_LARGE}], ids=["placed", "waiting"])
-async def test_a_leader_that_sees_the_old_pod_after_the_resume_leaves_the_status(bench, phase, edit):
+async def test_stale_pod_from_before_a_resume_does_not_change_the_status(bench, phase, edit):
     await change(bench, suspended=True)
     bench.pod()["metadata"]["deletionTimestamp"] = PAST
     bench.pod_becomes(phase=phase)
@@ -82,7 +82,7 @@ async def test_a_leader_that_sees_the_old_pod_after_the_resume_leaves_the_status
     assert bench.status() == status
 
 
-async def test_a_leader_that_missed_the_resume_leaves_the_new_pod(bench):
+async def test_leader_that_missed_the_resume_does_not_delete_the_new_pod(bench):
     await change(bench, suspended=True)
     other = another_leader(bench)
     bench.pod_goes()
@@ -94,7 +94,7 @@ async def test_a_leader_that_missed_the_resume_leaves_the_new_pod(bench):
     assert (bench.api.verbs().count("delete"), bench.status()["phase"]) == (1, "Starting")
 
 
-async def test_a_program_that_has_exited_by_itself_keeps_its_result(bench):
+async def test_suspending_after_the_program_has_exited_keeps_its_result(bench):
     bench.pod_becomes(phase="Succeeded")
 
     await change(bench, suspended=True)
@@ -111,7 +111,7 @@ async def test_a_suspended_sandbox_expires(bench):
 
 
 @pytest.mark.parametrize(("answer", "deletes"), [(None, 1), (LOST_ANSWER, 1), (ApiError(403, "Forbidden", "no"), 0)])
-async def test_a_start_can_be_suspended_whatever_became_of_its_create(answer, deletes):
+async def test_starting_sandbox_can_be_suspended_whatever_the_outcome_of_its_create(answer, deletes):
     bench = Bench()
     bench.api.refusals = [answer]
     await bench.reconciler.reconcile(bench.apply(recovery="Never"))
@@ -125,7 +125,7 @@ async def test_a_start_can_be_suspended_whatever_became_of_its_create(answer, de
     assert bench.status()["phase"] == "Starting"
 
 
-async def test_the_time_of_a_suspension_is_no_wait():
+async def test_time_spent_suspended_does_not_count_as_waiting():
     bench, later = Bench(), datetime(2099, 1, 1, tzinfo=UTC)
     await bench.step(bench.apply(resources=TOO_LARGE))
 

@@ -1,4 +1,4 @@
-"""Who waits for room, and whose turn it is when something changes."""
+"""Tests the order in which Sandboxes that wait for capacity are retried."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ def waiting(tried: list[str]) -> Waiting:
     return Waiting(tried.append)
 
 
-def test_waking_tries_only_the_first_of_each_group(waiting: Waiting, tried: list[str]) -> None:
+def test_wake_retries_only_the_first_waiting_sandbox_of_each_group(waiting: Waiting, tried: list[str]) -> None:
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
         waiting.add(uid, group)
 
@@ -26,7 +26,7 @@ def test_waking_tries_only_the_first_of_each_group(waiting: Waiting, tried: list
     assert tried == ["a", "c"]
 
 
-def test_a_success_brings_on_the_next_that_asks_for_the_same(waiting: Waiting, tried: list[str]) -> None:
+def test_placing_a_waiting_sandbox_retries_the_next_of_its_group(waiting: Waiting, tried: list[str]) -> None:
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
         waiting.add(uid, group)
 
@@ -37,7 +37,7 @@ def test_a_success_brings_on_the_next_that_asks_for_the_same(waiting: Waiting, t
     assert len(waiting) == 2
 
 
-def test_a_success_out_of_turn_has_the_first_tried(waiting: Waiting, tried: list[str]) -> None:
+def test_placing_a_later_sandbox_retries_the_first_of_its_group(waiting: Waiting, tried: list[str]) -> None:
     for uid in "abc":
         waiting.add(uid, "small")
 
@@ -46,7 +46,7 @@ def test_a_success_out_of_turn_has_the_first_tried(waiting: Waiting, tried: list
     assert tried == ["a"]
 
 
-def test_a_sandbox_that_waits_already_keeps_its_turn(waiting: Waiting, tried: list[str]) -> None:
+def test_adding_a_waiting_sandbox_again_keeps_its_position(waiting: Waiting, tried: list[str]) -> None:
     waiting.add("a", "small")
     waiting.add("b", "small")
 
@@ -56,7 +56,9 @@ def test_a_sandbox_that_waits_already_keeps_its_turn(waiting: Waiting, tried: li
     assert tried == ["a"]
 
 
-def test_a_sandbox_that_asks_for_something_else_now_waits_behind_the_others(waiting: Waiting, tried: list[str]) -> None:
+def test_sandbox_with_changed_requirements_moves_to_the_back_of_its_new_group(
+    waiting: Waiting, tried: list[str]
+) -> None:
     waiting.add("a", "large")
     waiting.add("b", "small")
 
@@ -67,17 +69,17 @@ def test_a_sandbox_that_asks_for_something_else_now_waits_behind_the_others(wait
     assert len(waiting) == 2
 
 
-def test_the_first_takes_no_wake_up_with_it_when_it_leaves(waiting: Waiting, tried: list[str]) -> None:
+def test_removing_the_first_waiting_sandbox_retries_the_next(waiting: Waiting, tried: list[str]) -> None:
     waiting.add("a", "small")
     waiting.add("b", "small")
     waiting.wake()
 
-    waiting.remove("a")  # deleted before it was tried
+    waiting.remove("a")  # The Sandbox is deleted before its retry.
 
     assert tried == ["a", "b"]
 
 
-def test_one_that_leaves_out_of_turn_has_nobody_tried(waiting: Waiting, tried: list[str]) -> None:
+def test_removing_a_later_waiting_sandbox_retries_none(waiting: Waiting, tried: list[str]) -> None:
     waiting.add("a", "small")
     waiting.add("b", "small")
 
@@ -87,7 +89,7 @@ def test_one_that_leaves_out_of_turn_has_nobody_tried(waiting: Waiting, tried: l
     assert tried == []
 
 
-def test_nothing_is_left_of_sandboxes_that_went(waiting: Waiting) -> None:
+def test_removing_all_waiting_sandboxes_leaves_no_groups(waiting: Waiting) -> None:
     for number in range(100):
         waiting.add(str(number), number % 7)
     for number in range(100):
@@ -97,7 +99,7 @@ def test_nothing_is_left_of_sandboxes_that_went(waiting: Waiting) -> None:
     assert not waiting._groups
 
 
-async def test_the_more_groups_wait_the_longer_is_the_moment_after_they_were_tried() -> None:
+async def test_delay_between_wakes_grows_with_the_number_of_groups() -> None:
     tried: asyncio.Queue[str] = asyncio.Queue()
     waiting = Waiting(tried.put_nowait)
     for number in range(6_000):
@@ -107,12 +109,12 @@ async def test_the_more_groups_wait_the_longer_is_the_moment_after_they_were_tri
     for _ in range(6_000):
         await tried.get()
     waiting.wake_soon()
-    await asyncio.sleep(0.2)  # for far less than the minute that it now takes
+    await asyncio.sleep(0.2)  # The next wake is a minute away.
 
     assert tried.empty()
 
 
-async def test_many_changes_of_a_moment_wake_once() -> None:
+async def test_many_simultaneous_changes_retry_waiting_sandboxes_once() -> None:
     tried: asyncio.Queue[str] = asyncio.Queue()
     waiting = Waiting(tried.put_nowait)
     waiting.add("a", "small")

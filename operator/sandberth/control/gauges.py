@@ -1,4 +1,4 @@
-"""Metrics that are computed from the operator's state at each scrape."""
+"""Computes metrics from the operator's state at each scrape."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

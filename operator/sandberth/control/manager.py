@@ -55,7 +55,7 @@ _RELEASE_SECONDS = 1.0
 
 
 class Controller(Protocol):
-    """What the manager needs of a controller."""
+    """Lists what the manager needs of a controller."""
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Add its kopf handlers. Every replica watches."""
@@ -71,7 +71,7 @@ class Controller(Protocol):
 
 
 class Operator:
-    """Everything that runs in one operator process.
+    """Holds everything that runs in one operator process.
 
     `client` must check `leadership` before every write. `lease_client` reads and writes the Lease.
     """

@@ -29,7 +29,7 @@ class NoSuchSandbox(SandberthError):  # noqa: N818 - This is an answer, not a fa
 
 @dataclass(frozen=True, slots=True)
 class Now:
-    """The decision as of now. Only `refusal` is set if the Sandbox may not run at all.
+    """Holds the decision as of now. Only `refusal` is set if the Sandbox may not run at all.
 
     For a placed Sandbox, this is the decision for an identical one: its own capacity counts as used.
     """
@@ -45,7 +45,7 @@ class Now:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """How a Sandbox got its Pod. `pool` is None for a cold start; `reason` is None in a cluster without pools."""
+    """Says how a Sandbox got its Pod. `pool` is None for a cold start; `reason` is None if there are no pools."""
 
     pod: str
     pool: str | None
@@ -54,7 +54,7 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """A stored Sandbox and the decision as of now. `waits` is true if it still needs a node.
+    """Holds a stored Sandbox and the decision as of now. `waits` is true if it still needs a node.
 
     `now` is None if the user may read the Sandbox but not the placement inputs; `missing_right` is then the error.
     """

@@ -1,4 +1,4 @@
-"""A snapshot of a cluster: lists all objects and applies them to the operator's cache.
+"""Takes a snapshot of a cluster by listing all objects and applying them to the operator's cache.
 
 It has the same fleet, ledger and flags as a newly started operator. It lacks a running operator's memory: creates
 without a response, nodes that rejected a Sandbox, ended Pods that reports still list, and last good flag values.
@@ -37,7 +37,7 @@ _PAGE_SIZE = 2_000
 
 
 class ClusterSnapshot:
-    """The cluster state as last read; empty before `take`."""
+    """Holds the cluster state as last read. It is empty before `take`."""
 
     def __init__(self, client: Client, operator_namespace: str = names.NAMESPACE, *, seed: int | None = None) -> None:
         metrics = Metrics()

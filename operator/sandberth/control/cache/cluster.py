@@ -1,4 +1,4 @@
-"""The operator's whole state in one place: streams, fleet, flags."""
+"""Holds the operator's shared state: the cached objects, the nodes with their ledger, and the flags."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -21,7 +21,7 @@ from sandberth.kube.pods import PodFacts
 
 @dataclass(slots=True)
 class State:
-    """State shared by all parts of the operator. `now_s` is the monotonic clock, `wall_s` the wall clock."""
+    """Is shared by all parts of the operator. `now_s` is the monotonic clock, `wall_s` the wall clock."""
 
     settings: Settings
     api: Api

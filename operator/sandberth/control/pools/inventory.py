@@ -17,7 +17,7 @@ _SURGE_DIVISOR = 10
 
 @dataclass(slots=True)
 class Inventory:
-    """The Pods of a pool that no Sandbox holds, oldest first."""
+    """Lists the Pods of a pool that no Sandbox holds, oldest first."""
 
     wanted: int
     ready: list[PodFacts] = field(default_factory=list)

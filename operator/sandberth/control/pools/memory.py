@@ -15,7 +15,7 @@ _FEW_NODES = 3  # If more nodes reject a pool's Pods, the template is probably a
 
 
 class Problem(NamedTuple):
-    """Why a pool is not full: reason and message for its condition."""
+    """Says in the pool's condition why it is not full."""
 
     reason: str
     message: str

@@ -37,7 +37,7 @@ _QUOTA_TRIES = 3  # Tries for one Sandbox are limited, because a quota with scop
 
 
 class WaitingSandboxes(Protocol):
-    """The Sandboxes that warm Pods give way to."""
+    """Gives access to the waiting Sandboxes, which warm Pods give way to."""
 
     def without_node(self) -> list[Demand]:
         """Return what the Sandboxes need that found no node, in order of arrival."""

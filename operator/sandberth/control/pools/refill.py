@@ -34,7 +34,7 @@ _GIVING_WAY = Problem(PoolReason.GIVING_WAY, "other Pods wait for the capacity o
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """What every Pod of a valid pool has in common."""
+    """Holds what every Pod of a valid pool has in common."""
 
     pool: SandboxPool
     digest: str

@@ -1,1 +1,1 @@
-"""Work queues and concurrency limits."""
+"""Provides work queues, backoff and concurrency limits."""

@@ -1,4 +1,4 @@
-"""An adaptive concurrency limit for one kind of request.
+"""Adapts the concurrency of one kind of request to the API server's load.
 
 The limit grows by one per round of fast responses and halves when the API server is busy (TCP's additive increase,
 multiplicative decrease). Excess requests wait here, in a fair order, and not in the server.
@@ -17,9 +17,9 @@ _ONE_STEP_SECONDS = 0.25  # Responses to concurrent requests lower the limit onl
 
 
 class Limiter:
-    """An async context manager that admits `limit` requests at once, between `least` and `most`.
+    """Acts as an async context manager that admits `limit` requests at once, between `least` and `most`.
 
-    `clock` returns seconds. Call `answered` after each request.
+    `clock` returns seconds. Call `adjust` after each request.
     """
 
     def __init__(self, most: int, *, least: int = 2, clock: Callable[[], float] = time.monotonic) -> None:
@@ -52,7 +52,7 @@ class Limiter:
         self.in_flight -= 1
         self._admit()
 
-    def answered(self, seconds: float, *, busy: bool = False) -> None:
+    def adjust(self, seconds: float, *, busy: bool = False) -> None:
         """Adjust the limit to a request's duration. `busy` means overload or no response."""
         if not busy and seconds <= _SLOW_SECONDS:
             self.limit = min(float(self.most), self.limit + 1 / self.limit)

@@ -1,4 +1,4 @@
-"""Queues of Sandboxes that exceed their namespace's quota.
+"""Queues the Sandboxes that exceed their namespace's quota.
 
 A change that could help retries the first one. When it is admitted or removed, the next is retried.
 """
@@ -11,7 +11,7 @@ _RECOUNT_SECONDS = 0.25
 
 
 class QuotaQueues:
-    """One queue for each namespace. `retry` takes a Sandbox's UID and a delay in seconds."""
+    """Keeps one queue for each namespace. `retry` takes a Sandbox's UID and a delay in seconds."""
 
     def __init__(self, retry: Callable[[str, float], None]) -> None:
         self._retry = retry

@@ -1,4 +1,4 @@
-"""FIFO queue, round-robin over tenants (namespaces)."""
+"""Provides a FIFO queue that serves tenants (namespaces) in turn."""
 
 from collections import deque
 from collections.abc import Hashable
@@ -8,7 +8,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 class RoundRobinQueue(Generic[K]):
-    """A queue in which one tenant's backlog does not delay the others."""
+    """Queues keys so that one tenant's backlog does not delay the others."""
 
     def __init__(self) -> None:
         self._parts: dict[str, deque[K]] = {}  # The tenants are kept in round-robin order.

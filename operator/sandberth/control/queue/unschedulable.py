@@ -1,4 +1,4 @@
-"""Sandboxes without an eligible node, in arrival order, grouped by requirements.
+"""Queues Sandboxes without an eligible node, in arrival order, grouped by requirements.
 
 A change that could help retries only the first of each group, and each success the next. So a thousand equal Sandboxes
 cost one decision per change.
@@ -15,7 +15,7 @@ _TRIES_A_SECOND = 100  # In a full cluster each try checks every node, and Pods 
 
 
 class Waiting(Generic[G]):
-    """The waiting Sandboxes by UID. `enqueue` retries one."""
+    """Holds the UIDs of the waiting Sandboxes. `enqueue` retries one."""
 
     def __init__(self, enqueue: Callable[[str], None]) -> None:
         self._enqueue = enqueue

@@ -1,4 +1,4 @@
-"""A coalescing work queue: repeated adds of a key are merged, and no key is processed twice at once.
+"""Provides a work queue that merges repeated adds of a key and never processes a key twice at once.
 
 Each kind of work has its own worker pool, so it never waits behind another kind. A pool serves tenants round-robin.
 """
@@ -22,14 +22,14 @@ _LAST_BACKOFF_SECONDS = 30.0
 
 @dataclass(frozen=True, slots=True)
 class WorkerPool:
-    """The concurrency limit for one kind of work. `gate` can lower it."""
+    """Limits the concurrency of one kind of work. `gate` can lower the limit."""
 
     workers: int
     gate: AbstractAsyncContextManager[None] = field(default_factory=nullcontext)
 
 
 class _Waiting(Generic[K]):
-    """The queued keys of one worker pool."""
+    """Holds the queued keys of one worker pool."""
 
     def __init__(self, is_closed: bool) -> None:
         self.line: RoundRobinQueue[K] = RoundRobinQueue()
@@ -37,7 +37,7 @@ class _Waiting(Generic[K]):
 
 
 class WorkQueue(Generic[K]):
-    """Keys to process now or after a delay on the event loop's clock.
+    """Holds keys to process now or after a delay on the event loop's clock.
 
     `sort` returns a key's worker pool and tenant when it is added. The default is one pool, "". Adding a queued key
     again can move it to another pool.

@@ -1,1 +1,1 @@
-"""The only path to a node: choose it, reserve capacity, and carry out the decision."""
+"""Chooses a node, reserves its capacity and creates the Pod. No other code puts a Pod on a node."""

@@ -11,7 +11,7 @@ _OVERDUE_SECONDS = 0.75
 
 @dataclass(slots=True)
 class Attempt:
-    """A create whose outcome is not known yet. The same body is sent until it is.
+    """Holds a create whose outcome is not known yet. The same body is sent until it is.
 
     `node_name` is the node that the Pod is bound or pinned to; "" for any. `tries` counts the requests without a
     definite response. Each of them may have succeeded.

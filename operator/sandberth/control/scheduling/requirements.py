@@ -29,7 +29,7 @@ _MOST_CLAIMS = 16  # A placement reads at most so many volume claims; kube-sched
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A Sandbox's requirements, or None and the reason why it may not run."""
+    """Holds a Sandbox's requirements, or None and the reason why it may not run."""
 
     requirements: Requirements | None
     message: str = ""

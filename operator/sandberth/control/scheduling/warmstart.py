@@ -18,7 +18,7 @@ _NAMED_FIELDS = 5
 
 @dataclass(frozen=True, slots=True)
 class Hit:
-    """The oldest matching Pod on the node that Best-of-K chose."""
+    """Names the oldest matching Pod on the node that Best-of-K chose."""
 
     cached: CachedPool
     pod: PodFacts
@@ -27,7 +27,7 @@ class Hit:
 
 @dataclass(frozen=True, slots=True)
 class Miss:
-    """Why a pool has no Pod for a Sandbox. `distance` orders the pools, so that the most similar one is named."""
+    """Says why a pool has no Pod for a Sandbox. The message names the pool with the smallest `distance`."""
 
     cached: CachedPool
     reason: MissReason

@@ -170,4 +170,4 @@ class Api:
             raise
         finally:
             if limiter is not None:
-                limiter.answered(time.monotonic() - began, busy=is_busy)
+                limiter.adjust(time.monotonic() - began, busy=is_busy)
