@@ -45,8 +45,12 @@ async def running(work: Callable[[str], Awaitable[None]], workers: int = 4) -> A
 
 async def until_idle(queue: WorkQueue[str]) -> None:
     async with asyncio.timeout(10):
-        while not queue.is_idle:  # noqa: ASYNC110 - No event signals that the queue is idle.
+        while not is_idle(queue):  # noqa: ASYNC110 - No event signals that the queue is idle.
             await asyncio.sleep(0)
+
+
+def is_idle(queue) -> bool:
+    return not len(queue) and not queue._running
 
 
 async def test_work_that_never_awaits_does_not_starve_the_event_loop() -> None:
@@ -160,12 +164,12 @@ async def test_failed_work_is_retried_and_does_not_stop_other_keys(monkeypatch: 
 async def test_the_queue_is_idle_only_when_nothing_is_queued_or_worked_on() -> None:
     gate = Gate()
     async with running(gate) as queue:
-        assert queue.is_idle
+        assert is_idle(queue)
         queue.add("a")
-        assert not queue.is_idle
+        assert not is_idle(queue)
         await gate.started.get()
         assert len(queue) == 0
-        assert not queue.is_idle
+        assert not is_idle(queue)
 
 
 async def test_closed_queue_finishes_running_work_and_starts_no_more() -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.status import Stamp
 from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision, Parameters, choose
@@ -26,8 +27,7 @@ def followed(pod: PodFacts, status: SandboxStatus | None = None, **changes: Any)
     """Return the status of a Sandbox whose Pod lives."""
     arguments: dict[str, Any] = {
         "attempt": 1,
-        "generation": 1,
-        "now": NOW,
+        "stamp": Stamp(changes.pop("generation", 1), changes.pop("now", NOW)),
         "node_ready": True,
         "taken_by": None,
         "placed_message": "",
@@ -46,9 +46,9 @@ def reason(status: SandboxStatus, kind: SandboxCondition) -> str | None:
 
 def test_condition_transition_time_changes_only_with_its_value() -> None:
     ready = SandboxCondition.READY
-    first = statuses.with_condition(SandboxStatus(), ready, False, "Starting", "", generation=1, now=NOW)
-    same = statuses.with_condition(first, ready, False, "ImagePullFailed", "no such image", generation=2, now=LATER)
-    other = statuses.with_condition(same, ready, True, "PodReady", "", generation=2, now=LATER)
+    first = statuses.with_condition(SandboxStatus(), ready, False, "Starting", "", stamp=Stamp(1, NOW))
+    same = statuses.with_condition(first, ready, False, "ImagePullFailed", "no such image", stamp=Stamp(2, LATER))
+    other = statuses.with_condition(same, ready, True, "PodReady", "", stamp=Stamp(2, LATER))
 
     conditions = [status.condition(ready) for status in (first, same, other)]
     assert [c.last_transition_time if c else None for c in conditions] == [NOW, NOW, LATER]
@@ -57,7 +57,7 @@ def test_condition_transition_time_changes_only_with_its_value() -> None:
 def test_conditions_keep_the_order_that_printer_columns_rely_on() -> None:
     status = SandboxStatus()
     for kind in reversed(SandboxCondition):
-        status = statuses.with_condition(status, kind, True, "Because", "", generation=1, now=NOW)
+        status = statuses.with_condition(status, kind, True, "Because", "", stamp=Stamp(1, NOW))
 
     assert [condition.type for condition in status.conditions] == ["Placed", "Finished", "Ready"]
 
@@ -185,7 +185,7 @@ def test_placed_message_is_kept_after_a_lifetime_change() -> None:
 
 
 def test_waiting_status_has_no_node_or_pod() -> None:
-    status = statuses.waiting_status(followed(a_running_pod()), PlacedReason.POD_LOST, "gone", generation=3, now=LATER)
+    status = statuses.waiting_status(followed(a_running_pod()), PlacedReason.POD_LOST, "gone", stamp=Stamp(3, LATER))
 
     assert status.phase is Phase.PENDING
     assert (status.node_name, status.pod_name, status.pod_ip) == (None, None, None)
@@ -194,7 +194,7 @@ def test_waiting_status_has_no_node_or_pod() -> None:
 
 
 def test_sandbox_that_never_had_a_pod_has_no_ready_condition() -> None:
-    status = statuses.waiting_status(SandboxStatus(), PlacedReason.NO_ELIGIBLE_NODE, "full", generation=1, now=NOW)
+    status = statuses.waiting_status(SandboxStatus(), PlacedReason.NO_ELIGIBLE_NODE, "full", stamp=Stamp(1, NOW))
 
     assert status.condition(SandboxCondition.READY) is None
 
@@ -240,8 +240,7 @@ def test_final_status_keeps_the_placement() -> None:
         Phase.FAILED,
         "Failed",
         "exit code 1",
-        generation=1,
-        now=LATER,
+        stamp=Stamp(1, LATER),
         pod=a_failed_pod(finished_at="2026-01-02T03:05:00Z"),
         attempt=1,
     )
@@ -258,14 +257,14 @@ def test_final_status_records_the_last_attempt_even_if_its_start_was_never_writt
     earlier = followed(a_running_pod())
 
     status = statuses.finished_status(
-        earlier, Phase.FAILED, "Failed", "", generation=1, now=LATER, pod=a_failed_pod(node_name="node-2"), attempt=3
+        earlier, Phase.FAILED, "Failed", "", stamp=Stamp(1, LATER), pod=a_failed_pod(node_name="node-2"), attempt=3
     )
 
     assert status.placement == DecisionStatus(attempt=3, node="node-2")
 
 
 def test_sandbox_that_finishes_without_a_pod_uses_the_current_time() -> None:
-    status = statuses.finished_status(SandboxStatus(), Phase.SUCCEEDED, "Expired", "", generation=1, now=LATER)
+    status = statuses.finished_status(SandboxStatus(), Phase.SUCCEEDED, "Expired", "", stamp=Stamp(1, LATER))
 
     assert (status.finished_at, status.node_name, status.placement) == (LATER, None, None)
 

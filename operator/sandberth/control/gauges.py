@@ -54,23 +54,14 @@ class Gauges(Collector):
         yield _by(
             "sandberth_sandboxes", "Sandboxes, by phase.", "phase", [(p, phases[p]) for p in (NEW, *map(str, Phase))]
         )
-        waiting = {reason: (count, longest) for reason, count, longest in self.phase_counts.waiting()}
-        reasons = [
-            str(reason) for reason in PlacedReason if reason not in {PlacedReason.PLACED, PlacedReason.SUSPENDED}
-        ]
-        reasons += [reason for reason in waiting if reason not in reasons]
-        yield _by(
-            "sandberth_sandboxes_waiting",
-            "Pending Sandboxes, by the reason of their condition Placed.",
-            "reason",
-            [(reason, waiting.get(reason, (0, 0.0))[0]) for reason in reasons],
-        )
-        yield _by(
-            "sandberth_longest_wait_seconds",
-            "Longest current wait of a Sandbox, by reason.",
-            "reason",
-            [(reason, waiting.get(reason, (0, 0.0))[1]) for reason in reasons],
-        )
+        reasons = [str(each) for each in PlacedReason if each not in {PlacedReason.PLACED, PlacedReason.SUSPENDED}]
+        counts, waits = dict.fromkeys(reasons, 0), dict.fromkeys(reasons, 0.0)
+        for reason, count, longest in self.phase_counts.waiting():
+            counts[reason], waits[reason] = count, longest
+        text = "Pending Sandboxes, by the reason of their condition Placed."
+        yield _by("sandberth_sandboxes_waiting", text, "reason", counts.items())
+        text = "Longest current wait of a Sandbox, by reason."
+        yield _by("sandberth_longest_wait_seconds", text, "reason", waits.items())
 
     def _pools(self) -> Metric:
         statuses = [pool.status for pool in self.state.streams.pools]

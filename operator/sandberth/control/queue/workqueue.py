@@ -73,11 +73,6 @@ class WorkQueue(Generic[K]):
             waits[pool] = count + 1, max(longest, now_s - since_s)
         return waits
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether nothing is queued or running; keys that wait for a later moment do not count."""
-        return not len(self) and not self._running
-
     def add(self, key: K) -> None:
         """Queue the key for the next free worker."""
         self._cancel_timer(key)

@@ -79,22 +79,15 @@ class Claims:
             work.status,
             hit.pod,
             attempt=number,
-            generation=sandbox.generation,
-            now=work.now,
+            stamp=work.stamp,
             node_ready=True,
             taken_by=None,
             placed_message=message,
             record=record,
         )
         await self._writer.write(work, status.model_copy(update={"started_at": work.now}))
-        LOG.info(
-            "Sandbox %s/%s: attempt %d claims Pod %s.",
-            sandbox.namespace,
-            sandbox.name,
-            number,
-            hit.pod.name,
-            extra=EVERY_ONE,
-        )
+        text = "Sandbox %s/%s: attempt %d claims Pod %s."
+        LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=EVERY_ONE)
         state.metrics.decided(parameters.view, hit.decision)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         if not work.memory.pod.has_run:

@@ -19,11 +19,12 @@ from sandberth.control.sandboxes import decisions
 from sandberth.control.sandboxes.claims import Claims
 from sandberth.control.sandboxes.creates import Creates
 from sandberth.control.sandboxes.deletes import Remover
-from sandberth.control.sandboxes.lifetime import Lifetime, Suspension
+from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.placing import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
@@ -58,7 +59,6 @@ class SandboxController:
         self._placer = Placer(state, reader, writer, waits, self._claims)
         self._creates = Creates(state, self._binder, writer, waits)
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
-        self._suspension = Suspension(state, reader, writer, remover, waits, self._lifetime)
         self._pods = Pods(state, reader, writer, remover, waits, self._lifetime)
         state.streams.sandboxes.subscribe(self._on_sandbox)
         state.streams.pods.subscribe(self._on_pod)
@@ -163,7 +163,7 @@ class SandboxController:
             return await self._repeat_create(work, work.memory.attempts.attempt)
 
         # 7. A suspended Sandbox has its Pod deleted. After a resume it goes on only when that Pod is gone.
-        if decisions.is_suspending(work, pod) and await self._suspension.advance(work, pod):
+        if decisions.is_suspending(work, pod) and await self._lifetime.advance_suspension(work, pod):
             return None
 
         # 8. If the status names a warm Pod, that Pod is handed over. If it no longer exists, step 11 applies.
@@ -241,7 +241,7 @@ class SandboxController:
             return
         await self._remover.remove(work, pod)
         if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
-            await self._writer.write_terminating(work)
+            await self._writer.write(work, terminating_status(work.status, work.stamp))
 
     async def _clean_up_deleted(self, uid: str) -> None:
         """Resolve the open create of a deleted Sandbox, and then delete its Pod by UID."""

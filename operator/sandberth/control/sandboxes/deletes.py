@@ -21,24 +21,17 @@ class Remover:
     _reader: Reader
     _queue: WorkQueue[str]
 
-    async def remove(self, work: Work, pod: PodFacts) -> None:
+    async def remove(self, work: Work, pod: PodFacts, *, only_if_unchanged: bool = False) -> None:
         """Delete the Pod of a Sandbox, unless the Sandbox has changed since it was seen."""
         if pod.deleting or work.memory.deleted_pod_uid == pod.uid:
             return
         if not await self._reader.confirm_current(work):
             work.requeue()
-            return
-        await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
-        self._note_sent(work.memory, pod)
-
-    async def remove_unbound(self, work: Work, pod: PodFacts) -> None:
-        """Delete a Pod that was not bound, unless it changed since it was seen: it may have been bound just now."""
-        if pod.deleting or work.memory.deleted_pod_uid == pod.uid:
-            return
-        if await self._reader.confirm_current(work):
+        elif only_if_unchanged:
             await self._delete_as_seen(work.uid, pod)
         else:
-            work.requeue()
+            await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
+            self._note_sent(work.memory, pod)
 
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
         """Delete the Pod of a deleted Sandbox, unless it was orphaned (`--cascade=orphan`) since it was seen."""

@@ -19,7 +19,7 @@ _RECHECK_SECONDS = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Lifetime:
-    """Applies `spec.lifetime`."""
+    """Applies `spec.lifetime` and `spec.suspended`."""
 
     _state: State
     _reader: Reader
@@ -89,29 +89,17 @@ class Lifetime:
             work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
         return work.memory.ended_s
 
+    async def advance_suspension(self, work: Work, pod: PodFacts | None) -> bool:
+        """Take the next step of a suspension. Return False if it is over, so that the Sandbox may be placed.
 
-@dataclass(frozen=True, slots=True)
-class Suspension:
-    """Applies `spec.suspended`.
-
-    The status ends the attempt before its Pod is deleted, and says Suspended until that Pod is gone, also after a
-    resume. So no leader takes the program's exit for a result, or starts a second Pod.
-    """
-
-    _state: State
-    _reader: Reader
-    _writer: StatusWriter
-    _remover: Remover
-    _waits: Waits
-    _lifetime: Lifetime
-
-    async def advance(self, work: Work, pod: PodFacts | None) -> bool:
-        """Take the next step of a suspension. Return False if it is over, so that the Sandbox may be placed."""
+        The status ends the attempt before its Pod is deleted, and says Suspended until that Pod is gone, also after a
+        resume. So no leader takes the program's exit for a result, or starts a second Pod.
+        """
         is_stored = decisions.has_stored_suspension(work, pod)
-        if await self._lifetime.expire_if_due(work, None if is_stored else pod):
+        if await self.expire_if_due(work, None if is_stored else pod):
             return True
         if work.sandbox.spec.suspended:
-            await self._store(work, pod)
+            await self._store_suspension(work, pod)
         if pod is not None:
             await self._remover.remove(work, pod)
             return True
@@ -124,16 +112,12 @@ class Suspension:
         work.memory.attempts.first_seen_s = work.now_s  # The time of a suspension does not count as start latency.
         return False
 
-    async def _store(self, work: Work, pod: PodFacts | None) -> None:
-        memory = work.memory
+    async def _store_suspension(self, work: Work, pod: PodFacts | None) -> None:
         self._waits.stop_waiting(work)
-        number = max(memory.attempts.last_number, work.stored_attempt, 0 if pod is None else work.number_of(pod))
-        generation = work.sandbox.generation
-        await self._writer.write(
-            work, statuses.suspended_status(work.status, pod, attempt=number, generation=generation, now=work.now)
-        )
+        number = max(work.next_attempt - 1, 0 if pod is None else work.number_of(pod))
+        await self._writer.write(work, statuses.suspended_status(work.status, pod, attempt=number, stamp=work.stamp))
         self._state.warm.release(work.uid)
-        memory.reset_for_suspension()
+        work.memory.reset_for_suspension()
 
     def _discard_warm_pod(self, work: Work) -> bool:
         """Have the pool delete the Pod of an interrupted claim. Return whether a late patch could still claim it."""

@@ -19,7 +19,7 @@ from sandberth.core.placement import Decision
 from sandberth.kube.building import build_pod, build_unplaced_pod
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.pods import PodSpecError
-from sandberth.kube.template import ignored_preferences, scheduler_features
+from sandberth.kube.template import scheduler_features
 
 _RECHECK_SECONDS = 60.0  # Volumes and RuntimeClasses are not watched, so a waiting Sandbox reads them again.
 _WAITS_FOR_NODE = frozenset({PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE})
@@ -115,15 +115,7 @@ class Placer:
     def _open_on_best_node(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Decision:
         """Choose a node. If there is one, reserve its capacity and open the attempt."""
         sandbox, number = work.sandbox, work.next_attempt
-        decision, record = schedule(
-            self._state,
-            sandbox,
-            number,
-            requirements,
-            excluded=excluded,
-            ignored=ignored_preferences(sandbox.spec),
-            left_to_scheduler=scheduler_features(sandbox.spec),
-        )
+        decision, record = schedule(self._state, sandbox, number, requirements, excluded)
         if decision.chosen is not None:
             node = decision.chosen.node
             body = build_pod(

@@ -82,8 +82,7 @@ class Pods:
             work.status,
             pod,
             attempt=work.number_of(pod),
-            generation=work.sandbox.generation,
-            now=work.now,
+            stamp=work.stamp,
             node_ready=node_is_gone or node is None or node.facts.ready,
             taken_by=memory.pod.taken_by,
             placed_message=message,
@@ -109,7 +108,7 @@ class Pods:
         """Follow a Pod that kube-scheduler has yet to bind, and give up its node if that takes too long."""
         timer, limit = work.memory.pod.unschedulable, self._state.settings.unschedulable_after_seconds
         if work.has_stored_end_of(pod):
-            await self._remover.remove_unbound(work, pod)
+            await self._remover.remove(work, pod, only_if_unchanged=True)  # It may have been bound just now.
         elif pod.deleting and not pod.node_name:
             message = "the Pod is being deleted before kube-scheduler bound it; a new one follows"
             await self._writer.write_waiting(work, PlacedReason.POD_LOST, message)

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
@@ -30,19 +30,21 @@ SCHEDULER_SAYS = "kube-scheduler: "
 _ORDER: dict[str, int] = {condition: position for position, condition in enumerate(SandboxCondition)}
 
 
+class Stamp(NamedTuple):
+    """Says which generation of the spec a status describes, and when it was built."""
+
+    generation: int
+    now: datetime
+
+
 def with_condition(
-    status: SandboxStatus,
-    kind: SandboxCondition,
-    value: bool,
-    reason: str,
-    message: str,
-    *,
-    generation: int,
-    now: datetime,
+    status: SandboxStatus, kind: SandboxCondition, value: bool, reason: str, message: str, *, stamp: Stamp
 ) -> SandboxStatus:
     """Return the status with one condition set; its transition time moves only when its value changes."""
     old = status.condition(kind)
-    condition = next_condition(old, kind, value, reason, now, message=shortened(message), generation=generation)
+    condition = next_condition(
+        old, kind, value, reason, stamp.now, message=shortened(message), generation=stamp.generation
+    )
     others = [item for item in status.conditions if item.type != kind]
     conditions = sorted([*others, condition], key=lambda item: _ORDER.get(item.type, len(_ORDER)))
     return status.model_copy(update={"conditions": tuple(conditions)})
@@ -73,13 +75,12 @@ def waiting_status(
     reason: str,
     message: str,
     *,
-    generation: int,
-    now: datetime,
+    stamp: Stamp,
     record: DecisionStatus | None = None,
     requirements: Requirements | None = None,
 ) -> SandboxStatus:
     """Return the status of a Sandbox without a node: Pending, with the reason."""
-    update = {**_WITHOUT_POD, "observed_generation": generation}
+    update = {**_WITHOUT_POD, "observed_generation": stamp.generation}
     if record is not None:
         cold = status.placement.cold_attempt if status.placement is not None else None
         update["placement"] = record.model_copy(update={"cold_attempt": cold}) if cold else record
@@ -88,38 +89,36 @@ def waiting_status(
     if status.is_suspended:  # The wait begins now, so Placed gets a new transition time.
         update["conditions"] = tuple(each for each in status.conditions if each.type != SandboxCondition.PLACED)
     status = status.model_copy(update=update)
-    status = with_condition(status, SandboxCondition.PLACED, False, reason, message, generation=generation, now=now)
+    status = with_condition(status, SandboxCondition.PLACED, False, reason, message, stamp=stamp)
     if status.condition(SandboxCondition.READY) is not None:
         lost = reason == PlacedReason.POD_LOST
         why = ReadyReason.POD_LOST if lost else ReadyReason.STARTING
         text = message if lost else "waits for a node"
-        status = with_condition(status, SandboxCondition.READY, False, why, text, generation=generation, now=now)
+        status = with_condition(status, SandboxCondition.READY, False, why, text, stamp=stamp)
     return status
 
 
-def suspended_status(
-    status: SandboxStatus, pod: PodFacts | None, *, attempt: int, generation: int, now: datetime
-) -> SandboxStatus:
+def suspended_status(status: SandboxStatus, pod: PodFacts | None, *, attempt: int, stamp: Stamp) -> SandboxStatus:
     """Return the status of a suspended Sandbox. It ends all attempts up to `attempt`."""
     placement = status.placement
     if attempt > (0 if placement is None else placement.attempt):
         placement = DecisionStatus(attempt=attempt)
     if placement is not None and status.pod_name:
         placement = placement.model_copy(update={"suspended_pod": status.pod_name})
-    update = {**_WITHOUT_POD, "observed_generation": generation, "placement": placement}
+    update = {**_WITHOUT_POD, "observed_generation": stamp.generation, "placement": placement}
     if status.started_at is None and pod is not None and pod.ran:
         update["started_at"] = moment(pod.started_at)
     status = status.model_copy(update=update)
     for kind in (SandboxCondition.PLACED, SandboxCondition.READY):
-        status = with_condition(status, kind, False, PlacedReason.SUSPENDED, _SUSPENDED, generation=generation, now=now)
+        status = with_condition(status, kind, False, PlacedReason.SUSPENDED, _SUSPENDED, stamp=stamp)
     return status
 
 
-def terminating_status(status: SandboxStatus, generation: int, now: datetime) -> SandboxStatus:
+def terminating_status(status: SandboxStatus, stamp: Stamp) -> SandboxStatus:
     """Return the status of a Sandbox that is being deleted."""
     status = status.model_copy(update={"phase": Phase.TERMINATING})
     reason, message = ReadyReason.POD_LOST, "the Sandbox is being deleted, and its Pod with it"
-    return with_condition(status, SandboxCondition.READY, False, reason, message, generation=generation, now=now)
+    return with_condition(status, SandboxCondition.READY, False, reason, message, stamp=stamp)
 
 
 def pod_status(
@@ -127,8 +126,7 @@ def pod_status(
     pod: PodFacts,
     *,
     attempt: int,
-    generation: int,
-    now: datetime,
+    stamp: Stamp,
     node_ready: bool,
     taken_by: str | None,
     placed_message: str,
@@ -149,7 +147,7 @@ def pod_status(
             "pod_name": pod.name,
             # Recording the address earlier would need one more status write.
             "pod_ip": pod.pod_ip or None if phase is not Phase.STARTING else None,
-            "observed_generation": generation,
+            "observed_generation": stamp.generation,
             "started_at": started_at,
             "finished_at": None,
             "restarts": pod.restarts,
@@ -159,20 +157,13 @@ def pod_status(
     )
     placed = status.condition(SandboxCondition.PLACED)
     moved = old_node not in {None, pod.node_name}  # kube-scheduler has bound the Pod to another node.
-    if placed is None or placed.status != "True" or placed.observed_generation != generation or moved:
+    if placed is None or placed.status != "True" or placed.observed_generation != stamp.generation or moved:
         is_placed = placed is not None and placed.status == "True" and not moved
         message = placed_message or (placed.message if placed is not None and is_placed else "")
-        status = with_condition(
-            status,
-            SandboxCondition.PLACED,
-            True,
-            PlacedReason.PLACED,
-            message or f"runs on {pod.node_name}",
-            generation=generation,
-            now=now,
-        )
+        message = message or f"runs on {pod.node_name}"
+        status = with_condition(status, SandboxCondition.PLACED, True, PlacedReason.PLACED, message, stamp=stamp)
     value, reason, message = _readiness(pod, node_ready=node_ready, taken_by=taken_by)
-    return with_condition(status, SandboxCondition.READY, value, reason, message, generation=generation, now=now)
+    return with_condition(status, SandboxCondition.READY, value, reason, message, stamp=stamp)
 
 
 def _placement_of(status: SandboxStatus, pod: PodFacts, attempt: int, record: DecisionStatus | None) -> DecisionStatus:
@@ -189,8 +180,7 @@ def finished_status(
     reason: str,
     message: str,
     *,
-    generation: int,
-    now: datetime,
+    stamp: Stamp,
     pod: PodFacts | None = None,
     attempt: int = 0,
     record: DecisionStatus | None = None,
@@ -199,13 +189,13 @@ def finished_status(
 
     `attempt` and `record` describe the Pod, if there is one.
     """
-    update: dict[str, Any] = {"phase": phase, "observed_generation": generation, "finished_at": now}
+    update: dict[str, Any] = {"phase": phase, "observed_generation": stamp.generation, "finished_at": stamp.now}
     if pod is not None:
         update |= {
             "node_name": pod.node_name or None,
             "pod_name": pod.name,
             "restarts": pod.restarts,
-            "finished_at": moment(pod.finished_at) or now,
+            "finished_at": moment(pod.finished_at) or stamp.now,
             "placement": _placement_of(status, pod, attempt, record),
         }
         if pod.started_at and pod.ran and pod.claimed is None:  # A warm Pod starts before its Sandbox.
@@ -213,9 +203,8 @@ def finished_status(
         if pod.pod_ip:
             update["pod_ip"] = pod.pod_ip
     status = status.model_copy(update=update)
-    status = with_condition(status, SandboxCondition.FINISHED, True, reason, message, generation=generation, now=now)
-    ready = ReadyReason.FINISHED
-    return with_condition(status, SandboxCondition.READY, False, ready, message, generation=generation, now=now)
+    status = with_condition(status, SandboxCondition.FINISHED, True, reason, message, stamp=stamp)
+    return with_condition(status, SandboxCondition.READY, False, ReadyReason.FINISHED, message, stamp=stamp)
 
 
 def _readiness(pod: PodFacts, *, node_ready: bool, taken_by: str | None) -> tuple[bool, ReadyReason, str]:

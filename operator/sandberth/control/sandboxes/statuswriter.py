@@ -67,9 +67,8 @@ class StatusWriter:
                 return
             if work.postpone(work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s):
                 return
-        generation, now = work.sandbox.generation, work.now
         status = statuses.waiting_status(
-            work.status, reason, message, generation=generation, now=now, record=record, requirements=requirements
+            work.status, reason, message, stamp=work.stamp, record=record, requirements=requirements
         )
         await self.write(work, status)
         work.memory.pending_written_s = work.now_s
@@ -87,9 +86,7 @@ class StatusWriter:
         placement = work.status.placement
         if placement is None or placement.attempt < number:
             placement = Decision(attempt=number)
-        status = statuses.waiting_status(
-            work.status, reason, message, generation=work.sandbox.generation, now=work.now, record=placement
-        )
+        status = statuses.waiting_status(work.status, reason, message, stamp=work.stamp, record=placement)
         await self.write(work, status if has_run else status.model_copy(update={"started_at": None}))
         self._state.metrics.attempts_ended.labels(reason.value).inc()
         text = f"{message}; it is placed again"
@@ -98,41 +95,20 @@ class StatusWriter:
 
     async def write_finished(self, work: Work, finish: Finish, pod: PodFacts | None) -> None:
         """Store the final status; only then may a Pod be removed."""
-        phase, reason, message = finish
         number = 0 if pod is None else work.number_of(pod)
         record, placed = (None, "") if pod is None or not pod.node_name else work.record_of(pod)
         status = work.status
         if placed:  # A program may end before any status was written.
             status = statuses.with_condition(
-                status,
-                SandboxCondition.PLACED,
-                True,
-                PlacedReason.PLACED,
-                placed,
-                generation=work.sandbox.generation,
-                now=work.now,
+                status, SandboxCondition.PLACED, True, PlacedReason.PLACED, placed, stamp=work.stamp
             )
-        final = statuses.finished_status(
-            status,
-            phase,
-            reason,
-            message,
-            generation=work.sandbox.generation,
-            now=work.now,
-            pod=pod,
-            attempt=number,
-            record=record,
-        )
+        final = statuses.finished_status(status, *finish, stamp=work.stamp, pod=pod, attempt=number, record=record)
         await self.write(work, final)
-        self._state.metrics.finished.labels(reason.value).inc()
+        self._state.metrics.finished.labels(finish.reason.value).inc()
         if final.started_at is not None and final.finished_at is not None:
             lived = (final.finished_at - final.started_at).total_seconds()
-            self._state.metrics.lifetime_seconds.labels(reason.value).observe(max(0.0, lived))
+            self._state.metrics.lifetime_seconds.labels(finish.reason.value).observe(max(0.0, lived))
         work.requeue()  # The removal of the Pod was waiting for this write.
-
-    async def write_terminating(self, work: Work) -> None:
-        """Write that a Sandbox and its Pod are being deleted."""
-        await self.write(work, statuses.terminating_status(work.status, work.sandbox.generation, work.now))
 
     async def write_unreadable(self, seen: CachedSandbox, why: str) -> None:
         """Report in the condition Placed that a Sandbox cannot be parsed. The rest of its status is kept."""

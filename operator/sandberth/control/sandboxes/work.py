@@ -7,6 +7,7 @@ from math import inf
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import SandboxMemory
+from sandberth.control.sandboxes.status import Stamp
 from sandberth.kube.pods import PodFacts
 from sandberth.kube.sandbox import Decision, Sandbox, SandboxStatus
 
@@ -42,6 +43,11 @@ class Work:
     def status(self) -> SandboxStatus:
         """The status as it was seen."""
         return self.sandbox.status
+
+    @property
+    def stamp(self) -> Stamp:
+        """The generation and the time for a new status."""
+        return Stamp(self.sandbox.generation, self.now)
 
     @property
     def stored_attempt(self) -> int:
