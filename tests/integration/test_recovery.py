@@ -10,7 +10,7 @@ from sandberth.kube import names
 from tests.exposition import value_of
 from tests.integration.bed import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.integration.berths import Berths, berths_in, condition, pod_creates
-from tests.integration.boxes import Boxes, attempt_of, plays, ready_pod, views_differ
+from tests.integration.boxes import Boxes, attempt_of, plays, ready_pod, views_are_the_pods
 
 pytestmark = pytest.mark.integration
 
@@ -260,4 +260,4 @@ def test_a_sandbox_on_a_node_that_is_not_ready_is_not_ready_and_not_replaced(
     boxes.has_reason("Ready", "PodReady")
     assert uid_of(boxes.pod()) == uid_of(pod)
     assert boxes.status()["placement"]["attempt"] == 1
-    assert isinstance(views_differ(objects), list)
+    views_are_the_pods(objects)
