@@ -11,7 +11,7 @@ from typing import Any, Self
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess
 
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

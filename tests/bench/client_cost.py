@@ -15,8 +15,8 @@ from multiprocessing.connection import Connection
 import aiohttp
 import uvloop
 
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess
 
 TURNS, REQUESTS, AT_ONCE = 10, 2000, 16
 PATH = "/apis/sandberth.dev/v1alpha1/namespaces/team/sandboxes/box/status"

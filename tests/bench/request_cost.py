@@ -20,10 +20,10 @@ import yaml
 from sandberth.bench.processes import cpu_seconds
 from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import path_of
 from sandberth.kube.names import SANDBOX_KIND
-from sandberth.kube.paths import path_of
 from tests.bench.bare_bed import bare_bed
 
 NAMESPACE = "request-cost"

@@ -10,8 +10,8 @@ from sandberth.control.cache.streams import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess
 from tests.builders import a_node, a_pod, a_report, a_size
 
 pytestmark = pytest.mark.bench

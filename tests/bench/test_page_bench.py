@@ -14,7 +14,7 @@ from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
-from sandberth.kube.sandbox import Candidate, Decision
+from sandberth.kube.resources.sandbox import Candidate, Decision
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, an_allocatable
 
 pytestmark = pytest.mark.bench

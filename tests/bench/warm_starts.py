@@ -35,9 +35,9 @@ from sandberth.cluster.display import QuietDisplay
 from sandberth.cluster.kind.cluster import KindCluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import cluster_access
-from sandberth.kube.paths import pod_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import pod_path
 from tests.chaos.waiting import until
 from tests.kind.bed import GREETING, IMAGE, KindBed
 

@@ -16,13 +16,13 @@ from typing import Any
 
 from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client
-from sandberth.kube.informer import Informer
-from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import path_of, pod_path
+from sandberth.kube.api.store import Store
 from sandberth.kube.names import SANDBOX_KIND
-from sandberth.kube.paths import path_of, pod_path
-from sandberth.kube.pods import PodFacts, decode_pod
-from sandberth.kube.store import Store
+from sandberth.kube.resources.pods import PodFacts, decode_pod
 from tests.bench.bare_bed import bare_bed
 from tests.bench.request_cost import SERVER, SPEC, STATUS, Meter, crd_of
 

@@ -14,9 +14,9 @@ from typing import Any
 import aiohttp
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
+from sandberth.kube.api.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.names import SANDBOX_KIND
-from sandberth.kube.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.pods import PodFacts, convert_pod
+from sandberth.kube.resources.pods import PodFacts, convert_pod
 from tests.chaos.deletions import Deletion, deletions_in
 from tests.chaos.history import History, PodLife
 from tests.chaos.programs import Replica

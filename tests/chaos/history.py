@@ -14,7 +14,8 @@ from typing import Any
 import orjson
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import (
     ATTEMPT_LABEL,
     NODE_UID_ANNOTATION,
@@ -23,7 +24,6 @@ from sandberth.kube.names import (
     SANDBOX_KIND,
     WARM_LABEL,
 )
-from sandberth.kube.paths import pod_path, sandbox_path
 
 Object = Mapping[str, Any]
 _TERMINAL = {"Succeeded", "Failed"}

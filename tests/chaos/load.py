@@ -8,9 +8,9 @@ from typing import Any
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import pool_path, sandbox_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import pool_path, sandbox_path
 from tests.integration.boxes import plays
 
 _SIZES = (("100m", "256Mi"), ("500m", "512Mi"), ("1", "1Gi"), ("2", "2Gi"))

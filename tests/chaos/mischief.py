@@ -17,8 +17,8 @@ from typing import Any
 from sandberth.cluster.nodes import node_object
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import configmap_path, node_path, pod_path
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import configmap_path, node_path, pod_path
 from tests.chaos.programs import Replica
 from tests.chaos.rules import Fault, Rule
 from tests.chaos.stage import NAMESPACE, Stage

@@ -20,10 +20,10 @@ from sandberth.cluster import services
 from sandberth.cluster.local import LocalCluster
 from sandberth.cluster.nodes import NodeSize
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.kubeconfig import cluster_access
-from sandberth.kube.paths import path_of
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import path_of
 from tests.chaos.history import History
 from tests.chaos.load import Load
 from tests.chaos.programs import Availability, Replica, Supervised, elects_leaders, replica, reporter

@@ -6,7 +6,7 @@ from typing import Any
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
-from sandberth.kube.pods import PodFacts, convert_pod
+from sandberth.kube.resources.pods import PodFacts, convert_pod
 from tests.integration.applying import an_image_spec
 from tests.integration.bed import Object, Objects, wait_for
 from tests.integration.berths import condition

@@ -8,7 +8,7 @@ from kubernetes.client.exceptions import ApiException
 
 from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
-from sandberth.kube.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import Report
 from tests.integration.bed import Objects, wait_for
 
 TAINT = {"key": "test/reporter", "value": "only", "effect": "NoSchedule"}

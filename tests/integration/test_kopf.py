@@ -14,7 +14,7 @@ from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
-from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
+from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
 from tests.integration.bed import wait_for
 from tests.integration.boxes import Boxes
 from tests.scripted_server import scripted_server

@@ -13,9 +13,9 @@ from sandberth.control.cache.resync import Resync
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
-from sandberth.kube.paths import pod_path, sandbox_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
+from sandberth.kube.api.paths import pod_path, sandbox_path
 from tests.integration.bed import Objects, OperatorProgram
 from tests.integration.boxes import Boxes
 

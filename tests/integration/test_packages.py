@@ -17,8 +17,8 @@ pytestmark = pytest.mark.integration
 JOB = """
 import sys, sandberth
 assert sandberth.__file__.startswith(sys.argv[1]), sandberth.__file__
-import sandberth.kube.launcher
-assert all(sandberth.kube.launcher.configmap("default")["binaryData"].values())
+import sandberth.kube.podbuilding.launcher
+assert all(sandberth.kube.podbuilding.launcher.configmap("default")["binaryData"].values())
 with sandberth.Client(kubeconfig=sys.argv[2]) as client, client.sandbox(image="busybox", cpu=1, memory="1Gi") as box:
     print(box.status.placement.view)
 """

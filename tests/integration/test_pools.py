@@ -5,7 +5,8 @@ from collections import Counter
 import pytest
 import yaml
 
-from sandberth.kube import launcher, names
+from sandberth.kube import names
+from sandberth.kube.podbuilding import launcher
 from tests.integration.applying import a_template_spec, an_image_spec, refusal
 from tests.integration.bed import wait_for
 from tests.integration.berths import berths_in

@@ -14,8 +14,8 @@ import pytest
 from sandberth.cluster.local import LocalCluster
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
-from sandberth.kube.nodecapacity import Report
-from sandberth.kube.reportlines import parse_line
+from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.reportlines import parse_line
 from tests.integration.bed import Objects, Program, reporter_program, wait_for
 from tests.integration.reports import Bed
 

@@ -21,7 +21,7 @@ from sandberth.cluster import services
 from sandberth.cluster.local import LocalCluster
 from sandberth.cluster.places import cache_directory
 from sandberth.kube import names
-from sandberth.kube.template import DEFAULT_SCHEDULER
+from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER
 from tests.exposition import value_of
 from tests.integration.bed import Object, Objects, operator_program, wait_for
 from tests.integration.berths import Berths, a_sized_template, berths_in, condition

@@ -8,8 +8,8 @@ from sandberth.cluster.errors import ClusterApiError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube import names
-from sandberth.kube.nodecapacity import NodeCapacityStatus, Report
-from sandberth.kube.pods import convert_pod
+from sandberth.kube.resources.nodecapacity import NodeCapacityStatus, Report
+from sandberth.kube.resources.pods import convert_pod
 from tests.kind.bed import KindBed, Object
 
 OPERATOR = "sandberth-operator"

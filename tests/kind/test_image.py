@@ -107,7 +107,7 @@ def test_operator_and_reporter_run_unprivileged_on_a_read_only_file_system(bed: 
 
 
 def test_image_reads_a_kubeconfig_with_a_read_only_root(bed):
-    code = "from sandberth.kube.kubeconfig import cluster_access; print(cluster_access('/config').server)"
+    code = "from sandberth.kube.api.kubeconfig import cluster_access; print(cluster_access('/config').server)"
     options = ["--rm", "--read-only", "--network=none", "--user=0", f"--volume={bed.cluster.kubeconfig}:/config:ro"]
 
     assert bed.docker.run("run", *options, "--entrypoint=python3", IMAGE, "-c", code).startswith("https://")

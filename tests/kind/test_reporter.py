@@ -9,7 +9,7 @@ import pytest
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
-from sandberth.kube.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import Report
 from tests.kind.bed import BURNING, IMAGE, SLEEPING, KindBed, Object, a_sandbox
 from tests.kind.rooms import TOLERANT, a_container, a_templated_sandbox
 
@@ -256,9 +256,9 @@ def test_reported_usage_shows_a_busy_sandbox_within_two_intervals(bed: KindBed, 
 
 TRY_TO_WRITE = """
 import asyncio, json, sys
-from sandberth.kube.errors import ApiError
-from sandberth.kube.kubeconfig import cluster_access
-from sandberth.kube.paths import MERGE_PATCH, capacity_path
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import MERGE_PATCH, capacity_path
 from sandberth.reporter.connection import Connection
 
 async def main():

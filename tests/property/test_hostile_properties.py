@@ -11,13 +11,13 @@ from pydantic import ValidationError
 from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.streams import cached_sandbox
 from sandberth.control.scheduling.requirements import requirements_of
-from sandberth.kube.building import build_pod
-from sandberth.kube.nodecapacity import NodeCapacity, readable
-from sandberth.kube.nodes import node_facts
-from sandberth.kube.pods import PodSpecError, convert_pod
-from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.template import claims_of, ignored_preferences, sandbox_refusals, scheduler_features
+from sandberth.kube.podbuilding.building import build_pod
+from sandberth.kube.podbuilding.template import claims_of, ignored_preferences, sandbox_refusals, scheduler_features
+from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
+from sandberth.kube.resources.nodes import node_facts
+from sandberth.kube.resources.pods import PodSpecError, convert_pod
+from sandberth.kube.resources.reportlines import MAX_AMOUNT, parse_line
+from sandberth.kube.resources.sandbox import Sandbox
 
 odd_texts = st.sampled_from(
     (

@@ -8,7 +8,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.kube.store import Store
+from sandberth.kube.api.store import Store
 
 NAMES = ("a", "b", "c")
 

@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from sandberth.control.scheduling.attempt import Attempts
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.resources.pods import PodFacts
 from tests.prove.side import Box, Side
 from tests.prove.world import SIZES, Machine, Pod, Request, World
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from sandberth.core.report import Report
 from sandberth.core.resources import Resources
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 ZOMBIE_AT = 3  # the report that lists an ended attempt for the third time makes it a zombie
 FORGOTTEN_AT = 2  # absences in a row after which the end of an attempt need not be remembered

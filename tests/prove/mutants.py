@@ -11,7 +11,7 @@ from functools import partial
 
 from sandberth.core.ledger import Ledger, PodAllocation
 from sandberth.core.report import Report
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 from tests.prove import cases
 from tests.prove.prove import first_fault
 from tests.prove.side import Box, Side

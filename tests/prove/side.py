@@ -23,8 +23,8 @@ from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Una
 from sandberth.core.errors import SandberthError
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import Resources
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.store import Store
+from sandberth.kube.api.store import Store
+from sandberth.kube.resources.pods import PodFacts
 from tests.prove.knowledge import Knowledge
 from tests.prove.world import NAMESPACE, REQUESTS, Letter, Pod, Request
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from sandberth.core.errors import SandberthError
 from sandberth.core.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
-from sandberth.kube.errors import ApiError
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.resources.pods import PodFacts
 
 SIZES = (Resources(1, 70), Resources(10, 900), Resources(200, 3), Resources(3_000, 11_000))
 REQUESTS = {size: Requests(size.cpu_millicores, size.memory_bytes) for size in SIZES}

@@ -11,8 +11,8 @@ from types import FunctionType, NoneType, UnionType
 from typing import Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from sandberth import client
-from sandberth.kube import sandbox
-from sandberth.kube.objects import Condition
+from sandberth.kube.resources import sandbox
+from sandberth.kube.resources.objects import Condition
 
 # The classes that make up `Sandbox.status`.
 BESIDE = (

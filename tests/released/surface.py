@@ -34,8 +34,8 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.constraints import Rejection
 from sandberth.flags import Flags, read
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.reporter.probes import exposition
 from tests.released.outputs import output_lines
 from tests.released.python_client import python_lines

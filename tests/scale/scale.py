@@ -20,12 +20,12 @@ from sandberth.cluster.display import display_for_stderr
 from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.informer import Informer
-from sandberth.kube.kubeconfig import cluster_access
-from sandberth.kube.paths import path_of, pod_path, sandbox_path
-from sandberth.kube.pods import PodFacts, decode_pod
-from sandberth.kube.store import Store
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import path_of, pod_path, sandbox_path
+from sandberth.kube.api.store import Store
+from sandberth.kube.resources.pods import PodFacts, decode_pod
 
 NAMESPACE = "scale"
 CREATES_AT_ONCE = 50

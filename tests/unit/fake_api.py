@@ -12,9 +12,9 @@ from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Fleet
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.paths import pod_path, sandbox_path
-from sandberth.kube.pods import convert_pod
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.paths import pod_path, sandbox_path
+from sandberth.kube.resources.pods import convert_pod
 from tests.builders import a_fleet
 
 Object = dict[str, Any]

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sandberth.kube.pods import PodFacts, convert_pod
+from sandberth.kube.resources.pods import PodFacts, convert_pod
 
 _BODY = {
     "metadata": {

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.paths import JSON_PATCH, MERGE_PATCH
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.paths import JSON_PATCH, MERGE_PATCH
 from sandberth.reporter.capacity import Capacity
 
 NODE = "node-1"

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.resources.sandbox import Sandbox
 
 
 def a_sandbox(spec: dict[str, Any], **metadata: Any) -> Sandbox:

@@ -3,7 +3,7 @@
 import pytest
 
 from sandberth.control.cache.access import Access
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, Unreachable
 
 FORBIDDEN = ApiError(403, "Forbidden", "no")
 AWAY = Unreachable("GET", "/", TimeoutError())

@@ -7,9 +7,9 @@ import pytest
 
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.paths import pod_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.paths import pod_path
 from tests.scripted_server import ScriptedServer, scripted_server, status
 
 POD = {"metadata": {"namespace": "team", "name": "box"}}

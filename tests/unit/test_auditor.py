@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.names import (
     ATTEMPT_LABEL,
     CLAIMED_ANNOTATION,

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from sandberth.kube.retries import pause_seconds
+from sandberth.kube.api.retries import pause_seconds
 
 
 class NoJitter(Random):

@@ -5,8 +5,8 @@ from typing import Any, cast
 import pytest
 
 from sandberth.bench.census import take_census
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
 
 
 class FakeClient:

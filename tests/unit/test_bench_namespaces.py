@@ -10,8 +10,8 @@ from sandberth.bench import namespaces
 from sandberth.bench.errors import BenchError
 from sandberth.bench.namespaces import prepare
 from sandberth.bench.target import SANDBOXES, Target
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
 
 HERE = "/api/v1/namespaces/here"
 ACCOUNT = f"{HERE}/serviceaccounts/default"

@@ -12,9 +12,9 @@ from sandberth.bench.readiness import Readiness
 from sandberth.bench.recorder import Recorder
 from sandberth.bench.sending import Sender, delete_object
 from sandberth.bench.target import SANDBOXES, Target
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.loginplugin import LoginError
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.loginplugin import LoginError
 
 Answer = Exception | None
 TARGET = Target("sandbox", "sandbox", SANDBOXES, lambda cpu: {"spec": {"cpu": cpu}}, Readiness())

@@ -7,8 +7,8 @@ import pytest
 from sandberth.bench.errors import BenchError, TemplateError
 from sandberth.bench.parameters import Parameters
 from sandberth.bench.target import PODS, SANDBOXES, Target, check_accepted, find_targets, load_template
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
 
 BOX = "apiVersion: example.com/v1\nkind: Box\n"
 SERVED: dict[str, Any] = {

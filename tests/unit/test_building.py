@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.kube import names
-from sandberth.kube.building import base_pod_spec, build_pod
+from sandberth.kube.podbuilding.building import base_pod_spec, build_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 from tests.unit.test_run_as import ROOT
 

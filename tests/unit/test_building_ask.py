@@ -6,9 +6,9 @@ import pytest
 
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.resources import Requests, Resources
-from sandberth.kube.building import base_pod_spec
-from sandberth.kube.constraints import RuntimeClass
-from sandberth.kube.pods import PodSpecError
+from sandberth.kube.podbuilding.building import base_pod_spec
+from sandberth.kube.resources.constraints import RuntimeClass
+from sandberth.kube.resources.pods import PodSpecError
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 GIB = 2**30

@@ -4,7 +4,7 @@ import pytest
 
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.kube import names
-from sandberth.kube.paths import node_path
+from sandberth.kube.api.paths import node_path
 from tests.unit.fake_api import Bench, Object
 
 

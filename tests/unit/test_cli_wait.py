@@ -8,7 +8,7 @@ from aiohttp import web
 from sandberth.cli.goals import Goal
 from sandberth.cli.question import NoAnswer
 from sandberth.cli.wait import _wait
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
 from tests.scripted_server import document, line, scripted_server
 
 BOX = {

@@ -14,8 +14,8 @@ import pytest
 
 from sandberth.client.background import BackgroundLoop, _Threads
 from sandberth.client.blocking import Client
-from sandberth.kube.errors import Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.errors import Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
 
 ROOT = Path(__file__).parents[2]
 

@@ -18,7 +18,7 @@ from sandberth.client.errors import (
     OutputTooLarge,
     SandboxNotRunning,
 )
-from sandberth.kube.errors import Unreachable
+from sandberth.kube.api.errors import Unreachable
 from tests.scripted_server import ScriptedServer, scripted_server, status, stream
 from tests.unit.test_client_requests import a_sandbox
 

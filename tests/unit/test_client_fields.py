@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.client.errors import InvalidSandbox
 from sandberth.client.fields import MAX_PATH_LENGTH, SandboxFields, a_name, sandbox_body
-from sandberth.kube.sandbox import Sandbox, SandboxSpec
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 NOW = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
 EVERYTHING: SandboxFields = {

@@ -8,7 +8,7 @@ import pytest
 
 from docs.site.blocking import TARGET, blocking_client
 from sandberth import AsyncClient
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess
 
 
 def test_generated_blocking_client_is_up_to_date() -> None:

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from sandberth import AsyncClient, ExecTimeout, Forbidden, SandboxNotFound, SandboxNotRunning
-from sandberth.kube.launcher import EXECUTABLE, PROGRAM_FILE
+from sandberth.kube.podbuilding.launcher import EXECUTABLE, PROGRAM_FILE
 from tests.scripted_server import scripted_server, status
 from tests.unit.test_client_execution import SUCCESS, commands, kubelet, until_closed
 from tests.unit.test_client_requests import a_sandbox

@@ -9,8 +9,8 @@ from aiohttp import web
 
 from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.errors import AlreadyExists, Forbidden, InvalidSandbox, NotServed, SandboxNotFound
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
 from tests.scripted_server import ScriptedServer, document, line, scripted_server, status
 
 SMALL: Any = {"image": "busybox", "cpu": 1, "memory": "1Gi"}

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from sandberth.kube import connections
-from sandberth.kube.connections import Connections, Response, Unanswered
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api import connections
+from sandberth.kube.api.connections import Connections, Response, Unanswered
+from sandberth.kube.api.kubeconfig import ClusterAccess
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
 CLOSE = b""  # This entry in a script makes the server close the connection.

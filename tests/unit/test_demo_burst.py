@@ -10,7 +10,7 @@ from sandberth.demo.parameters import SETTINGS, Parameters
 from sandberth.demo.results import results, save_results
 from sandberth.demo.stage import foreign_sizes
 from sandberth.flags import KEYS, Flags, read
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.resources.sandbox import Sandbox
 from tests.unit.test_demo_statistics import an_outcome
 
 

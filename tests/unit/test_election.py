@@ -13,7 +13,7 @@ from sandberth.control.leaderelection.election import Election
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, Unreachable
 
 LOST = Unreachable("PUT", "/lease", TimeoutError())
 FORBIDDEN = ApiError(403, "Forbidden", 'cannot get resource "leases"')

@@ -11,7 +11,7 @@ from sandberth.control.sandboxes.decisions import (
     ending_of,
 )
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.resources.sandbox import Sandbox
 from tests.unit.pods import a_failed_pod, a_running_pod
 
 

@@ -11,7 +11,7 @@ from sandberth.control.sandboxes.waiting import REPORT_AFTER_SECONDS, report_lon
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Node
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from tests.builders import a_fleet, a_node, a_report, a_size
 from tests.unit.fake_api import Bench
 

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.inspection.podexplanation import PodExplanation, explain_pod
 from sandberth.kube import names
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
 from tests.scripted_server import scripted_server, status
 
 Response = tuple[int, Any]

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.retries import Failure, failure_of, pause_after
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.retries import Failure, failure_of, pause_after
 
 NO_ANSWER = Unreachable("PATCH", "/x", TimeoutError())
 

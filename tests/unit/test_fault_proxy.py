@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess, StaticToken
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess, StaticToken
 from tests.chaos.calls import Call, call_of
 from tests.chaos.proxy import Proxy
 from tests.chaos.rules import Fault, Rule, chosen

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.control.cache.flags import FlagSource
 from sandberth.kube import names
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import Bench
 
 

@@ -8,7 +8,7 @@ import pytest
 from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.streams import Streams, cached_sandbox
-from sandberth.kube.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import Report
 from tests.unit.fake_api import Bench
 
 AMOUNTS = {"cpu": "1", "memory": "1Gi"}

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from sandberth.control.cache.streams import cached_sandbox
-from sandberth.kube.building import base_pod_spec
-from sandberth.kube.client import decoded
-from sandberth.kube.sandbox import SandboxSpec
+from sandberth.kube.api.client import decoded
+from sandberth.kube.podbuilding.building import base_pod_spec
+from sandberth.kube.resources.sandbox import SandboxSpec
 from tests.unit.fake_api import Bench
 
 

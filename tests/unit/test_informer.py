@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.informer import Informer, WentBack
-from sandberth.kube.store import Store
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.informer import Informer, WentBack
+from sandberth.kube.api.store import Store
 from tests.scripted_server import ScriptedServer, document, line, scripted_server, status, stream
 
 PATH = "/api/v1/pods"
@@ -98,7 +98,7 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
             noted.append(seconds)
         await sleep(0)
 
-    monkeypatch.setattr("sandberth.kube.informer.asyncio.sleep", note)
+    monkeypatch.setattr("sandberth.kube.api.informer.asyncio.sleep", note)
     return noted
 
 
@@ -427,7 +427,7 @@ async def test_informer_does_not_back_off_when_watches_close_after_many_events(
 async def test_informer_reopens_the_watch_without_waiting_for_a_slow_rollback_check(
     server: ScriptedServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sandberth.kube.informer._ROLLBACK_CHECK_SECONDS", 2 * DEADLINE_SECONDS)
+    monkeypatch.setattr("sandberth.kube.api.informer._ROLLBACK_CHECK_SECONDS", 2 * DEADLINE_SECONDS)
 
     async def newest_version(request: web.Request) -> web.StreamResponse:
         await follower.until_passed(200)

@@ -17,7 +17,7 @@ from sandberth.inspection.nodes import natural
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.wording import in_words
 from sandberth.kube.names import FinishedReason, PlacedReason, ReadyReason, SandboxCondition
-from sandberth.kube.objects import Condition
+from sandberth.kube.resources.objects import Condition
 from tests.builders import (
     GIB,
     NOW_S,

@@ -17,12 +17,12 @@ from sandberth.control.scheduling.warmstart import Miss, find_warm_pod
 from sandberth.inspection.manifest import sandbox_of
 from sandberth.inspection.snapshot import ClusterSnapshot
 from sandberth.kube import names
-from sandberth.kube.errors import ApiError
-from sandberth.kube.matching import shape_of
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.names import RunAs
-from sandberth.kube.paths import node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.sandboxpool import SandboxPool
-from sandberth.kube.warmpod import build_warm_pod
+from sandberth.kube.podbuilding.matching import shape_of
+from sandberth.kube.podbuilding.warmpod import build_warm_pod
+from sandberth.kube.resources.sandboxpool import SandboxPool
 from tests.builders import a_node, a_report, a_size
 
 Object = dict[str, Any]

@@ -7,7 +7,7 @@ import yaml
 
 from sandberth.cluster.kind.image import DEFAULT_TAG
 from sandberth.kube import names
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.resources.sandbox import Sandbox
 
 ROOT = Path(__file__).parents[2]
 

@@ -13,10 +13,10 @@ import pytest
 import yaml
 
 from sandberth.cli.question import NoAnswer, ask
-from sandberth.kube import kubeconfig
-from sandberth.kube.client import Client
-from sandberth.kube.errors import Unreachable
-from sandberth.kube.kubeconfig import (
+from sandberth.kube.api import kubeconfig
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import Unreachable
+from sandberth.kube.api.kubeconfig import (
     KubeconfigError,
     StaticToken,
     TokenFile,
@@ -401,7 +401,7 @@ def test_folder_in_the_kubeconfig_variable_is_an_error(tmp_path, monkeypatch):
 
 def test_a_kubeconfig_can_come_from_a_pipe(tmp_path, monkeypatch):
     monkeypatch.setenv("KUBECONFIG", "/dev/stdin")
-    code = "from sandberth.kube.kubeconfig import cluster_access; print(cluster_access().namespace)"
+    code = "from sandberth.kube.api.kubeconfig import cluster_access; print(cluster_access().namespace)"
 
     assert subprocess.check_output([sys.executable, "-c", code], input=a_kubeconfig(tmp_path).read_bytes()) == b"team\n"
 

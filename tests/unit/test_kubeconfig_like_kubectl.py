@@ -25,9 +25,9 @@ from sandberth.cluster.programs import ensure_programs
 from sandberth.cluster.progress import PlainProgress
 from sandberth.control.cache.kopfsession import session_for
 from sandberth.core.errors import SandberthError
-from sandberth.kube import kubeconfig
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api import kubeconfig
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
 from tests.certificates import self_signed, signed_by_a_ca
 
 V1 = "client.authentication.k8s.io/v1"

@@ -16,10 +16,10 @@ from random import Random
 import pytest
 
 from sandberth.client import marking
-from sandberth.kube import launcher
-from sandberth.kube.launcher import ProgramError, encode_program
+from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.launcher import ProgramError, encode_program
 
-FOLDER = Path(launcher.__file__).parents[1] / "launcher"
+FOLDER = Path(launcher.__file__).parents[2] / "launcher"
 BINARY = FOLDER / ("arm64" if platform.machine() == "aarch64" else "amd64")  # `make venv` rebuilds this binary.
 PATH = {"PATH": "/usr/bin:/bin"}
 SECRET = {"secretKeyRef": {"name": "s", "key": "k"}}

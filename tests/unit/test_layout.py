@@ -78,7 +78,7 @@ def test_python_client_does_not_import_kopf_or_kubernetes() -> None:
 
 
 def test_python_client_logs_only_if_logging_is_configured() -> None:
-    warn = "import logging, sandberth.client; logging.getLogger('sandberth.kube.informer').warning('a break')"
+    warn = "import logging, sandberth.client; logging.getLogger('sandberth.kube.api.informer').warning('a break')"
 
     assert run_python(warn).stderr == ""
     assert "a break" in run_python(f"import logging; logging.basicConfig(); {warn}").stderr

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sandberth.control.leaderelection.leadership import Leadership, NotLeading
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
 from tests.scripted_server import scripted_server
 
 WATCHED = """

@@ -13,10 +13,10 @@ import pytest
 import yaml
 
 from sandberth.client import AsyncClient
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import ClusterAccess, KubeconfigError, from_kubeconfig
-from sandberth.kube.kubeconfigfiles import NamedEntry
-from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess, KubeconfigError, from_kubeconfig
+from sandberth.kube.api.kubeconfigfiles import NamedEntry
+from sandberth.kube.api.loginplugin import LoginCommand, LoginError, LoginToken
 from tests.scripted_server import scripted_server, status
 
 V1 = "client.authentication.k8s.io/v1"
@@ -190,9 +190,7 @@ async def test_the_first_login_does_not_count_towards_the_request_timeout(tmp_pa
 def test_login_plugin_reads_the_terminal_only_if_its_interactive_mode_allows_it(tmp_path, mode, token, is_interactive):
     lines = ('echo "$KUBERNETES_EXEC_INFO" >&2', "read word || word=x", f"printf '{credential(token='%s')}' $word")
     command = a_command(tmp_path, *lines)
-    code = (
-        f"from sandberth.kube.loginplugin import *; print(LoginCommand({command.argv}, {{}}, {V1!r}, {mode!r}).run())"
-    )
+    code = f"from sandberth.kube.api.loginplugin import *; print(LoginCommand({command.argv}, {{}}, {V1!r}, {mode!r}).run())"
     keyboard, terminal = pty.openpty()
 
     with os.fdopen(keyboard), os.fdopen(terminal):

@@ -14,9 +14,9 @@ from sandberth.control.manager import Operator
 from sandberth.control.scheduling.attempt import Attempt
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import About
-from sandberth.kube.client import Client
-from sandberth.kube.nodes import Metadata, Node
-from sandberth.kube.store import Key
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.store import Key
+from sandberth.kube.resources.nodes import Metadata, Node
 from tests.scripted_server import ScriptedServer, document, scripted_server, status
 
 

@@ -11,9 +11,10 @@ import yaml
 
 from sandberth.cli import operator, reporter
 from sandberth.flags import Flags
-from sandberth.kube import launcher, names
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.template import HOST_FEATURES, sandbox_refusals, scheduler_features
+from sandberth.kube import names
+from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.template import HOST_FEATURES, sandbox_refusals, scheduler_features
+from sandberth.kube.resources.sandbox import Sandbox
 
 ROOT = Path(__file__).parents[2]
 BASE = ROOT / "manifests/base"

@@ -15,8 +15,8 @@ from sandberth.control.settings import Settings
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision
 from sandberth.core.views import View
-from sandberth.kube.client import Client
-from sandberth.kube.paths import resource_of
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.paths import resource_of
 from tests.builders import a_node, a_pod, a_report, a_size
 from tests.exposition import labels_by_metric, value_of
 from tests.scripted_server import ScriptedServer, scripted_server, status

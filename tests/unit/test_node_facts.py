@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from sandberth.core.node import Allocatable, NodeFacts, Taint
-from sandberth.kube.nodes import convert_node, decode_node, node_facts, node_key
-from sandberth.kube.store import Key
+from sandberth.kube.api.store import Key
+from sandberth.kube.resources.nodes import convert_node, decode_node, node_facts, node_key
 
 
 def a_node(*, spec: dict[str, Any] | None = None, status: dict[str, Any] | None = None) -> dict[str, Any]:

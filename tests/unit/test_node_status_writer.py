@@ -6,7 +6,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.statuswriter import TICK_SECONDS, NodeStatusWriter
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from tests.builders import a_node
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.kube.operatorpod import NoOperatorPod, leading_pod, page_port
+from sandberth.kube.api.operatorpod import NoOperatorPod, leading_pod, page_port
 
 
 def an_operator_pod(

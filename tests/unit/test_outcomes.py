@@ -3,9 +3,9 @@
 import pytest
 
 from sandberth.control.scheduling.binder import rejection_reason
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.retries import Outcome, outcome_of
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.retries import Outcome, outcome_of
 
 
 @pytest.mark.parametrize(

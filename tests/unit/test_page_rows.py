@@ -16,7 +16,7 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
-from sandberth.kube.sandbox import Candidate, Decision
+from sandberth.kube.resources.sandbox import Candidate, Decision
 from tests.builders import (
     GIB,
     NOW_S,

@@ -7,9 +7,9 @@ import pytest
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Constraints
 from sandberth.kube import names
-from sandberth.kube.building import build_pod
-from sandberth.kube.constraints import constraints_of
-from sandberth.kube.pinning import pin
+from sandberth.kube.podbuilding.building import build_pod
+from sandberth.kube.podbuilding.pinning import pin
+from sandberth.kube.resources.constraints import constraints_of
 from tests.builders import a_node
 from tests.unit.sandbox_specs import a_sandbox, a_template
 

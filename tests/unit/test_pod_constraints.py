@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from sandberth.core.constraints import Rejection, Requirement, Term, Toleration
-from sandberth.kube.constraints import (
+from sandberth.kube.resources.constraints import (
     RuntimeClass,
     _Scheduling,
     _Toleration,
@@ -13,7 +13,7 @@ from sandberth.kube.constraints import (
     merged_selector,
     volume_terms,
 )
-from sandberth.kube.pods import PodSpecError
+from sandberth.kube.resources.pods import PodSpecError
 from tests.builders import a_node
 
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from sandberth.core.resources import Requests, Resources
-from sandberth.kube.pods import PodFacts, PodSpecError, convert_pod, decode_pod, spec_requests
+from sandberth.kube.resources.pods import PodFacts, PodSpecError, convert_pod, decode_pod, spec_requests
 
 SANDBOX = {
     "apiVersion": "sandberth.dev/v1alpha1",

@@ -12,7 +12,7 @@ from sandberth.core.placement import Parameters, choose, choose_among
 from sandberth.core.preemption import Demand, Plan
 from sandberth.core.views import View
 from sandberth.kube import names
-from sandberth.kube.pods import convert_pod
+from sandberth.kube.resources.pods import convert_pod
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, some_requirements
 from tests.exposition import value_of
 from tests.prove.sums import verify_sums

@@ -3,10 +3,10 @@
 import pytest
 
 from docs.site.poolschema import POOL_CRD, pool_crd
-from sandberth.kube.matching import shape_of, unsupported_field
 from sandberth.kube.names import RunAs
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.sandboxpool import Selector, UnreadablePool, read_pool
+from sandberth.kube.podbuilding.matching import shape_of, unsupported_field
+from sandberth.kube.resources.sandbox import Sandbox
+from sandberth.kube.resources.sandboxpool import Selector, UnreadablePool, read_pool
 
 IMAGE = {"image": "python", "resources": {"cpu": "1", "memory": "1Gi"}}
 SECRET = {"name": "KEY", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}

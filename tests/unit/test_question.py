@@ -3,7 +3,7 @@
 import pytest
 
 from sandberth.cli.question import refused
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 
 
 def forbidden(user: str, verb: str, resource: str, group: str, where: str) -> ApiError:

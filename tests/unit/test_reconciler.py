@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.paths import claim_path, pod_path, volume_path
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.paths import claim_path, pod_path, volume_path
 from tests.builders import a_fleet, a_node
 from tests.unit.fake_api import LOST_ANSWER, Bench
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from tests.builders import a_fleet, a_node
 from tests.unit.fake_api import Bench
 

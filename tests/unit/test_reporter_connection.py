@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube import connections
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess, StaticToken, TokenFile
-from sandberth.kube.paths import MERGE_PATCH
+from sandberth.kube.api import connections
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess, StaticToken, TokenFile
+from sandberth.kube.api.paths import MERGE_PATCH
 from sandberth.reporter import connection as module
 from sandberth.reporter.connection import Connection
 from tests.certificates import Pair, self_signed

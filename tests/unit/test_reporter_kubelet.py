@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from sandberth.core.resources import Resources
-from sandberth.kube.kubeconfig import StaticToken
+from sandberth.kube.api.kubeconfig import StaticToken
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, KubeletError, kubelet_access, read_pods, read_running, read_usage
 from sandberth.reporter.settings import KubeletSettings

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from sandberth.core.resources import Resources
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.reporter.kubelet import KubeletError, KubeletPods
 from sandberth.reporter.kubelet_source import KubeletReporter
 from sandberth.reporter.settings import KubeletSettings, UsageSource

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from sandberth.core.resources import ZERO, Requests, Resources
-from sandberth.kube.nodecapacity import Report
-from sandberth.kube.pods import PodFacts, convert_pod
-from sandberth.kube.reportlines import MAX_REPORTED_SANDBOXES, parse_line
-from sandberth.kube.store import Store
+from sandberth.kube.api.store import Store
+from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.reportlines import MAX_REPORTED_SANDBOXES, parse_line
 from sandberth.reporter.snapshot import NodeDescription, PodsByNode, report_body, take_snapshot
 
 GIB = 2**30

@@ -9,9 +9,9 @@ from typing import Any
 import orjson
 import pytest
 
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import MERGE_PATCH, capacity_path, node_path, pod_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import MERGE_PATCH, capacity_path, node_path, pod_path
 from sandberth.reporter.api_source import ApiReporter
 from sandberth.reporter.settings import Phase, ReporterSettings, UsageSource
 from sandberth.reporter.usage import NODE_METRICS_PATH

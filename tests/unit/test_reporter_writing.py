@@ -5,7 +5,7 @@ from typing import Any
 import orjson
 import pytest
 
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.reporter.capacity import Capacity, decode_capacity
 from sandberth.reporter.writing import Outcome, Writer
 from tests.unit.report_server import ReportServer

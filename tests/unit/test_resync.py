@@ -13,7 +13,7 @@ from sandberth.control.cache.resync import Resync
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
 from tests.scripted_server import ScriptedServer, scripted_server, status
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import Bench
 
 NOTHING = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}

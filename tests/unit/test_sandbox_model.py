@@ -6,17 +6,17 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from sandberth.kube.nodecapacity import NodeCapacity
-from sandberth.kube.objects import MAX_MESSAGE_LENGTH, Condition, describe
-from sandberth.kube.reportlines import format_line, parse_line
-from sandberth.kube.sandbox import Decision, Sandbox, SandboxSpec, SandboxStatus
-from sandberth.kube.template import (
+from sandberth.kube.podbuilding.template import (
     ignored_preferences,
     parse_host_features,
     refusals,
     sandbox_refusals,
     scheduler_features,
 )
+from sandberth.kube.resources.nodecapacity import NodeCapacity
+from sandberth.kube.resources.objects import MAX_MESSAGE_LENGTH, Condition, describe
+from sandberth.kube.resources.reportlines import format_line, parse_line
+from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxSpec, SandboxStatus
 
 MOMENT = datetime(2030, 1, 2, 3, 4, 5, 678, tzinfo=UTC)
 

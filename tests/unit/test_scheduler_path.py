@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from sandberth.core.constraints import Rejection
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import claim_path, volume_path
 from sandberth.kube.names import NODE_NAME_ANNOTATION, PlacedReason
-from sandberth.kube.paths import claim_path, volume_path
 from tests.builders import a_fleet, a_node
 from tests.prove.sums import verify_sums
 from tests.unit.fake_api import LOST_ANSWER, Bench, Object

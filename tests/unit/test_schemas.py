@@ -11,9 +11,9 @@ import yaml
 from pydantic import BaseModel
 
 from sandberth.kube import names
-from sandberth.kube.nodecapacity import NodeCapacity
-from sandberth.kube.sandbox import Candidate, Decision, DecisionFlags, Sandbox
-from sandberth.kube.sandboxpool import SandboxPool
+from sandberth.kube.resources.nodecapacity import NodeCapacity
+from sandberth.kube.resources.sandbox import Candidate, Decision, DecisionFlags, Sandbox
+from sandberth.kube.resources.sandboxpool import SandboxPool
 
 Schema = Mapping[str, Any]
 

@@ -13,9 +13,9 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision, Parameters, choose
 from sandberth.core.sampling import Sampler
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandbox import Decision as DecisionStatus
-from sandberth.kube.sandbox import SandboxStatus
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Decision as DecisionStatus
+from sandberth.kube.resources.sandbox import SandboxStatus
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
 

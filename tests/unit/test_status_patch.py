@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth.control.sandboxes import status as statuses
-from sandberth.kube.objects import moment, utc
-from sandberth.kube.sandbox import SandboxStatus
+from sandberth.kube.resources.objects import moment, utc
+from sandberth.kube.resources.sandbox import SandboxStatus
 
 VALUES = st.recursive(
     st.integers() | st.text(max_size=3) | st.lists(st.integers(), max_size=2),

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from sandberth.kube.store import Key, Store, mapping_key
+from sandberth.kube.api.store import Key, Store, mapping_key
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from sandberth.doctor.waiting import _waits_seconds
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import LOST_ANSWER, Bench
 
 UID = "uid-box"

@@ -4,10 +4,10 @@ import ssl
 
 import pytest
 
-from sandberth.kube.client import Client
-from sandberth.kube.errors import Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.tls import client_context
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.tls import client_context
 from sandberth.reporter import kubelet
 from tests.certificates import signed_by_a_ca
 from tests.scripted_server import scripted_server

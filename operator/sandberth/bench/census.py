@@ -9,12 +9,12 @@ import orjson
 from sandberth.bench.nodeload import Census
 from sandberth.core.constraints import Constraints
 from sandberth.core.quantity import QuantityError, cpu_millicores
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.listing import list_all
-from sandberth.kube.nodes import decode_node, node_facts
-from sandberth.kube.paths import capacity_path, node_path, path_of, pod_path
-from sandberth.kube.pods import decode_pod
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.listing import list_all
+from sandberth.kube.api.paths import capacity_path, node_path, path_of, pod_path
+from sandberth.kube.resources.nodes import decode_node, node_facts
+from sandberth.kube.resources.pods import decode_pod
 
 _METRICS = path_of("metrics.k8s.io", "v1beta1", "nodes")
 

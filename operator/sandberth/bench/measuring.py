@@ -16,7 +16,7 @@ from sandberth.bench.summary import Run, failures, summarize
 from sandberth.cluster.display import Display
 from sandberth.cluster.interrupts import endings, leave_terminal
 from sandberth.kube import eventloop
-from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
+from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
 
 
 def measure(

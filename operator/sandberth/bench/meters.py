@@ -12,8 +12,8 @@ from sandberth.bench import processes
 from sandberth.bench.apirequests import Requests, gauge, request_counts
 from sandberth.bench.statistics import percentile
 from sandberth.bench.summary import Reading
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
 
 API_SERVER = "kube-apiserver"
 _POLL_SECONDS = 0.05

@@ -13,10 +13,10 @@ from sandberth.bench.errors import BenchError
 from sandberth.bench.sending import delete_object
 from sandberth.bench.target import PODS, Resource, Target
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.listing import list_all
-from sandberth.kube.paths import namespace_path, path_of
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.listing import list_all
+from sandberth.kube.api.paths import namespace_path, path_of
 
 GONE_SECONDS = 120.0
 _TIMEOUT_SECONDS = 30.0

@@ -12,7 +12,7 @@ from sandberth.bench.parameters import Parameters
 from sandberth.bench.target import Body, Target, size_field
 from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Display
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
 
 _POLL_SECONDS = 0.5
 _READY_FIELDS = ("ready", "readyReplicas", "availableReplicas")

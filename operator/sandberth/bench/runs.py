@@ -23,7 +23,7 @@ from sandberth.bench.summary import Reading, Readings, Run, failures, summarize
 from sandberth.bench.target import SANDBOXES, Target
 from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Advance, Display
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
 from sandberth.sim.distributions import parse_times
 
 _POLL_SECONDS = 0.1

@@ -11,9 +11,9 @@ from sandberth.bench.recorder import Recorder
 from sandberth.bench.target import Resource, Target
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import cpu_millicores
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.retries import backoff_seconds, retry_after_seconds
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.retries import backoff_seconds, retry_after_seconds
 
 _TRIES = 5
 _PAUSE_SECONDS = 0.2

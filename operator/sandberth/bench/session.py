@@ -19,12 +19,12 @@ from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Display
 from sandberth.core.errors import SandberthError
 from sandberth.flags import read_configmap
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.installedflags import read_installed_flags
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.paths import configmap_path
 from sandberth.kube.names import FLAGS_CONFIGMAP, NAMESPACE
-from sandberth.kube.paths import configmap_path
 
 Show = Callable[[Run], None]
 _CONNECTIONS_BESIDE = 20  # Extra connections for watches, probes and reading metrics.

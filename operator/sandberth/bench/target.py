@@ -10,10 +10,10 @@ from sandberth.bench.errors import BenchError, TemplateError
 from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Parameters
 from sandberth.bench.readiness import Readiness, parse_readiness
 from sandberth.kube import names
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import path_of
 from sandberth.kube.documents import read_documents, text_of
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import path_of
 
 Body = dict[str, Any]
 

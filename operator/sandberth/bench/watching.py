@@ -10,9 +10,9 @@ from sandberth.bench.decoding import decode_object, decode_pod
 from sandberth.bench.errors import BenchError
 from sandberth.bench.recorder import Recorder, SeenObject, SeenPod
 from sandberth.bench.target import PODS, Target
-from sandberth.kube.client import Client
-from sandberth.kube.informer import Informer
-from sandberth.kube.store import Store
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.store import Store
 
 _SYNC_SECONDS = 30.0
 

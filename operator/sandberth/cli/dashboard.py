@@ -179,7 +179,7 @@ def _again(kubectl: Kubectl, program: str, namespace: str, port: int) -> tuple[s
 
 def _leader(kubectl: Kubectl, program: str, namespace: str) -> tuple[str, int]:
     """Return the leader's Pod name and dashboard port. Raises SandberthError with a suggested fix."""
-    from sandberth.kube.operatorpod import (  # noqa: PLC0415
+    from sandberth.kube.api.operatorpod import (  # noqa: PLC0415
         OBJECT_NAMES,
         PAGE_OPTION,
         PAGE_VARIABLE,

@@ -10,7 +10,7 @@ from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.doctor.finding import Finding
-    from sandberth.kube.client import Client
+    from sandberth.kube.api.client import Client
 
 _STYLES = {"ok": "green", "warning": "yellow", "error": "bold red", "skipped": "dim"}
 _COLUMNS = (Column("RESULT"), Column("CHECK"), Column("FINDING", folds=True))

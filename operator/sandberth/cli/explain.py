@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from sandberth.inspection.explanation import Explanation, Now
     from sandberth.inspection.podexplanation import PodExplanation
     from sandberth.inspection.snapshot import ClusterSnapshot
-    from sandberth.kube.client import Client
-    from sandberth.kube.sandbox import Decision
+    from sandberth.kube.api.client import Client
+    from sandberth.kube.resources.sandbox import Decision
 
 _CANDIDATES = (
     Column("  NODE"),

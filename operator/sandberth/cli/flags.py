@@ -15,7 +15,7 @@ from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.flags import Reading
-    from sandberth.kube.client import Client
+    from sandberth.kube.api.client import Client
 
 app = typer.Typer(name="flags", invoke_without_command=True, rich_markup_mode="rich")
 
@@ -264,8 +264,8 @@ def _reported_value(key: str, state: State) -> str:
 
 async def _written(client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool) -> State:
     """Change these keys, creating the ConfigMap if needed. Return its previous state."""
-    from sandberth.kube.errors import ApiError  # noqa: PLC0415
-    from sandberth.kube.paths import configmap_path  # noqa: PLC0415
+    from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
+    from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
 
     params = {"dryRun": "All"} if dry_run else {}
     path = configmap_path(namespace, names.FLAGS_CONFIGMAP)
@@ -312,9 +312,9 @@ async def _state(client: "Client", namespace: str) -> State:
 
 
 async def _read_configmaps(client: "Client", namespace: str) -> State:
-    from sandberth.kube.errors import ApiError  # noqa: PLC0415
-    from sandberth.kube.installedflags import read_installed_flags  # noqa: PLC0415
-    from sandberth.kube.paths import configmap_path  # noqa: PLC0415
+    from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
+    from sandberth.kube.api.installedflags import read_installed_flags  # noqa: PLC0415
+    from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
 
     try:
         body = await client.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))

@@ -16,9 +16,9 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 
 if TYPE_CHECKING:
-    from sandberth.kube.client import Client
-    from sandberth.kube.errors import ApiError, Unreachable
-    from sandberth.kube.kubeconfig import ClusterAccess
+    from sandberth.kube.api.client import Client
+    from sandberth.kube.api.errors import ApiError, Unreachable
+    from sandberth.kube.api.kubeconfig import ClusterAccess
 
 T = TypeVar("T")
 
@@ -106,8 +106,8 @@ def ask(
     """
     import asyncio  # noqa: PLC0415 - keeps --help quick
 
-    from sandberth.kube.client import Client  # noqa: PLC0415
-    from sandberth.kube.kubeconfig import cluster_access  # noqa: PLC0415
+    from sandberth.kube.api.client import Client  # noqa: PLC0415
+    from sandberth.kube.api.kubeconfig import cluster_access  # noqa: PLC0415
 
     access = cluster_access(kubeconfig, context=context)
 
@@ -122,7 +122,7 @@ def ask(
 @contextmanager
 def hints(access: "ClusterAccess") -> Iterator[None]:
     """Turn a failed or rejected request into NoAnswer."""
-    from sandberth.kube.errors import ApiError, Unreachable  # noqa: PLC0415
+    from sandberth.kube.api.errors import ApiError, Unreachable  # noqa: PLC0415
 
     try:
         yield

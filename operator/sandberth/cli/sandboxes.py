@@ -59,9 +59,9 @@ def list_sandboxes(
     """
     from datetime import UTC  # noqa: PLC0415
 
-    from sandberth.kube.client import Client  # noqa: PLC0415
-    from sandberth.kube.listing import list_objects  # noqa: PLC0415
-    from sandberth.kube.paths import sandbox_path  # noqa: PLC0415
+    from sandberth.kube.api.client import Client  # noqa: PLC0415
+    from sandberth.kube.api.listing import list_objects  # noqa: PLC0415
+    from sandberth.kube.api.paths import sandbox_path  # noqa: PLC0415
 
     async def question(client: Client) -> tuple[str, list[dict[str, Any]]]:
         where = "" if all_namespaces else namespace or client.access.namespace

@@ -13,7 +13,7 @@ from sandberth.cli.question import ask
 
 if TYPE_CHECKING:
     from sandberth.inspection.snapshot import ClusterSnapshot
-    from sandberth.kube.client import Client
+    from sandberth.kube.api.client import Client
 
 T = TypeVar("T")
 

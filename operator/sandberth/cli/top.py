@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sandberth.core.resources import Resources
     from sandberth.inspection.nodes import NodeRow
     from sandberth.inspection.snapshot import ClusterSnapshot
-    from sandberth.kube.sandbox import Sandbox
+    from sandberth.kube.resources.sandbox import Sandbox
 
 _BAR = 20
 _WARM_AT = 3  # The columns for warm Pods are inserted at this index, after SANDBOXES.

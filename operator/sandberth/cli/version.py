@@ -11,7 +11,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 
 if TYPE_CHECKING:
-    from sandberth.kube.client import Client
+    from sandberth.kube.api.client import Client
 
 _TIMEOUT_SECONDS = 5.0
 _COLUMNS = (Column("WHAT"), Column("VERSION"))

@@ -14,7 +14,7 @@ from sandberth.cli.sandboxes import QUALIFIED, name_of, state_text
 from sandberth.kube.names import Phase
 
 if TYPE_CHECKING:
-    from sandberth.kube.client import Client
+    from sandberth.kube.api.client import Client
 
 _SHOWN = 3  # An error message lists at most this many Sandboxes.
 
@@ -73,11 +73,11 @@ async def _wait(client: "Client", namespace: str | None, wanted: list[str], goal
     """Return when all have reached the goal. Raises NoAnswer."""
     import asyncio  # noqa: PLC0415
 
-    from sandberth.kube.client import decoded  # noqa: PLC0415
-    from sandberth.kube.informer import Informer  # noqa: PLC0415
-    from sandberth.kube.listing import list_objects  # noqa: PLC0415
-    from sandberth.kube.paths import sandbox_path  # noqa: PLC0415
-    from sandberth.kube.store import Store, mapping_key  # noqa: PLC0415
+    from sandberth.kube.api.client import decoded  # noqa: PLC0415
+    from sandberth.kube.api.informer import Informer  # noqa: PLC0415
+    from sandberth.kube.api.listing import list_objects  # noqa: PLC0415
+    from sandberth.kube.api.paths import sandbox_path  # noqa: PLC0415
+    from sandberth.kube.api.store import Store, mapping_key  # noqa: PLC0415
 
     path = sandbox_path(namespace or client.access.namespace)
     params = {"fieldSelector": f"metadata.name={wanted[0]}"} if len(wanted) == 1 else {}

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sandberth.inspection.obstacles import Obstacle
     from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.inspection.warmstarts import Starts
-    from sandberth.kube.sandbox import Sandbox
+    from sandberth.kube.resources.sandbox import Sandbox
 
 _COLUMNS = (Column("NODE"), Column("NOW", is_number=True), Column("MORE", is_number=True), Column(""))
 _OBSTACLES = (Column("STOPPED BY"), Column("NODES", is_number=True), Column("SUCH AS", folds=True))

@@ -35,8 +35,8 @@ from sandberth.client.process import AsyncProcess, Chunk
 from sandberth.client.sandbox import AsyncSandbox
 from sandberth.client.snapshot import Milestone
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import KubeconfigError
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import KubeconfigError
 from sandberth.kube.names import Phase
 
 logging.getLogger("sandberth").addHandler(logging.NullHandler())  # silent unless logging is configured

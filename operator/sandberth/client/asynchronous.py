@@ -20,11 +20,11 @@ from sandberth.client.sandbox import START_SECONDS, AsyncSandbox
 from sandberth.client.snapshot import Milestone, Snapshot
 from sandberth.client.tasks import Tasks, cancel
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.informer import Informer
-from sandberth.kube.kubeconfig import ClusterAccess, cluster_access
-from sandberth.kube.paths import sandbox_path
-from sandberth.kube.store import Store, mapping_key
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
+from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.api.store import Store, mapping_key
 
 BATCH_LIMIT = 20
 REQUEST_SECONDS = 30.0

@@ -43,9 +43,9 @@ from sandberth.client.ports import Address
 from sandberth.client.process import AsyncProcess, Chunk
 from sandberth.client.sandbox import EXEC_SECONDS, START_SECONDS, AsyncSandbox
 from sandberth.client.snapshot import Milestone
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.names import Phase
-from sandberth.kube.sandbox import SandboxStatus
+from sandberth.kube.resources.sandbox import SandboxStatus
 
 
 class Client:

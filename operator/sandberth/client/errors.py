@@ -17,11 +17,11 @@ SandberthError
 +-- FileError                a file cannot be read, written or copied
 |   +-- FileNotFound         the path does not exist (also a LookupError)
 +-- PortError                a port number is invalid, or the local port is not available
-+-- ApiError                 any other response of the API server (kube/errors.py)
++-- ApiError                 any other response of the API server (kube/api/errors.py)
 |   +-- Forbidden            `verb` and `resource` are not allowed here
 |   +-- AlreadyExists        another object has the name
 |   +-- NotServed            the cluster lacks the Sandbox CRD
-+-- Unreachable              no response (kube/errors.py)
++-- Unreachable              no response (kube/api/errors.py)
 """
 
 import re
@@ -29,7 +29,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 
 _DENIAL = re.compile(
     r"(?:ValidatingAdmissionPolicy .*? denied request|admission webhook .*? denied the request): (.*)", re.DOTALL

@@ -19,11 +19,11 @@ import msgspec
 from sandberth.client.requests import Requests
 from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client as Connection
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.client import Client as Connection
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.api.retries import watch_pause
 from sandberth.kube.names import SANDBOXES
-from sandberth.kube.paths import sandbox_path
-from sandberth.kube.retries import watch_pause
 
 LOG = logging.getLogger(__name__)
 _SHORT_WATCH_SECONDS = 1.0

@@ -15,7 +15,7 @@ from sandberth.client.fields import timestamp
 from sandberth.client.requests import Requests
 from sandberth.client.tasks import Tasks
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client as Connection
+from sandberth.kube.api.client import Client as Connection
 
 LOG = logging.getLogger(__name__)
 _RENEWALS = 3  # Renew this many times per keep-alive period, so that one renewal may fail.

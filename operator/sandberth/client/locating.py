@@ -12,13 +12,13 @@ from typing import Any, TypeVar
 from sandberth.client.errors import SandboxNotFound, SandboxNotRunning
 from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Snapshot
-from sandberth.kube import launcher
-from sandberth.kube.client import Client as Connection
-from sandberth.kube.client import whole_object
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client as Connection
+from sandberth.kube.api.client import whole_object
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import Phase, PlacedReason
-from sandberth.kube.paths import pod_path
-from sandberth.kube.retries import backoff_seconds
+from sandberth.kube.podbuilding import launcher
 
 T = TypeVar("T")
 

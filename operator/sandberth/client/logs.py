@@ -7,8 +7,8 @@ from contextlib import aclosing
 from sandberth.client.errors import about_the_pod
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.requests import Requests
-from sandberth.kube.client import Client as Connection
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client as Connection
+from sandberth.kube.api.errors import ApiError
 
 _TEXT = "text/plain, */*"
 

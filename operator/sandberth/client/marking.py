@@ -8,7 +8,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from sandberth.kube.launcher import EXECUTABLE
+from sandberth.kube.podbuilding.launcher import EXECUTABLE
 
 VARIABLE: Final = "SANDBERTH_EXEC"
 

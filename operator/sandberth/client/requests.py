@@ -23,13 +23,13 @@ from sandberth.client.errors import (
     fields_of,
 )
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client as Connection
-from sandberth.kube.client import whole_object
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.client import Client as Connection
+from sandberth.kube.api.client import whole_object
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.api.retries import client_pause
 from sandberth.kube.names import SANDBOXES
-from sandberth.kube.paths import sandbox_path
-from sandberth.kube.retries import client_pause
 
 T = TypeVar("T")
 

@@ -20,9 +20,9 @@ from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Milestone, Snapshot
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import Tasks
+from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import Phase
-from sandberth.kube.retries import backoff_seconds
-from sandberth.kube.sandbox import SandboxStatus
+from sandberth.kube.resources.sandbox import SandboxStatus
 
 START_SECONDS = 300.0
 EXEC_SECONDS = 60.0

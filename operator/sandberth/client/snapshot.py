@@ -16,9 +16,9 @@ from sandberth.client.errors import (
 )
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.building import CONTAINER
-from sandberth.kube.objects import Condition, describe
-from sandberth.kube.sandbox import SandboxStatus
+from sandberth.kube.podbuilding.building import CONTAINER
+from sandberth.kube.resources.objects import Condition, describe
+from sandberth.kube.resources.sandbox import SandboxStatus
 
 Milestone = Literal["placed", "running", "ready", "finished"]
 _DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"

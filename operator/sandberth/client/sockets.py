@@ -13,8 +13,8 @@ from sandberth.client.errors import SandboxNotRunning, about_the_pod
 from sandberth.client.locating import Pod
 from sandberth.client.requests import Requests
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.retries import client_pause
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.retries import client_pause
 
 _BUSY_CODES = frozenset({429, 503})
 

@@ -9,7 +9,7 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 from sandberth.cluster.errors import ClusterApiError, ClusterUnreachableError
-from sandberth.kube.tls import client_context
+from sandberth.kube.api.tls import client_context
 
 
 class ClusterApi:

@@ -30,7 +30,7 @@ from sandberth.cluster.running import ports_of_all_clusters
 from sandberth.cluster.scheduler import scheduler_command
 from sandberth.cluster.state import ClusterState, Service
 from sandberth.kube import names
-from sandberth.kube.tls import client_context
+from sandberth.kube.api.tls import client_context
 
 OPERATOR = "operator"
 REPORTER = "reporter"

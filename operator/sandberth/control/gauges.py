@@ -18,7 +18,7 @@ from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.core.evenness import evenness
 from sandberth.core.report import Freshness
 from sandberth.core.views import View
-from sandberth.kube.informer import Informer
+from sandberth.kube.api.informer import Informer
 from sandberth.kube.names import Phase, PlacedReason
 
 _CAPACITY_LANE = "nodecapacities"

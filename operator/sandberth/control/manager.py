@@ -36,12 +36,12 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
 from sandberth.control.telemetry.server import Server
-from sandberth.kube.client import Client
-from sandberth.kube.informer import Informer
-from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.paths import pod_path
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import pause_seconds
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.api.retries import pause_seconds
+from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _SILENCE_LIMIT_SECONDS = 300.0

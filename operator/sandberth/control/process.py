@@ -19,8 +19,8 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.trim import give_back
 from sandberth.core.errors import SandberthError
 from sandberth.kube import eventloop
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import cluster_access
 
 LOG = logging.getLogger(__name__)
 _GRACE_SECONDS = 1.0

@@ -2,8 +2,8 @@
 
 SandberthError
 ├── LedgerError        a broken invariant of the accounting (here)
-├── ApiError           the API server answered with an error (kube/errors.py)
-├── Unreachable        the API server did not answer (kube/errors.py)
+├── ApiError           the API server answered with an error (kube/api/errors.py)
+├── Unreachable        the API server did not answer (kube/api/errors.py)
 ├── SandboxError       an operation on a Sandbox failed (client/errors.py, with its subclasses)
 ├── ExecError          a command in a Sandbox could not be run (client/errors.py)
 ├── ClusterError       an operation on a local or kind cluster failed (cluster/errors.py)

@@ -10,8 +10,8 @@ from sandberth.cluster.display import Advance
 from sandberth.demo.parameters import Parameters
 from sandberth.demo.tally import Tally, tally
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.paths import node_path, pod_path, sandbox_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
 
 NAMESPACE = "demo"
 READY_SECONDS = 60.0

@@ -14,9 +14,9 @@ from sandberth.demo import burst
 from sandberth.demo.parameters import SETTINGS, Parameters
 from sandberth.demo.stage import refresh_reports, report_usage, start_cluster
 from sandberth.demo.statistics import Outcome, failures
-from sandberth.kube.client import Client
-from sandberth.kube.kubeconfig import cluster_access
-from sandberth.kube.paths import sandbox_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import sandbox_path
 
 Show = Callable[[Outcome], None]
 

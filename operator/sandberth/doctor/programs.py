@@ -8,7 +8,7 @@ from sandberth.doctor.finding import Finding, error, ok, warning
 from sandberth.doctor.installation import Installation, Object, Unread, image_of, image_version, instant
 from sandberth.doctor.objects import INSTALL, skipped
 from sandberth.kube import names
-from sandberth.kube.operatorpod import setting_of
+from sandberth.kube.api.operatorpod import setting_of
 
 _STALE_LEASES = 2  # A Lease is stale after this many durations. A single one could be due to clock skew.
 

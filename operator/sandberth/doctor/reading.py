@@ -7,11 +7,11 @@ from typing import Any, TypeVar
 from sandberth.doctor.installation import Installation, Object, Right, Unread
 from sandberth.doctor.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.installedflags import read_installed_flags
-from sandberth.kube.listing import list_objects
-from sandberth.kube.paths import (
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.listing import list_objects
+from sandberth.kube.api.paths import (
     capacity_path,
     configmap_path,
     lease_path,

@@ -10,7 +10,7 @@ from sandberth.doctor.objects import skipped
 from sandberth.doctor.programs import check_lease, check_replicas
 from sandberth.doctor.waiting import LONG_SECONDS
 from sandberth.kube import names
-from sandberth.kube.operatorpod import scheduler_inspector_hint
+from sandberth.kube.api.operatorpod import scheduler_inspector_hint
 
 _CHECK = "scheduler"
 _FIRST_WITH_RESOURCE_CLAIMS = (

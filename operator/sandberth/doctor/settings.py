@@ -9,7 +9,7 @@ from sandberth.doctor.installation import Installation, Object, Unread
 from sandberth.doctor.objects import skipped
 from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, read_configmap, short
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
-from sandberth.kube.template import HOST_FEATURES, parse_host_features
+from sandberth.kube.podbuilding.template import HOST_FEATURES, parse_host_features
 
 WITHOUT_CONFIGMAP = "all flags have their installed values or defaults"
 _OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"

@@ -13,10 +13,10 @@ from sandberth.inspection.manifest import in_namespace, is_only_a_size
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.snapshot import ClusterSnapshot
 from sandberth.inspection.warmstarts import Starts, claim, victims
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import namespace_path, path_of
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.template import scheduler_features
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import namespace_path, path_of
+from sandberth.kube.podbuilding.template import scheduler_features
+from sandberth.kube.resources.sandbox import Sandbox
 
 
 class NotRunnable(SandberthError):  # noqa: N818 - This is an answer, not a fault.

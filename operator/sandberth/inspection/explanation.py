@@ -13,12 +13,12 @@ from sandberth.core.placement import Candidate, evaluate_all
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.snapshot import ClusterSnapshot
 from sandberth.inspection.warmstarts import Starts, claim, victims, why_no_pool
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.names import SandboxCondition
-from sandberth.kube.objects import describe
-from sandberth.kube.paths import sandbox_path
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.template import scheduler_features
+from sandberth.kube.podbuilding.template import scheduler_features
+from sandberth.kube.resources.objects import describe
+from sandberth.kube.resources.sandbox import Sandbox
 
 _MISS = re.compile(r"cold start, not from (pool [^;]+)")  # The message of the condition Placed says this.
 

@@ -5,11 +5,11 @@ from typing import Any
 
 from sandberth.flags import Problem, annotations_of
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.installedflags import read_optional_configmap
-from sandberth.kube.listing import list_objects
-from sandberth.kube.paths import path_of
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.installedflags import read_optional_configmap
+from sandberth.kube.api.listing import list_objects
+from sandberth.kube.api.paths import path_of
 
 
 async def read_last_good(client: Client, flags: Mapping[str, Any], problems: Sequence[Problem]) -> dict[str, str]:

@@ -7,12 +7,12 @@ from pydantic import ValidationError
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.client import Client
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.documents import paste_hint, read_documents
-from sandberth.kube.errors import ApiError
-from sandberth.kube.objects import describe
-from sandberth.kube.paths import sandbox_path
-from sandberth.kube.sandbox import Sandbox, SandboxSpec
+from sandberth.kube.resources.objects import describe
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 _NAME = "what-if"
 

@@ -9,12 +9,12 @@ from typing import Any
 from sandberth.core.errors import SandberthError
 from sandberth.inspection.scorerecords import LocalGet, Record, Reply, ask_local_process, ask_replicas
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.objects import moment, utc
-from sandberth.kube.operatorpod import scheduler_inspector_hint
-from sandberth.kube.paths import pod_path
-from sandberth.kube.template import preferences
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.operatorpod import scheduler_inspector_hint
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.podbuilding.template import preferences
+from sandberth.kube.resources.objects import moment, utc
 
 Pod = dict[str, Any]
 

@@ -11,13 +11,13 @@ from typing import Any
 from pydantic import BaseModel, ValidationError
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.listing import list_objects
-from sandberth.kube.objects import moment, utc
-from sandberth.kube.operatorpod import selector_of, setting_of
-from sandberth.kube.paths import pod_path
-from sandberth.kube.sandbox import Decision
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.listing import list_objects
+from sandberth.kube.api.operatorpod import selector_of, setting_of
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.resources.objects import moment, utc
+from sandberth.kube.resources.sandbox import Decision
 
 # Takes a URL path and returns the HTTP status and body from the extender of a local cluster.
 LocalGet = Callable[[str], tuple[int, str]]

@@ -22,16 +22,16 @@ from sandberth.core.fleet import Fleet
 from sandberth.core.placement import Parameters
 from sandberth.flags import Flags, Reading, read_configmap
 from sandberth.kube import names
-from sandberth.kube.client import Client, decoded
-from sandberth.kube.errors import ApiError
-from sandberth.kube.informer import Informer
-from sandberth.kube.installedflags import read_installed_flags
-from sandberth.kube.listing import list_objects
+from sandberth.kube.api.client import Client, decoded
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.listing import list_objects
+from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.names import Phase
-from sandberth.kube.nodecapacity import Report
-from sandberth.kube.objects import moment
-from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.objects import moment
+from sandberth.kube.resources.pods import PodFacts
 
 _PAGE_SIZE = 2_000
 

@@ -9,7 +9,7 @@ from sandberth.core.fit import Requirements
 from sandberth.core.preemption import Demand, Plan
 from sandberth.inspection.snapshot import ClusterSnapshot
 from sandberth.kube.names import RunAs
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.resources.sandbox import Sandbox
 
 
 @dataclass(slots=True)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from sandberth.kube.names import FinishedReason, PlacedReason, ReadyReason, SandboxCondition
-from sandberth.kube.objects import Condition
+from sandberth.kube.resources.objects import Condition
 
 _PLACED: Mapping[str, str] = {
     PlacedReason.PLACED: "it has a node",

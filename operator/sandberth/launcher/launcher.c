@@ -3,7 +3,7 @@
 //   launcher wait FILE TERMINATION_LOG   the command in FILE
 //   launcher exec FILE COMMAND...        this command, not expanded
 //
-// kube/launcher.py describes FILE. Its CONFIGMAP needs a new name whenever this program changes.
+// kube/podbuilding/launcher.py describes FILE. Its CONFIGMAP needs a new name whenever this program changes.
 
 #include "linux.h"
 

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import NoReturn
 
 from sandberth.kube import eventloop
-from sandberth.kube.client import Client
-from sandberth.kube.credentials import load_in_child
-from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.credentials import load_in_child
+from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.reporter.api_source import ApiReporter
 from sandberth.reporter.process import run_until_stopped, set_up_logging
 from sandberth.reporter.settings import ReporterSettings

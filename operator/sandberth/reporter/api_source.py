@@ -14,13 +14,13 @@ from typing import Any
 from sandberth.core.errors import SandberthError
 from sandberth.core.node import NodeFacts
 from sandberth.core.resources import Resources
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.informer import Informer
-from sandberth.kube.nodes import Node, decode_node, node_facts, node_key
-from sandberth.kube.paths import capacity_path, node_path, pod_path
-from sandberth.kube.pods import PodFacts, decode_pod
-from sandberth.kube.store import Store
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.paths import capacity_path, node_path, pod_path
+from sandberth.kube.api.store import Store
+from sandberth.kube.resources.nodes import Node, decode_node, node_facts, node_key
+from sandberth.kube.resources.pods import PodFacts, decode_pod
 from sandberth.reporter.capacity import Capacity, capacity_key, decode_capacity
 from sandberth.reporter.probes import exposition
 from sandberth.reporter.schedule import Schedule, slot_of

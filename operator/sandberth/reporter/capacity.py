@@ -5,7 +5,7 @@ Sandbox lists are not kept, because every report comes back as a watch event.
 
 import msgspec
 
-from sandberth.kube.store import Key
+from sandberth.kube.api.store import Key
 
 _USUAL_INTERVAL_SECONDS = 20.0
 

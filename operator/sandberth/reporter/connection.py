@@ -1,6 +1,6 @@
 """Authenticated requests from the per-node reporter to one server.
 
-This uses `kube.connections` directly, because `kube.client` imports aiohttp, which costs 25 MiB on every node.
+This uses `kube.api.connections` directly, because `kube.api.client` imports aiohttp, which costs 25 MiB on every node.
 """
 
 import asyncio
@@ -9,10 +9,10 @@ from typing import Any, Final
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.connections import COMMON_HEADERS, Connections, Response
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.paths import JSON
+from sandberth.kube.api.connections import COMMON_HEADERS, Connections, Response
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.paths import JSON
 
 MAX_RESPONSE_BYTES: Final = 64 * 2**20  # This is ample, because a list of 100 Pods is about 1 MiB.
 
@@ -28,7 +28,7 @@ class Connection:
         self._connections = Connections(access, 1, COMMON_HEADERS, max_response_bytes=MAX_RESPONSE_BYTES)
 
     async def request(self, method: str, path: str, body: Any = None, content_type: str = JSON) -> bytes:
-        """Return the response body. Raises ApiError and Unreachable, as `kube.client.Client` does.
+        """Return the response body. Raises ApiError and Unreachable, as `kube.api.client.Client` does.
 
         After a 401 the request is retried once if the token has changed.
         """

@@ -12,11 +12,11 @@ import msgspec
 
 from sandberth.core.errors import SandberthError
 from sandberth.core.resources import Resources
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import SERVICE_ACCOUNT, ClusterAccess, TokenSource
-from sandberth.kube.podmodel import Pod
-from sandberth.kube.pods import PodFacts, pod_facts
-from sandberth.kube.tls import client_context
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import SERVICE_ACCOUNT, ClusterAccess, TokenSource
+from sandberth.kube.api.tls import client_context
+from sandberth.kube.resources.podmodel import Pod
+from sandberth.kube.resources.pods import PodFacts, pod_facts
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.settings import KubeletSettings
 

@@ -13,8 +13,8 @@ from typing import NoReturn
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.credentials import load_in_child
-from sandberth.kube.kubeconfig import cluster_access
+from sandberth.kube.api.credentials import load_in_child
+from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, kubelet_access
 from sandberth.reporter.kubelet_source import KubeletReporter

@@ -18,9 +18,9 @@ from typing import Any, Final, Protocol
 
 from sandberth.core.errors import SandberthError
 from sandberth.core.resources import Resources
-from sandberth.kube.errors import ApiError
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import EQUAL_JITTER, pause_seconds, retry_after_seconds
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.retries import EQUAL_JITTER, pause_seconds, retry_after_seconds
+from sandberth.kube.resources.pods import PodFacts
 from sandberth.reporter.capacity import Capacity
 from sandberth.reporter.kubelet import KubeletError, KubeletPods
 from sandberth.reporter.probes import exposition

@@ -10,9 +10,9 @@ from typing import Any
 
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import ZERO, Resources
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.reportlines import MAX_REPORTED_SANDBOXES, format_line
-from sandberth.kube.store import Store
+from sandberth.kube.api.store import Store
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.reportlines import MAX_REPORTED_SANDBOXES, format_line
 
 MAX_LINE_LENGTH = 128
 

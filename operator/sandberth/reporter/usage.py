@@ -9,9 +9,9 @@ import msgspec
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import Resources
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import path_of
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import path_of
 from sandberth.reporter.troubles import Trouble
 
 LOG = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Protocol
 
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import JSON, JSON_PATCH, MERGE_PATCH, capacity_path
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import JSON, JSON_PATCH, MERGE_PATCH, capacity_path
 from sandberth.reporter.capacity import Capacity, decode_capacity
 
 LOG = logging.getLogger(__name__)

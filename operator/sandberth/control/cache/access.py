@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from sandberth.kube.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, Unreachable
 
 _GRACE_SECONDS = 15.0  # Tolerate brief rejections, which occur when a role is replaced or a token is renewed.
 BLIND_SECONDS = 30.0  # Tolerate failing reads this long, because a starting API server returns all kinds of errors.

@@ -6,10 +6,10 @@ from sandberth.core.ledger import PodAllocation
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.core.report import Report
 from sandberth.core.resources import Resources
-from sandberth.kube.nodecapacity import Amounts
-from sandberth.kube.nodecapacity import Report as ReportModel
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.reportlines import MAX_AMOUNT, parse_line
+from sandberth.kube.resources.nodecapacity import Amounts
+from sandberth.kube.resources.nodecapacity import Report as ReportModel
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.reportlines import MAX_AMOUNT, parse_line
 
 
 def allocation_of(pod: PodFacts) -> PodAllocation:

@@ -16,7 +16,7 @@ from sandberth.control.telemetry.requests import Api
 from sandberth.core.fleet import Fleet
 from sandberth.core.ledger import Ledger
 from sandberth.flags import Flags
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 
 @dataclass(slots=True)

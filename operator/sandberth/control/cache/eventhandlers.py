@@ -13,10 +13,10 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.core.fleet import Node as FleetNode
 from sandberth.core.node import NodeSettings
-from sandberth.kube.nodecapacity import NodeCapacity
-from sandberth.kube.nodecapacity import Report as ReportModel
-from sandberth.kube.nodes import Node, node_facts
-from sandberth.kube.pods import PodFacts, decode_pod
+from sandberth.kube.resources.nodecapacity import NodeCapacity
+from sandberth.kube.resources.nodecapacity import Report as ReportModel
+from sandberth.kube.resources.nodes import Node, node_facts
+from sandberth.kube.resources.pods import PodFacts, decode_pod
 
 LOG = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from sandberth.flags import (
     short,
 )
 from sandberth.kube import names
-from sandberth.kube.installedflags import read_installed_flags
-from sandberth.kube.paths import configmap_path
+from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.paths import configmap_path
 
 LOG = logging.getLogger(__name__)
 _UNKNOWN_FLAG = "UnknownFlag"

@@ -11,8 +11,8 @@ from sandberth.control.cache.flags import FlagSource
 from sandberth.core.errors import SandberthError
 from sandberth.flags import INSTALLED_ANNOTATION, annotations_of
 from sandberth.kube import names
-from sandberth.kube.installedflags import read_optional_configmap
-from sandberth.kube.retries import pause_after
+from sandberth.kube.api.installedflags import read_optional_configmap
+from sandberth.kube.api.retries import pause_after
 
 LOG = logging.getLogger(__name__)
 

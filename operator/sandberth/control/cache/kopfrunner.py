@@ -20,9 +20,9 @@ from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
 from sandberth.kube import names
-from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.listing import PAGE_SIZE
-from sandberth.kube.retries import pause_seconds
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.listing import PAGE_SIZE
+from sandberth.kube.api.retries import pause_seconds
 
 # A watch that is silent this long counts as dead. The server sends a bookmark about once a minute.
 IDLE_SECONDS = 70.0

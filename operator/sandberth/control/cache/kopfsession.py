@@ -14,10 +14,10 @@ import msgspec
 from yarl import URL
 
 from sandberth import __version__
-from sandberth.kube.client import decoded
-from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.listing import decode_page, raw_key
-from sandberth.kube.store import Store
+from sandberth.kube.api.client import decoded
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.listing import decode_page, raw_key
+from sandberth.kube.api.store import Store
 
 _BOOKMARK = b'{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"%d"}}}'
 _SHORTEST_WATCH_SECONDS = 0.2

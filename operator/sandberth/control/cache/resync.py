@@ -20,13 +20,13 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.client import decoded
-from sandberth.kube.errors import ApiError
-from sandberth.kube.informer import WentBack
-from sandberth.kube.listing import pages, raw_key
-from sandberth.kube.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.retries import pause_seconds
-from sandberth.kube.store import Key, Store
+from sandberth.kube.api.client import decoded
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.informer import WentBack
+from sandberth.kube.api.listing import pages, raw_key
+from sandberth.kube.api.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.api.retries import pause_seconds
+from sandberth.kube.api.store import Key, Store
 
 LOG = logging.getLogger(__name__)
 _METADATA_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"

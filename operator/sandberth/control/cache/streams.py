@@ -15,15 +15,15 @@ import msgspec
 import orjson
 from pydantic import ValidationError
 
-from sandberth.kube.client import decoded
+from sandberth.kube.api.client import decoded
+from sandberth.kube.api.store import Key, Store, mapping_key
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
-from sandberth.kube.nodecapacity import NodeCapacity, readable
-from sandberth.kube.nodes import Node, convert_node, node_key
-from sandberth.kube.objects import ApiObject, describe
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool, read_pool
-from sandberth.kube.store import Key, Store, mapping_key
+from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
+from sandberth.kube.resources.nodes import Node, convert_node, node_key
+from sandberth.kube.resources.objects import ApiObject, describe
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Sandbox
+from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool, read_pool
 
 LOG = logging.getLogger(__name__)
 NEW = "New"  # The phase that is counted for a Sandbox without a status.

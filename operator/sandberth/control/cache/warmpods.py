@@ -12,11 +12,11 @@ from typing import Any
 
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.core.ledger import Ledger
-from sandberth.kube.matching import Shape
 from sandberth.kube.names import Phase
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool
-from sandberth.kube.warmpod import slot_of
+from sandberth.kube.podbuilding.matching import Shape
+from sandberth.kube.podbuilding.warmpod import slot_of
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool
 
 
 @dataclass(slots=True)

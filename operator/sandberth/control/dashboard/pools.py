@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from sandberth.kube.sandboxpool import SandboxPool, UnreadablePool
+from sandberth.kube.resources.sandboxpool import SandboxPool, UnreadablePool
 
 
 class PoolRow(NamedTuple):

@@ -18,9 +18,9 @@ from sandberth.control.leaderelection.watchdog import leave_at_once, watch
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.client import Client, whole_object
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import lease_path
+from sandberth.kube.api.client import Client, whole_object
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import lease_path
 
 LOG = logging.getLogger(__name__)
 _API_VERSION = "coordination.k8s.io/v1"

@@ -14,12 +14,12 @@ from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.report import Freshness
 from sandberth.core.views import View
 from sandberth.kube import names
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import capacity_path, node_path
+from sandberth.kube.api.retries import failure_of, pause_after
 from sandberth.kube.names import FreshReason, NodeCapacityCondition, SchedulableReason
-from sandberth.kube.nodecapacity import Amounts, NodeCapacityView
-from sandberth.kube.objects import next_condition
-from sandberth.kube.paths import capacity_path, node_path
-from sandberth.kube.retries import failure_of, pause_after
+from sandberth.kube.resources.nodecapacity import Amounts, NodeCapacityView
+from sandberth.kube.resources.objects import next_condition
 
 LOG = logging.getLogger(__name__)
 _SCHEDULABLE = {

@@ -13,9 +13,9 @@ from sandberth.control.nodes.events import report_low_overcommit
 from sandberth.control.nodes.statuswriter import NodeStatusWriter
 from sandberth.control.queue.workqueue import WorkerPool
 from sandberth.kube import names
-from sandberth.kube.nodecapacity import NodeCapacity
-from sandberth.kube.nodes import Node
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.nodecapacity import NodeCapacity
+from sandberth.kube.resources.nodes import Node
+from sandberth.kube.resources.pods import PodFacts
 
 _WORKERS = 8
 

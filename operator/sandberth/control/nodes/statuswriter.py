@@ -14,8 +14,8 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.events import report_orphans
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError
-from sandberth.kube.objects import utc
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.resources.objects import utc
 
 LOG = logging.getLogger(__name__)
 TICK_SECONDS = 0.25

@@ -22,15 +22,15 @@ from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import template_shape
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.errors import ApiError
-from sandberth.kube.matching import unsupported_field
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import pool_path
+from sandberth.kube.api.retries import pause_after
 from sandberth.kube.names import PlacedReason, PoolReason
-from sandberth.kube.nodes import Node
-from sandberth.kube.objects import ApiObject
-from sandberth.kube.paths import pool_path
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import pause_after
-from sandberth.kube.sandboxpool import UnreadablePool
+from sandberth.kube.podbuilding.matching import unsupported_field
+from sandberth.kube.resources.nodes import Node
+from sandberth.kube.resources.objects import ApiObject
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandboxpool import UnreadablePool
 
 LOG = logging.getLogger(__name__)
 _WORKERS = 2

@@ -7,10 +7,10 @@ from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.memory import PoolMemory
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import admits
-from sandberth.kube.objects import moment
-from sandberth.kube.pods import ORDINARY_WAITS, PodFacts
-from sandberth.kube.sandboxpool import SandboxPool
-from sandberth.kube.warmpod import slot_of
+from sandberth.kube.podbuilding.warmpod import slot_of
+from sandberth.kube.resources.objects import moment
+from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SURGE_DIVISOR = 10
 

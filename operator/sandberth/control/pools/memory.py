@@ -6,8 +6,8 @@ from random import Random
 from typing import NamedTuple
 
 from sandberth.control.scheduling.attempt import Attempts
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import pause_seconds
+from sandberth.kube.api.retries import pause_seconds
+from sandberth.kube.resources.pods import PodFacts
 
 _FAILURES_FORGOTTEN_SECONDS = 120.0
 _AVOID_NODE_SECONDS = 30.0

@@ -18,11 +18,11 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.preemption import Demand, Plan
 from sandberth.core.resources import ZERO
-from sandberth.kube.constraints import constraints_of
-from sandberth.kube.paths import pod_path
-from sandberth.kube.pods import PodFacts, PodSpecError
-from sandberth.kube.retries import pause_after
-from sandberth.kube.template import scheduler_fields, volume_claims
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.api.retries import pause_after
+from sandberth.kube.podbuilding.template import scheduler_fields, volume_claims
+from sandberth.kube.resources.constraints import constraints_of
+from sandberth.kube.resources.pods import PodFacts, PodSpecError
 
 LOG = logging.getLogger(__name__)
 _INTERVAL_SECONDS = 0.1

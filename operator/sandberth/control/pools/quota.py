@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 _AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
 

@@ -16,12 +16,12 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.placement import Decision, place
-from sandberth.kube import launcher
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.retries import pause_after
 from sandberth.kube.names import PlacedReason, PoolReason, RunAs
-from sandberth.kube.retries import pause_after
-from sandberth.kube.sandboxpool import SandboxPool
-from sandberth.kube.warmpod import build_warm_pod, slot_name
+from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
+from sandberth.kube.resources.sandboxpool import SandboxPool
 
 MAX_STARTING_PER_NODE = 4  # More starting Pods would slow down the kubelet's work on claims.
 _CREATES_AT_ONCE = 8

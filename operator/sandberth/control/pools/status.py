@@ -6,8 +6,8 @@ from sandberth.control.pools.inventory import Inventory, trouble_of
 from sandberth.control.pools.memory import PoolMemory, Problem
 from sandberth.kube import names
 from sandberth.kube.names import PoolReason
-from sandberth.kube.objects import next_condition, utc
-from sandberth.kube.sandboxpool import PoolStatus, SandboxPool, UnreadablePool
+from sandberth.kube.resources.objects import next_condition, utc
+from sandberth.kube.resources.sandboxpool import PoolStatus, SandboxPool, UnreadablePool
 
 WRITE_INTERVAL_SECONDS = 1.0
 _MESSAGE_LIMIT = 1024

@@ -10,9 +10,9 @@ from math import inf
 from random import Random
 
 from sandberth.core.fleet import Node
+from sandberth.kube.api.retries import Failure, pause_of, pause_seconds
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.retries import Failure, pause_of, pause_seconds
-from sandberth.kube.sandbox import SandboxSpec
+from sandberth.kube.resources.sandbox import SandboxSpec
 
 _LONGEST_EXCLUSION_SECONDS = 300.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from sandberth.control.queue.roundrobin import RoundRobinQueue
-from sandberth.kube.retries import backoff_seconds
+from sandberth.kube.api.retries import backoff_seconds
 
 K = TypeVar("K", bound=Hashable)
 

@@ -21,12 +21,12 @@ from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
-from sandberth.kube.errors import ApiError
-from sandberth.kube.launcher import ProgramError
+from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import MissReason, PlacedReason
-from sandberth.kube.pods import PodFacts, convert_pod
-from sandberth.kube.sandbox import Decision
-from sandberth.kube.warmpod import claim_patch, resync_patch
+from sandberth.kube.podbuilding.launcher import ProgramError
+from sandberth.kube.podbuilding.warmpod import claim_patch, resync_patch
+from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.kube.resources.sandbox import Decision
 
 LOG = logging.getLogger(__name__)
 _RESYNC_AFTER_SECONDS = 0.3

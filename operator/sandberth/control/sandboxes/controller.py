@@ -34,9 +34,9 @@ from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.names import Phase, PlacedReason
-from sandberth.kube.nodes import Node
-from sandberth.kube.objects import describe, utc
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.nodes import Node
+from sandberth.kube.resources.objects import describe, utc
+from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _CREATES, _STATUSES, _STARTS, _DELETES, _CLAIMS = "creates", "statuses", "starts", "deletes", "claims"

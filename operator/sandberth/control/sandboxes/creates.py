@@ -14,7 +14,7 @@ from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.core.errors import SandberthError
 from sandberth.kube.names import PlacedReason, RunAs
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 _REPORT_SILENCE_AFTER_SECONDS = 1.5  # A shorter delay would cost normal creates a status write.
 

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, RunAs
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandbox import Sandbox
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Sandbox
 
 MAX_FAILED_STARTS = 3
 _REJECTED = "Pod was rejected: "  # The kubelet's message begins like this if it does not admit a Pod.

@@ -7,7 +7,7 @@ from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.work import Work
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 _STREAM_IS_LATE_SECONDS = 10.0
 

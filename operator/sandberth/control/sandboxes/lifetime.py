@@ -11,7 +11,7 @@ from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import SandboxCondition
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 _MOST_CLOCK_SKEW_SECONDS = 86_400.0
 _RECHECK_SECONDS = 1.0

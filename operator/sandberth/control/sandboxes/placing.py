@@ -16,10 +16,10 @@ from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.scheduler import schedule
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision
-from sandberth.kube.building import build_pod, build_unplaced_pod
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.pods import PodSpecError
-from sandberth.kube.template import scheduler_features
+from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
+from sandberth.kube.podbuilding.template import scheduler_features
+from sandberth.kube.resources.pods import PodSpecError
 
 _RECHECK_SECONDS = 60.0  # Volumes and RuntimeClasses are not watched, so a waiting Sandbox reads them again.
 _WAITS_FOR_NODE = frozenset({PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE})

@@ -16,7 +16,7 @@ from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 

@@ -5,8 +5,8 @@ The results are applied to the cache, so the next reconcile sees them.
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.work import Work
-from sandberth.kube.paths import node_path, pod_path, sandbox_path
-from sandberth.kube.pods import PodFacts, convert_pod
+from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
+from sandberth.kube.resources.pods import PodFacts, convert_pod
 
 
 class Reader:

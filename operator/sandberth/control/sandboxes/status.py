@@ -8,10 +8,10 @@ from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
-from sandberth.kube.objects import moment, next_condition
-from sandberth.kube.pods import ORDINARY_WAITS, PodFacts
-from sandberth.kube.sandbox import Decision as DecisionStatus
-from sandberth.kube.sandbox import NominalSize, SandboxStatus
+from sandberth.kube.resources.objects import moment, next_condition
+from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.resources.sandbox import Decision as DecisionStatus
+from sandberth.kube.resources.sandbox import NominalSize, SandboxStatus
 
 # containerd found these containers dead after a node restart, or the kubelet did not find them. Nobody saw their exit,
 # so their exit code is not real.

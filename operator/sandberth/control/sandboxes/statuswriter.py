@@ -17,11 +17,11 @@ from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.waiting import reference_to
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
-from sandberth.kube.objects import Condition, utc
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandbox import Decision, SandboxStatus
+from sandberth.kube.resources.objects import Condition, utc
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Decision, SandboxStatus
 
 _PENDING_REWRITE_SECONDS = 10.0
 

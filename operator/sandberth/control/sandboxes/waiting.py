@@ -18,8 +18,8 @@ from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.preemption import Demand
 from sandberth.kube import names
+from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
-from sandberth.kube.retries import Failure, failure_of, pause_after, retry_after_seconds
 
 REPORT_AFTER_SECONDS = 30.0  # Shorter waits are normal and need no Event.
 

@@ -8,8 +8,8 @@ from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.sandboxes.status import Stamp
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandbox import Decision, Sandbox, SandboxStatus
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxStatus
 
 _MOST_ATTEMPTS = 1_000_000  # A larger number in a label is trusted only if the status confirms it.
 

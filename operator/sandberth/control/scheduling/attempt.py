@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from sandberth.kube.sandbox import Decision
+from sandberth.kube.resources.sandbox import Decision
 
 _OVERDUE_TRIES = 3
 _OVERDUE_SECONDS = 0.75

@@ -10,11 +10,11 @@ from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import pod_path
+from sandberth.kube.api.retries import Outcome, outcome_of
 from sandberth.kube.names import PlacedReason
-from sandberth.kube.paths import pod_path
-from sandberth.kube.pods import PodFacts, convert_pod
-from sandberth.kube.retries import Outcome, outcome_of
+from sandberth.kube.resources.pods import PodFacts, convert_pod
 
 _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 

@@ -7,8 +7,8 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, Parameters
 from sandberth.core.quantity import format_cpu
-from sandberth.kube.sandbox import MAX_CANDIDATES, Candidate, DecisionFlags
-from sandberth.kube.sandbox import Decision as DecisionStatus
+from sandberth.kube.resources.sandbox import MAX_CANDIDATES, Candidate, DecisionFlags
+from sandberth.kube.resources.sandbox import Decision as DecisionStatus
 
 
 def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> DecisionStatus:

@@ -16,13 +16,13 @@ from sandberth.core.fit import Requirements
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
-from sandberth.kube.building import base_pod_spec
-from sandberth.kube.constraints import RuntimeClass, constraints_of, volume_terms
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import claim_path, namespace_path, runtime_class_path, volume_path
-from sandberth.kube.pods import PodSpecError, spec_requests
-from sandberth.kube.sandbox import Sandbox, SandboxSpec
-from sandberth.kube.template import claims_of, parse_host_features, sandbox_refusals
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import claim_path, namespace_path, runtime_class_path, volume_path
+from sandberth.kube.podbuilding.building import base_pod_spec
+from sandberth.kube.podbuilding.template import claims_of, parse_host_features, sandbox_refusals
+from sandberth.kube.resources.constraints import RuntimeClass, constraints_of, volume_terms
+from sandberth.kube.resources.pods import PodSpecError, spec_requests
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 _MOST_CLAIMS = 16  # A placement reads at most so many volume claims; kube-scheduler checks the rest.
 

@@ -8,9 +8,9 @@ from sandberth.control.scheduling.explanation import decision_record, placed_mes
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, place
-from sandberth.kube.objects import utc
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.template import ignored_preferences, scheduler_features
+from sandberth.kube.podbuilding.template import ignored_preferences, scheduler_features
+from sandberth.kube.resources.objects import utc
+from sandberth.kube.resources.sandbox import Sandbox
 
 LOG = logging.getLogger(__name__)
 

@@ -6,12 +6,12 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, admits, choose_among
-from sandberth.kube.launcher import ProgramError
-from sandberth.kube.matching import Shape, main_container_path, shape_of, unsupported_field
 from sandberth.kube.names import MissReason
-from sandberth.kube.pods import PodFacts, PodSpecError
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.warmpod import program_of, slot_of
+from sandberth.kube.podbuilding.launcher import ProgramError
+from sandberth.kube.podbuilding.matching import Shape, main_container_path, shape_of, unsupported_field
+from sandberth.kube.podbuilding.warmpod import program_of, slot_of
+from sandberth.kube.resources.pods import PodFacts, PodSpecError
+from sandberth.kube.resources.sandbox import Sandbox
 
 _NAMED_FIELDS = 5
 

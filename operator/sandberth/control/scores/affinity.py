@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from sandberth.core.fleet import Fleet
-from sandberth.kube.constraints import constraints_of
+from sandberth.kube.resources.constraints import constraints_of
 
 _MOST_COMPARISONS = 100_000  # Bound the work for one Pod, so that it cannot delay the responses for others.
 

@@ -12,8 +12,8 @@ from sandberth.control.scheduling.explanation import decision_record, placed_mes
 from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, Parameters
-from sandberth.kube.objects import utc
-from sandberth.kube.sandbox import Decision as DecisionStatus
+from sandberth.kube.resources.objects import utc
+from sandberth.kube.resources.sandbox import Decision as DecisionStatus
 
 _KEPT = 10_000
 

@@ -1,7 +1,7 @@
 """Counts a Pod on the node that was recommended for it, until the watch shows what became of it."""
 
 from sandberth.control.cache.cluster import State
-from sandberth.kube.pods import PodFacts
+from sandberth.kube.resources.pods import PodFacts
 
 _MOST_PODS = 10_000  # This limit is reached only if scores are requested for many Pods that do not exist.
 

@@ -24,15 +24,15 @@ from sandberth.control.telemetry.requests import Api
 from sandberth.control.telemetry.server import Server
 from sandberth.core.errors import SandberthError
 from sandberth.kube import eventloop, names
-from sandberth.kube.client import Client, decoded
-from sandberth.kube.informer import Informer
-from sandberth.kube.installedflags import read_installed_flags
-from sandberth.kube.kubeconfig import cluster_access
-from sandberth.kube.nodecapacity import readable
-from sandberth.kube.nodes import decode_node
-from sandberth.kube.paths import capacity_path, configmap_path, node_path, pod_path
-from sandberth.kube.retries import watch_pause
-from sandberth.kube.store import Store, mapping_key
+from sandberth.kube.api.client import Client, decoded
+from sandberth.kube.api.informer import Informer
+from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path
+from sandberth.kube.api.retries import watch_pause
+from sandberth.kube.api.store import Store, mapping_key
+from sandberth.kube.resources.nodecapacity import readable
+from sandberth.kube.resources.nodes import decode_node
 
 LOG = logging.getLogger(__name__)
 _SWEEP_SECONDS = 1.0

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.podmodel import Pod
+from sandberth.kube.resources.podmodel import Pod
 
 MAX_REQUEST_BYTES = 4 * 2**20  # This is ample, because a stored Pod is at most 1.5 MiB.
 MAX_NODES = 20_000

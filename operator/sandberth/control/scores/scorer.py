@@ -20,10 +20,10 @@ from sandberth.core.placement import Decision, Parameters, choose_among
 from sandberth.core.resources import Resources
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
-from sandberth.kube.constraints import constraints_of
-from sandberth.kube.podmodel import Pod
-from sandberth.kube.pods import PodFacts, nominal_of, pod_facts
-from sandberth.kube.template import DEFAULT_SCHEDULER, preferences
+from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER, preferences
+from sandberth.kube.resources.constraints import constraints_of
+from sandberth.kube.resources.podmodel import Pod
+from sandberth.kube.resources.pods import PodFacts, nominal_of, pod_facts
 
 SMALLEST = Resources(100, 200 * 2**20)  # kube-scheduler's own scoring assumes this size for a Pod without requests.
 # Use a low score for a tie-break, because the maximum could outweigh a soft topology spread or a weak preference.

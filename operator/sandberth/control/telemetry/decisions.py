@@ -3,7 +3,7 @@
 from collections import deque
 from typing import NamedTuple
 
-from sandberth.kube.sandbox import Decision
+from sandberth.kube.resources.sandbox import Decision
 
 LENGTH = 40
 

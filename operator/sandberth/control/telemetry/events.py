@@ -15,7 +15,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.requests import Api
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 
 LOG = logging.getLogger(__name__)
 BURST = 10  # At most this many Events with the same reason are sent at once.

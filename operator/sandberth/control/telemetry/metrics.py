@@ -19,9 +19,9 @@ from sandberth import __version__
 from sandberth.core.constraints import Rejection
 from sandberth.core.placement import Decision
 from sandberth.core.views import View
+from sandberth.kube.api.paths import resource_of
+from sandberth.kube.api.retries import Failure, Outcome
 from sandberth.kube.names import FinishedReason, MissReason, PlacedReason
-from sandberth.kube.paths import resource_of
-from sandberth.kube.retries import Failure, Outcome
 
 disable_created_metrics()  # type: ignore[no-untyped-call]  # they would double the number of series
 _DECISION_BUCKETS = (25e-6, 50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 100e-3)

@@ -7,13 +7,13 @@ from typing import Any, TypeVar
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client, Params, whole_object
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.client import Client, Params, whole_object
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import capacity_path, configmap_path, path_of, pod_path, pool_path, sandbox_path
+from sandberth.kube.api.retries import Failure, failure_of
 from sandberth.kube.names import API_VERSION, SANDBOX_KIND
-from sandberth.kube.objects import ApiObject
-from sandberth.kube.paths import capacity_path, configmap_path, path_of, pod_path, pool_path, sandbox_path
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.retries import Failure, failure_of
+from sandberth.kube.resources.objects import ApiObject
+from sandberth.kube.resources.pods import PodFacts
 
 R = TypeVar("R")
 

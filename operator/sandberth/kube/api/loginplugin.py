@@ -21,7 +21,7 @@ from datetime import datetime
 from typing import Any
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.kubeconfigfiles import NamedEntry
+from sandberth.kube.api.kubeconfigfiles import NamedEntry
 
 _V1, _V1BETA1 = "client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1"
 _MODES = ("Never", "IfAvailable", "Always")

@@ -10,13 +10,13 @@ from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL
 from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
-from sandberth.kube.constraints import merged_selector
 from sandberth.kube.names import RunAs
-from sandberth.kube.objects import ApiObject
-from sandberth.kube.pinning import pin
-from sandberth.kube.pods import PodSpecError
-from sandberth.kube.sandbox import Sandbox, SandboxSpec
-from sandberth.kube.template import scheduler_features
+from sandberth.kube.podbuilding.pinning import pin
+from sandberth.kube.podbuilding.template import scheduler_features
+from sandberth.kube.resources.constraints import merged_selector
+from sandberth.kube.resources.objects import ApiObject
+from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 CONTAINER = "sandbox"
 _KUBECTL_ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"

@@ -8,7 +8,7 @@ import msgspec
 from sandberth.core.node import Allocatable, NodeFacts
 from sandberth.core.node import Taint as TaintFacts
 from sandberth.core.quantity import QuantityError, count, cpu_millicores, whole_bytes
-from sandberth.kube.store import Key
+from sandberth.kube.api.store import Key
 
 
 class _Slim(msgspec.Struct, rename="camel", gc=False):

@@ -12,11 +12,11 @@ from typing import Any
 import orjson
 
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
-from sandberth.kube import launcher
-from sandberth.kube.building import base_pod_spec, pod_metadata
 from sandberth.kube.names import RunAs
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.sandboxpool import PoolSpec
+from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.building import base_pod_spec, pod_metadata
+from sandberth.kube.resources.sandbox import Sandbox
+from sandberth.kube.resources.sandboxpool import PoolSpec
 
 _MAPS = frozenset({"labels", "annotations", "nodeSelector", "extended"})
 _BEFORE_THE_PROGRAM = ("startupProbe", "readinessProbe", "livenessProbe", "lifecycle")

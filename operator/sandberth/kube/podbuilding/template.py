@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from sandberth.kube.names import PREFIX
-from sandberth.kube.sandbox import Sandbox, SandboxSpec
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 HOST_FEATURES = ("hostNetwork", "hostPID", "hostIPC", "hostPath", "privileged")
 DEFAULT_SCHEDULER = "default-scheduler"

@@ -7,8 +7,8 @@ from typing import Any, Literal
 import msgspec
 
 from sandberth.core.constraints import LINUX, OS_LABEL, Constraints, Requirement, Term, Toleration
-from sandberth.kube.mismatch import describe_mismatch
-from sandberth.kube.pods import PodSpecError
+from sandberth.kube.resources.mismatch import describe_mismatch
+from sandberth.kube.resources.pods import PodSpecError
 
 _OPERATORS = ("In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt")
 

@@ -1,7 +1,7 @@
 """Pods, reduced to the fields that Sandberth uses.
 
 The cache keeps `PodFacts`, without labels, annotations or containers. Pods produce the most events, so this module and
-`sandberth.kube.podmodel` stay slim.
+`sandberth.kube.resources.podmodel` stay slim.
 """
 
 import sys
@@ -16,8 +16,8 @@ from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.core.requests import Amounts, Container, PodShape, Port, effective_requests
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names
-from sandberth.kube.mismatch import describe_mismatch
-from sandberth.kube.podmodel import (
+from sandberth.kube.resources.mismatch import describe_mismatch
+from sandberth.kube.resources.podmodel import (
     Condition,
     ContainerPort,
     ContainerSpec,

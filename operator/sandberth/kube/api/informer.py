@@ -16,10 +16,10 @@ from typing import Generic, TypeVar
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.client import Client, Params
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.retries import watch_pause
-from sandberth.kube.store import Key, Store
+from sandberth.kube.api.client import Client, Params
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.retries import watch_pause
+from sandberth.kube.api.store import Key, Store
 
 T = TypeVar("T")
 

@@ -5,9 +5,9 @@ from typing import Any
 
 from sandberth.flags import INSTALLED_ANNOTATION, annotations_of
 from sandberth.kube import names
-from sandberth.kube.client import Client
-from sandberth.kube.errors import ApiError
-from sandberth.kube.paths import configmap_path
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import configmap_path
 
 
 async def read_installed_flags(client: Client, namespace: str, flags: Mapping[str, Any] | None) -> str:

@@ -8,8 +8,8 @@ from typing import Annotated, Any
 
 from pydantic import Field, ValidationError, WithJsonSchema
 
-from sandberth.kube.objects import ApiModel, ApiObject, Condition, describe
-from sandberth.kube.reportlines import MAX_REPORTED_SANDBOXES
+from sandberth.kube.resources.objects import ApiModel, ApiObject, Condition, describe
+from sandberth.kube.resources.reportlines import MAX_REPORTED_SANDBOXES
 
 
 class Amounts(ApiModel):

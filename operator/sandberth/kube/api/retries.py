@@ -16,7 +16,7 @@ from enum import StrEnum
 from random import Random
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.errors import ApiError
+from sandberth.kube.api.errors import ApiError
 
 EQUAL_JITTER = (0.5, 1.0)  # Jitter only shortens a delay, so the maximum delay is never exceeded.
 _LONGEST_RETRY_AFTER_SECONDS = 60.0  # Cap Retry-After, so that a misconfigured proxy cannot stall a Sandbox forever.

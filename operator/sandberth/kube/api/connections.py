@@ -17,7 +17,7 @@ import aiohappyeyeballs
 import httptools
 
 from sandberth import __version__
-from sandberth.kube.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess
 
 COMMON_HEADERS: Mapping[str, str] = {
     "Accept-Encoding": "identity",  # Compressing large lists would cost the API server more than it saves.

@@ -20,13 +20,13 @@ from pathlib import Path
 from typing import Any, NoReturn, Protocol
 from urllib.parse import SplitResult, urlsplit
 
-from sandberth.kube import credentials
+from sandberth.kube.api import credentials
+from sandberth.kube.api.kubeconfigfiles import KubeconfigError as KubeconfigError  # noqa: PLC0414 - offered to callers
+from sandberth.kube.api.kubeconfigfiles import MergedKubeconfig, NamedEntry
+from sandberth.kube.api.loginplugin import LoginCommand, LoginError, LoginToken
+from sandberth.kube.api.proxies import environment_proxy
+from sandberth.kube.api.tls import client_context
 from sandberth.kube.documents import text_of
-from sandberth.kube.kubeconfigfiles import KubeconfigError as KubeconfigError  # noqa: PLC0414 - offered to callers
-from sandberth.kube.kubeconfigfiles import MergedKubeconfig, NamedEntry
-from sandberth.kube.loginplugin import LoginCommand, LoginError, LoginToken
-from sandberth.kube.proxies import environment_proxy
-from sandberth.kube.tls import client_context
 
 Loader = Callable[[Mapping[str, Any], Mapping[str, Any], str], credentials.Credentials]
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")

@@ -23,10 +23,10 @@ import orjson
 from aiohttp.connector import Connection
 from yarl import URL
 
-from sandberth.kube.connections import COMMON_HEADERS, Connections
-from sandberth.kube.errors import ApiError, Unreachable
-from sandberth.kube.kubeconfig import ClusterAccess
-from sandberth.kube.paths import JSON, MERGE_PATCH, resource_of
+from sandberth.kube.api.connections import COMMON_HEADERS, Connections
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.paths import JSON, MERGE_PATCH, resource_of
 
 Params = Mapping[str, str | int]
 Answered = Callable[[str, str, int, float], None]

@@ -5,12 +5,13 @@ from typing import Any
 from sandberth.core.constraints import ARCHITECTURE_LABEL
 from sandberth.core.fit import Requirements
 from sandberth.core.node import NodeFacts
-from sandberth.kube import launcher, names
-from sandberth.kube.building import base_pod_spec, build_pod, controlled_by, pod_metadata
+from sandberth.kube import names
 from sandberth.kube.names import RunAs
-from sandberth.kube.pods import PodFacts
-from sandberth.kube.sandbox import Sandbox
-from sandberth.kube.sandboxpool import SandboxPool
+from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.building import base_pod_spec, build_pod, controlled_by, pod_metadata
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Sandbox
+from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 _NAME_PREFIX_LENGTH = 45  # The Pod's whole name must fit into a host name of 63 characters.

@@ -20,7 +20,7 @@ EXECUTABLE: Final = "/.sandberth/bin/launcher"
 PROGRAM_FILE: Final = "/.sandberth/claim/program"
 # The command goes into an annotation, and a Pod's annotations are limited to 256 KiB.
 MAX_PROGRAM_BYTES: Final = 200 * 1024
-_BINARIES = Path(__file__).parents[1] / "launcher"
+_BINARIES = Path(__file__).parents[2] / "launcher"
 _DOLLAR = re.compile(r"\$(?:\$|\((?P<name>[^)]*)\)|(?P<wide>[^\x00-\x7f]))?")
 _DOLLAR_WITHOUT_NAME = re.compile(r"\$(?:\$|(?P<wide>[^\x00-\x7f]))?")
 # Environment variable names that are valid in every version of Kubernetes.

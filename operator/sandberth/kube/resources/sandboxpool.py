@@ -8,8 +8,8 @@ from typing import Any, Literal
 from pydantic import Field, ValidationError, field_validator
 
 from sandberth.core.constraints import Requirement
-from sandberth.kube.objects import ApiModel, ApiObject, Condition, describe
-from sandberth.kube.sandbox import Sandbox, SandboxSpec, TemplateMetadata
+from sandberth.kube.resources.objects import ApiModel, ApiObject, Condition, describe
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec, TemplateMetadata
 
 _UNIT_SECONDS = {"h": 3600, "m": 60, "s": 1}
 # Deployment tools add labels and annotations with these prefixes to every object. No policy isolates Pods by them.

@@ -21,7 +21,7 @@ from pydantic import (
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
-from sandberth.kube.objects import (
+from sandberth.kube.resources.objects import (
     AnyQuantity,
     ApiModel,
     ApiObject,

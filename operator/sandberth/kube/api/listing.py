@@ -5,10 +5,10 @@ from typing import Any
 
 import msgspec
 
-from sandberth.kube.client import Client, Params, decoded
-from sandberth.kube.errors import Unreachable
-from sandberth.kube.paths import JSON
-from sandberth.kube.store import Key
+from sandberth.kube.api.client import Client, Params, decoded
+from sandberth.kube.api.errors import Unreachable
+from sandberth.kube.api.paths import JSON
+from sandberth.kube.api.store import Key
 
 PAGE_SIZE = 500
 

@@ -1,0 +1,1 @@
+"""Builds the Pods of Sandboxes and pools."""

@@ -1,0 +1,1 @@
+"""Models of the resources that Sandberth reads and writes."""
