@@ -8,7 +8,7 @@ from kubernetes.client.exceptions import ApiException
 
 from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
-from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import StoredReport
 from tests.integration.bed import Objects, wait_for
 
 TAINT = {"key": "test/reporter", "value": "only", "effect": "NoSchedule"}
@@ -44,13 +44,13 @@ class Bed:
     def remove_capacity(self, name: str) -> None:
         self.objects.delete(names.NODECAPACITY_KIND, name)
 
-    def report_when(self, name: str, claim: Callable[[Report], bool], what: str = "") -> Report:
+    def report_when(self, name: str, claim: Callable[[StoredReport], bool], what: str = "") -> StoredReport:
         """Wait for a report of this node that satisfies `claim`, and return it."""
 
-        def wanted() -> Report | None:
+        def wanted() -> StoredReport | None:
             found = self.objects.get(names.NODECAPACITY_KIND, name)
             body = (found or {}).get("status", {}).get("report")
-            report = Report.model_validate(body) if body else None
+            report = StoredReport.model_validate(body) if body else None
             return report if report is not None and claim(report) else None
 
         report = wait_for(wanted, 40, what or f"a report of {name}")

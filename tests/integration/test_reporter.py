@@ -14,7 +14,7 @@ import pytest
 from sandberth.cluster.local import LocalCluster
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
-from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.reportlines import parse_line
 from tests.integration.bed import Objects, Program, reporter_program, wait_for
 from tests.integration.reports import Bed
@@ -191,7 +191,7 @@ def test_report_totals_match_its_sandbox_list_while_pods_are_created_and_deleted
         seen.add(report.version)
         assert_one_snapshot(report)
 
-    def is_final(report: Report) -> bool:
+    def is_final(report: StoredReport) -> bool:
         return {parse_line(line).attempt_id for line in report.sandboxes} == {f"{uid}.1" for uid in sizes}
 
     final = bed.report_when(own_node, is_final, "all that is left is listed")
@@ -201,7 +201,7 @@ def test_report_totals_match_its_sandbox_list_while_pods_are_created_and_deleted
     }
 
 
-def assert_one_snapshot(report: Report) -> None:
+def assert_one_snapshot(report: StoredReport) -> None:
     """Assert that the report's totals equal its listed Sandboxes plus one other Pod of 750m and 1Gi."""
     entries = [parse_line(line) for line in report.sandboxes]
     assert cpu_millicores(report.allocated.cpu) == 750 + sum(entry.cpu_millicores for entry in entries)

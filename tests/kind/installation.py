@@ -8,7 +8,7 @@ from sandberth.cluster.errors import ClusterApiError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube import names
-from sandberth.kube.resources.nodecapacity import NodeCapacityStatus, Report
+from sandberth.kube.resources.nodecapacity import NodeCapacityStatus, StoredReport
 from sandberth.kube.resources.pods import convert_pod
 from tests.kind.bed import KindBed, Object
 
@@ -71,7 +71,7 @@ def status_of(bed: KindBed, node: str) -> NodeCapacityStatus:
     return NodeCapacityStatus.model_validate(capacity.get("status", {}))
 
 
-def report_of(bed: KindBed, node: str) -> Report:
+def report_of(bed: KindBed, node: str) -> StoredReport:
     """Return the last report of a node."""
     report = status_of(bed, node).report
     assert report is not None

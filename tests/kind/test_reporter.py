@@ -9,7 +9,7 @@ import pytest
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
-from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import StoredReport
 from tests.kind.bed import BURNING, IMAGE, SLEEPING, KindBed, Object, a_sandbox
 from tests.kind.rooms import TOLERANT, a_container, a_templated_sandbox
 
@@ -19,13 +19,13 @@ TICKS_A_SECOND = 100
 MIB = 2**20
 
 
-def report_of(bed: KindBed, node: str) -> Report:
+def report_of(bed: KindBed, node: str) -> StoredReport:
     capacity = bed.get(names.NODECAPACITY_KIND, node)
     assert capacity is not None
-    return Report.model_validate(capacity["status"]["report"])
+    return StoredReport.model_validate(capacity["status"]["report"])
 
 
-def newer_report(bed: KindBed, node: str, than: Report, count: int = 1) -> Report:
+def newer_report(bed: KindBed, node: str, than: StoredReport, count: int = 1) -> StoredReport:
     """Wait for `count` further periodic reports, and return the newest."""
     wanted = (than.epoch, than.sequence + count)
     seconds = (count + 2) * INTERVAL_SECONDS
@@ -51,7 +51,7 @@ def in_reporter(bed: KindBed, node: str, *command: str, check: bool = True) -> s
     return bed.exec(name, *command, namespace=names.NAMESPACE, check=check)
 
 
-def report_now(bed: KindBed, node: str) -> Report:
+def report_now(bed: KindBed, node: str) -> StoredReport:
     """Trigger a report from the node and return it."""
     before = report_of(bed, node)
     in_reporter(bed, node, "sh", "-c", "kill -USR1 1")
@@ -75,12 +75,12 @@ def described(bed: KindBed, node: str) -> tuple[int, int]:
     return cpu_millicores(rows["cpu"]), whole_bytes(rows["memory"])
 
 
-def requested(report: Report) -> tuple[int, int]:
+def requested(report: StoredReport) -> tuple[int, int]:
     assert report.requested is not None
     return cpu_millicores(report.requested.cpu), whole_bytes(report.requested.memory)
 
 
-def used_millicores(report: Report) -> int:
+def used_millicores(report: StoredReport) -> int:
     assert report.used is not None
     return cpu_millicores(report.used.cpu)
 

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from sandberth.kube.api import connections
-from sandberth.kube.api.connections import Connections, Response, Unanswered
+from sandberth.kube.api.connections import Connections, NoResponse, Response
 from sandberth.kube.api.kubeconfig import ClusterAccess
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
@@ -131,7 +131,7 @@ async def test_idempotent_request_is_retried_once_if_a_reused_connection_closes_
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
         assert (await pool.exchange(method, "/", {})).content == b"cd"
-        with pytest.raises(Unanswered):
+        with pytest.raises(NoResponse):
             await pool.exchange(method, "/", {})
 
     assert len(server.requests) == 5
@@ -142,7 +142,7 @@ async def test_post_and_patch_are_not_retried_if_the_connection_closes_without_a
     server = Bytes([OK + b"ab"], [CLOSE], [OK + b"cd"])
     async with connected(server) as pool:
         await pool.exchange("GET", "/", {})
-        with pytest.raises(Unanswered):
+        with pytest.raises(NoResponse):
             await pool.exchange(method, "/", {})
 
     assert len(server.requests) == 2

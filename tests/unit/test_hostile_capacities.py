@@ -8,7 +8,7 @@ import pytest
 from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.streams import Streams, cached_sandbox
-from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import StoredReport
 from tests.unit.fake_api import Bench
 
 AMOUNTS = {"cpu": "1", "memory": "1Gi"}
@@ -120,7 +120,7 @@ def test_unreadable_node_update_keeps_the_previous_version_in_the_cache(caplog: 
 def test_node_report_with_an_impossible_value_is_rejected_with_the_field_name(
     fields: dict[str, Any], message: str
 ) -> None:
-    report = Report.model_validate(a_report(**fields))
+    report = StoredReport.model_validate(a_report(**fields))
 
     with pytest.raises(ValueError, match=r"^status\.report") as refusal:
         report_of("history", report)

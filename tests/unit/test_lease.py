@@ -2,27 +2,27 @@
 
 import pytest
 
-from sandberth.control.leaderelection.candidate import Candidate, Leave, Read, Record, Step, Timing, Wait, Write
+from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Step, Timing, Wait, Write
 
 TIMING = Timing(15.0)
 
 
-def a_candidate(identity: str = "me") -> Candidate:
-    return Candidate(identity, TIMING)
+def a_candidate(identity: str = "me") -> LeaseCandidate:
+    return LeaseCandidate(identity, TIMING)
 
 
 def a_record(version: int = 1, holder: str = "other", duration: float = 15.0) -> Record:
     return Record(str(version), holder, duration)
 
 
-def a_leader(at_s: float = 100.0) -> Candidate:
+def a_leader(at_s: float = 100.0) -> LeaseCandidate:
     candidate = a_candidate()
     candidate.seen(None, at_s)
     candidate.written(a_record(1, "me"), at_s)
     return candidate
 
 
-def step_after_look(candidate: Candidate, record: Record | None, now_s: float) -> Step:
+def step_after_look(candidate: LeaseCandidate, record: Record | None, now_s: float) -> Step:
     """Let the candidate read `record`, and return its next step."""
     step = candidate.next(now_s)
     assert step == Read(), step

@@ -16,7 +16,7 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import About
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.store import Key
-from sandberth.kube.resources.nodes import Metadata, Node
+from sandberth.kube.resources.nodes import Metadata, NodeObject
 from tests.scripted_server import ScriptedServer, document, scripted_server, status
 
 
@@ -242,7 +242,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
-    state.streams.nodes.observe(Node(Metadata("node-a", "uid-a", "1")))
+    state.streams.nodes.observe(NodeObject(Metadata("node-a", "uid-a", "1")))
 
     working = begin_work(operator)
     async with asyncio.timeout(60):
@@ -255,7 +255,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
 async def test_standby_forgets_deleted_nodes(operator: Operator) -> None:
     nodes = operator.state.streams.nodes
     for number in range(3):
-        node = Node(Metadata(f"node-{number}", f"uid-{number}", str(number + 1)))
+        node = NodeObject(Metadata(f"node-{number}", f"uid-{number}", str(number + 1)))
         nodes.observe(node)
         nodes.observe(node, deleted=True)
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.kube.api.store import Store
-from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.pods import PodFacts, convert_pod
 from sandberth.kube.resources.reportlines import MAX_REPORTED_SANDBOXES, parse_line
 from sandberth.reporter.snapshot import NodeDescription, PodsByNode, report_body, take_snapshot
@@ -131,7 +131,7 @@ def test_report_body_validates_against_the_report_model() -> None:
     now = datetime(2026, 11, 30, 8, 0, 1, 999_999, tzinfo=UTC)
     body = report_body(node, take_snapshot([a_sandbox(1)]), epoch=3, sequence=7, interval_seconds=0.5, now=now)
 
-    report = Report.model_validate(body)
+    report = StoredReport.model_validate(body)
 
     assert report.version == (3, 7)
     assert (report.node_uid, report.interval_seconds, report.complete, report.pods) == ("node-uid", 0.5, True, 1)

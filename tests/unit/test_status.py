@@ -14,8 +14,7 @@ from sandberth.core.placement import Decision, Parameters, choose
 from sandberth.core.sampling import Sampler
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.kube.resources.sandbox import Decision as DecisionStatus
-from sandberth.kube.resources.sandbox import SandboxStatus
+from sandberth.kube.resources.sandbox import SandboxStatus, StoredDecision
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
 
@@ -161,14 +160,14 @@ def test_waiting_container_sets_the_reason_of_the_ready_condition(waits_for: str
 
 
 def test_placement_record_is_kept_only_for_its_own_attempt() -> None:
-    record = DecisionStatus(attempt=1, node="node-1", score=0.25)
+    record = StoredDecision(attempt=1, node="node-1", score=0.25)
     status = followed(a_running_pod(), record=record)
 
     assert status.placement == record
     assert followed(a_running_pod(), status).placement == record
-    assert followed(a_running_pod(), status, attempt=2).placement == DecisionStatus(attempt=2, node="node-1")
+    assert followed(a_running_pod(), status, attempt=2).placement == StoredDecision(attempt=2, node="node-1")
     moved = followed(a_running_pod(node_name="node-2"), status)
-    assert moved.placement == DecisionStatus(attempt=1, node="node-2")
+    assert moved.placement == StoredDecision(attempt=1, node="node-2")
 
 
 def test_placed_message_is_kept_after_a_lifetime_change() -> None:
@@ -247,7 +246,7 @@ def test_final_status_keeps_the_placement() -> None:
 
     assert (status.phase, status.node_name, status.pod_ip) == (Phase.FAILED, "node-1", "10.0.0.1")
     assert status.finished_at == datetime(2026, 1, 2, 3, 5, tzinfo=UTC)
-    assert status.placement == DecisionStatus(attempt=1, node="node-1")
+    assert status.placement == StoredDecision(attempt=1, node="node-1")
     assert reason(status, SandboxCondition.FINISHED) == "Failed"
     assert reason(status, SandboxCondition.READY) == ReadyReason.FINISHED
     assert reason(status, SandboxCondition.PLACED) == PlacedReason.PLACED
@@ -260,7 +259,7 @@ def test_final_status_records_the_last_attempt_even_if_its_start_was_never_writt
         earlier, Phase.FAILED, "Failed", "", stamp=Stamp(1, LATER), pod=a_failed_pod(node_name="node-2"), attempt=3
     )
 
-    assert status.placement == DecisionStatus(attempt=3, node="node-2")
+    assert status.placement == StoredDecision(attempt=3, node="node-2")
 
 
 def test_sandbox_that_finishes_without_a_pod_uses_the_current_time() -> None:

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from sandberth.inspection.podexplanation import PodExplanation
     from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.kube.api.client import Client
-    from sandberth.kube.resources.sandbox import Decision
 
 _CANDIDATES = (
     Column("  NODE"),

@@ -29,7 +29,7 @@ from sandberth.kube.api.installedflags import read_installed_flags
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, configmap_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.names import Phase
-from sandberth.kube.resources.nodecapacity import Report
+from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import PodFacts
 
@@ -173,7 +173,7 @@ class ClusterSnapshot:
         self.reading = read_configmap(body, installed_lines=installed)
         self.state.flags = self.reading.flags
 
-    def _first_seen_s(self, report: Report) -> float:
+    def _first_seen_s(self, report: StoredReport) -> float:
         """Convert a report's own timestamp to local monotonic time.
 
         The operator uses the time at which it received the report, but a new process does not know that.

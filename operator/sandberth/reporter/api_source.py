@@ -19,7 +19,7 @@ from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.paths import capacity_path, node_path, pod_path
 from sandberth.kube.api.store import Store
-from sandberth.kube.resources.nodes import Node, decode_node, node_facts, node_key
+from sandberth.kube.resources.nodes import NodeObject, decode_node, node_facts, node_key
 from sandberth.kube.resources.pods import PodFacts, decode_pod
 from sandberth.reporter.capacity import Capacity, capacity_key, decode_capacity
 from sandberth.reporter.probes import exposition
@@ -50,7 +50,7 @@ class ApiReporter:
         # A single watch delivers events in order, so deleted Pods need no tombstones.
         in_order: Store[PodFacts] = Store(tombstones=0)
         self.pods: Informer[PodFacts] = Informer(client, pod_path(), in_order, decode_pod)
-        self.nodes: Informer[Node] = Informer(client, node_path(), Store(node_key), decode_node)
+        self.nodes: Informer[NodeObject] = Informer(client, node_path(), Store(node_key), decode_node)
         self.capacities: Informer[Capacity] = Informer(client, capacity_path(), Store(capacity_key), decode_capacity)
         self.writer = Writer(HttpReportApi(self._send))
         self.written = 0
@@ -117,11 +117,11 @@ class ApiReporter:
         elif old is None:
             self.schedule.wake()
 
-    def _node_changed(self, old: Node | None, new: Node | None) -> None:
+    def _node_changed(self, old: NodeObject | None, new: NodeObject | None) -> None:
         if old is None and new is not None:
             self.schedule.wake()
 
-    def _reportable(self) -> list[tuple[Capacity, Node]]:
+    def _reportable(self) -> list[tuple[Capacity, NodeObject]]:
         """Return the NodeCapacities that belong to their current Node and that no other reporter has taken over."""
         found = []
         for capacity in self.capacities.store:
@@ -150,7 +150,7 @@ class ApiReporter:
         await _all(self._report(capacity, node, places) for capacity, node in due)
         self._log_changes(before)
 
-    async def _report(self, capacity: Capacity, node: Node, places: asyncio.Semaphore) -> None:
+    async def _report(self, capacity: Capacity, node: NodeObject, places: asyncio.Semaphore) -> None:
         facts = node_facts(node)
 
         def make(epoch: int, sequence: int) -> dict[str, Any]:

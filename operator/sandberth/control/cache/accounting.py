@@ -6,8 +6,7 @@ from sandberth.core.ledger import PodAllocation
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.core.report import Report
 from sandberth.core.resources import Resources
-from sandberth.kube.resources.nodecapacity import Amounts
-from sandberth.kube.resources.nodecapacity import Report as ReportModel
+from sandberth.kube.resources.nodecapacity import Amounts, StoredReport
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.reportlines import MAX_AMOUNT, parse_line
 
@@ -29,7 +28,7 @@ def allocation_of(pod: PodFacts) -> PodAllocation:
     )
 
 
-def report_of(history: str, report: ReportModel) -> Report:
+def report_of(history: str, report: StoredReport) -> Report:
     """Convert a report to the core's type. Raises ValueError, which names the unreadable field."""
     sandboxes: dict[str, Resources] = {}
     for index, line in enumerate(report.sandboxes):

@@ -11,11 +11,10 @@ from typing import Protocol, TypeGuard
 from sandberth.control.cache.accounting import allocation_of, report_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
-from sandberth.core.fleet import Node as FleetNode
+from sandberth.core.fleet import NodeObject as FleetNode
 from sandberth.core.node import NodeSettings
-from sandberth.kube.resources.nodecapacity import NodeCapacity
-from sandberth.kube.resources.nodecapacity import Report as ReportModel
-from sandberth.kube.resources.nodes import Node, node_facts
+from sandberth.kube.resources.nodecapacity import NodeCapacity, StoredReport
+from sandberth.kube.resources.nodes import NodeObject, node_facts
 from sandberth.kube.resources.pods import PodFacts, decode_pod
 
 LOG = logging.getLogger(__name__)
@@ -46,7 +45,7 @@ class Subscriber(Protocol):
     def node_changed(self, change: NodeChange) -> None:
         """A Node was added, or changed in a way that matters for placement."""
 
-    def node_deleted(self, node: Node) -> None:
+    def node_deleted(self, node: NodeObject) -> None:
         """A Node was deleted."""
 
     def capacity_changed(self, change: CapacityChange) -> None:
@@ -62,12 +61,12 @@ class EventHandlers:
     `seen_s` returns the monotonic time at which a report was first seen. The default is now.
     """
 
-    def __init__(self, state: State, seen_s: Callable[[ReportModel], float] | None = None) -> None:
+    def __init__(self, state: State, seen_s: Callable[[StoredReport], float] | None = None) -> None:
         self._state = state
         self._seen_s = seen_s or (lambda _: state.now_s())
         self._subscribers: list[Subscriber] = []
         # Remembers each node's rejected report and the UID of its NodeCapacity, because later events repeat the report.
-        self._rejected: dict[str, tuple[str, ReportModel]] = {}
+        self._rejected: dict[str, tuple[str, StoredReport]] = {}
 
     def connect(self) -> None:
         """Follow the streams. Call it before anything else subscribes to them."""
@@ -90,7 +89,7 @@ class EventHandlers:
 
     # --- Nodes and NodeCapacities ---
 
-    def node(self, old: Node | None, new: Node | None) -> None:
+    def node(self, old: NodeObject | None, new: NodeObject | None) -> None:
         """Apply a Node change to the fleet."""
         fleet = self._state.fleet
         if new is None:
@@ -128,7 +127,7 @@ class EventHandlers:
         for subscriber in self._subscribers:
             subscriber.capacity_changed(CapacityChange(node, settings_changed, view_is_due, has_new_report))
 
-    def _report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> None:
+    def _report(self, capacity: NodeCapacity, report: StoredReport, node: FleetNode) -> None:
         uid, last = node.facts.uid, node.account.report
         is_applied = last is not None and (last.history, last.version) == (capacity.uid, report.version)
         if is_applied or self._rejected.get(uid) == (capacity.uid, report):
@@ -140,7 +139,7 @@ class EventHandlers:
         else:
             self._rejected[uid] = capacity.uid, report
 
-    def _apply_report(self, capacity: NodeCapacity, report: ReportModel, node: FleetNode) -> str:
+    def _apply_report(self, capacity: NodeCapacity, report: StoredReport, node: FleetNode) -> str:
         """Return the outcome, as `sandberth_reports_total` labels it."""
         if report.node_uid != node.facts.uid:
             return "other-node"

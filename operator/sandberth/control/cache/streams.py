@@ -19,7 +19,7 @@ from sandberth.kube.api.client import decoded
 from sandberth.kube.api.store import Key, Store, mapping_key
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.nodecapacity import NodeCapacity, readable
-from sandberth.kube.resources.nodes import Node, convert_node, node_key
+from sandberth.kube.resources.nodes import NodeObject, convert_node, node_key
 from sandberth.kube.resources.objects import ApiObject, describe
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
@@ -130,7 +130,7 @@ class Streams:
 
     def __init__(self) -> None:
         self.sandboxes: Store[CachedSandbox] = Store()
-        self.nodes: Store[Node] = Store(node_key)
+        self.nodes: Store[NodeObject] = Store(node_key)
         self.capacities: Store[NodeCapacity] = Store(_model_key)
         self.pools: Store[SandboxPool | UnreadablePool] = Store(_model_key)
         self.has_pools = False  # whether the CRD and the permissions for pools are installed

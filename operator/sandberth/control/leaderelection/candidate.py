@@ -84,7 +84,7 @@ class Leave:
 Step = Wait | Read | Write | Leave
 
 
-class Candidate:
+class LeaseCandidate:
     """One candidate. `next` returns the next step; the other methods receive its result."""
 
     def __init__(self, identity: str, timing: Timing) -> None:

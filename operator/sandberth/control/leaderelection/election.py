@@ -12,7 +12,7 @@ from math import ceil
 from typing import Any
 from uuid import uuid4
 
-from sandberth.control.leaderelection.candidate import Candidate, Leave, Read, Record, Timing, Wait, Write
+from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Timing, Wait, Write
 from sandberth.control.leaderelection.leadership import Leadership, clock
 from sandberth.control.leaderelection.watchdog import leave_at_once, watch
 from sandberth.control.telemetry.metrics import Metrics
@@ -49,7 +49,7 @@ class Election:
         now_s: Callable[[], float] = clock,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        self.candidate = Candidate(identity or new_identity(), timing)
+        self.candidate = LeaseCandidate(identity or new_identity(), timing)
         self.trouble: str | None = "the Lease has not been read yet"
         self._client = client
         self._namespace = namespace

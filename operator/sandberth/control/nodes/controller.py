@@ -14,7 +14,7 @@ from sandberth.control.nodes.statuswriter import NodeStatusWriter
 from sandberth.control.queue.workqueue import WorkerPool
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import NodeCapacity
-from sandberth.kube.resources.nodes import Node
+from sandberth.kube.resources.nodes import NodeObject
 from sandberth.kube.resources.pods import PodFacts
 
 _WORKERS = 8
@@ -71,7 +71,7 @@ class NodeController:
         if change.is_new:
             self._enqueue(change.node.facts.name)
 
-    def node_deleted(self, node: Node) -> None:
+    def node_deleted(self, node: NodeObject) -> None:
         """Forget the node. The garbage collector deletes its NodeCapacity."""
         self._views.forget(node.metadata.uid)
 

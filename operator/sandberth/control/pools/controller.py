@@ -27,7 +27,7 @@ from sandberth.kube.api.paths import pool_path
 from sandberth.kube.api.retries import pause_after
 from sandberth.kube.names import PlacedReason, PoolReason
 from sandberth.kube.podbuilding.matching import unsupported_field
-from sandberth.kube.resources.nodes import Node
+from sandberth.kube.resources.nodes import NodeObject
 from sandberth.kube.resources.objects import ApiObject
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandboxpool import UnreadablePool
@@ -120,7 +120,7 @@ class PoolController:
         """Replace the Pods on a node that is no longer usable."""
         self._enqueue_all()
 
-    def node_deleted(self, node: Node) -> None:  # noqa: ARG002
+    def node_deleted(self, node: NodeObject) -> None:  # noqa: ARG002
         """Replace the Pods that ran on it."""
         self._enqueue_all()
 

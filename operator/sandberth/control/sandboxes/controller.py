@@ -34,7 +34,7 @@ from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.names import Phase, PlacedReason
-from sandberth.kube.resources.nodes import Node
+from sandberth.kube.resources.nodes import NodeObject
 from sandberth.kube.resources.objects import describe, utc
 from sandberth.kube.resources.pods import PodFacts
 
@@ -337,7 +337,7 @@ class SandboxController:
             self._enqueue_pods_on(change.node.facts.name)
         self._wake_waiting()
 
-    def node_deleted(self, node: Node) -> None:
+    def node_deleted(self, node: NodeObject) -> None:
         """Queue the Sandboxes that ran on it."""
         self._enqueue_pods_on(node.metadata.name)
 

@@ -7,18 +7,17 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, Parameters
 from sandberth.core.quantity import format_cpu
-from sandberth.kube.resources.sandbox import MAX_CANDIDATES, Candidate, DecisionFlags
-from sandberth.kube.resources.sandbox import Decision as DecisionStatus
+from sandberth.kube.resources.sandbox import MAX_CANDIDATES, DecisionFlags, StoredCandidate, StoredDecision
 
 
-def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> DecisionStatus:
+def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> StoredDecision:
     """Convert a decision to `status.placement`."""
     chosen = decision.chosen
     k = "all" if parameters.sample_size is None else str(parameters.sample_size)
     overcommit = parameters.overcommit_percent
     if chosen is not None:
         overcommit = chosen.node.overcommit_percent(overcommit)
-    return DecisionStatus(
+    return StoredDecision(
         attempt=attempt,
         node=chosen.node.facts.name if chosen else None,
         score=round(chosen.score, 6) if chosen else None,
@@ -28,7 +27,7 @@ def decision_record(decision: Decision, attempt: int, parameters: Parameters, no
         ),
         sampled=decision.compared,
         candidates=tuple(
-            Candidate(
+            StoredCandidate(
                 node=candidate.node.facts.name,
                 score=round(candidate.score, 6),
                 accounted=format_cpu(candidate.accounted_cpu),

@@ -13,7 +13,7 @@ from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import Decision, Parameters
 from sandberth.kube.resources.objects import utc
-from sandberth.kube.resources.sandbox import Decision as DecisionStatus
+from sandberth.kube.resources.sandbox import StoredDecision
 
 _KEPT = 10_000
 
@@ -28,7 +28,7 @@ class Scored(NamedTuple):
     parameters: Parameters
     wall_s: float
 
-    def described(self) -> tuple[DecisionStatus, str]:
+    def described(self) -> tuple[StoredDecision, str]:
         """Return the numbers and the message."""
         record = decision_record(self.decision, 1, self.parameters, utc(self.wall_s))
         return record, placed_message(self.decision, self.parameters, self.requirements, ())

@@ -42,7 +42,7 @@ class Response(NamedTuple):
     warnings: tuple[str, ...] = ()
 
 
-class Unanswered(ConnectionError):  # noqa: N818 - an outcome, like those of `errors`
+class NoResponse(ConnectionError):  # noqa: N818 - an outcome, like those of `errors`
     """The connection closed before the first byte of the response."""
 
 
@@ -94,7 +94,7 @@ class Connections:
             if connection is not None:
                 try:
                     return await self._exchange_on(connection, request, before)
-                except Unanswered:
+                except NoResponse:
                     if method not in _REPEATABLE:
                         raise
             return await self._exchange_on(await self._connect(), request, before)
@@ -179,7 +179,7 @@ class _Connection(asyncio.Protocol):
     async def exchange(self, request: bytes) -> Response:
         """Send a request, return its response. Raises OSError."""
         if self._transport is None or self._transport.is_closing():
-            raise Unanswered(_CLOSED)
+            raise NoResponse(_CLOSED)
         self._is_clean = self._ends_with_connection = False
         self._received_bytes = 0
         response = self._response = self._loop.create_future()
@@ -248,7 +248,7 @@ class _Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._open.discard(self)
         if not self._received_bytes:
-            self._fail(Unanswered(_CLOSED))
+            self._fail(NoResponse(_CLOSED))
         elif error is None and self._ends_with_connection:
             self.on_message_complete()
         else:

@@ -28,7 +28,7 @@ class NodeCapacitySpec(ApiModel):
     unschedulable: bool = False
 
 
-class Report(ApiModel):
+class StoredReport(ApiModel):
     """A node's report. Totals and list come from one snapshot.
 
     Ordered by (NodeCapacity UID, epoch, sequence). `reported_at` is informational; no decision reads it.
@@ -66,7 +66,7 @@ class NodeCapacityView(ApiModel):
 class NodeCapacityStatus(ApiModel):
     """The reporter's part (`report`) and the operator's part (`view`, `conditions`)."""
 
-    report: Report | None = None
+    report: StoredReport | None = None
     view: NodeCapacityView | None = None
     conditions: tuple[Condition, ...] = ()
 

@@ -53,7 +53,7 @@ class Status(_Slim):
     conditions: list[Condition] | None = None
 
 
-class Node(_Slim):
+class NodeObject(_Slim):
     """A Node as decoded."""
 
     metadata: Metadata
@@ -61,31 +61,31 @@ class Node(_Slim):
     status: Status = msgspec.field(default_factory=Status)
 
 
-_NODE_DECODER = msgspec.json.Decoder(Node)
+_NODE_DECODER = msgspec.json.Decoder(NodeObject)
 _NAMED: Final = frozenset({"cpu", "memory", "ephemeral-storage", "pods"})
 
 
-def decode_node(content: bytes) -> Node:
+def decode_node(content: bytes) -> NodeObject:
     """Decode a slim Node from JSON. Raises msgspec.MsgspecError for invalid input."""
     return _NODE_DECODER.decode(content)
 
 
-def convert_node(document: Mapping[str, Any]) -> Node:
+def convert_node(document: Mapping[str, Any]) -> NodeObject:
     """Convert a decoded Node to a slim one. Raises msgspec.ValidationError for invalid input."""
-    return msgspec.convert(document, Node)
+    return msgspec.convert(document, NodeObject)
 
 
-def node_key(node: Node) -> Key:
+def node_key(node: NodeObject) -> Key:
     """Return the key of a Node for a Store."""
     metadata = node.metadata
     return Key(metadata.uid, "", metadata.name, int(metadata.resource_version))
 
 
-def node_facts(node: Node | Mapping[str, Any] | bytes) -> NodeFacts:
+def node_facts(node: NodeObject | Mapping[str, Any] | bytes) -> NodeFacts:
     """Return the Node's facts that placement uses."""
     if isinstance(node, bytes):
         node = decode_node(node)
-    elif not isinstance(node, Node):
+    elif not isinstance(node, NodeObject):
         node = convert_node(node)
     return NodeFacts(
         uid=node.metadata.uid,
