@@ -7,7 +7,7 @@ ARG BASE=python:3.11-slim
 
 FROM ${BASE} AS dependencies
 ARG PIP_INDEX_URL
-COPY constraints-image.txt /
+COPY hack/pins/constraints-image.txt /
 RUN python3 -m pip install --no-cache-dir --no-compile --no-deps --only-binary=:all: --require-hashes \
       --target=/site --requirement=/constraints-image.txt
 # Nothing uses the scripts, the sources of compiled modules, or the asyncio client of `kubernetes`.
@@ -19,7 +19,7 @@ RUN rm -rf /site/bin /site/kubernetes/aio \
 # Zig compiles for both architectures, so this stage needs no emulation. Only BuildKit sets BUILDPLATFORM.
 FROM --platform=${BUILDPLATFORM:-linux} ${BASE} AS launcher
 ARG PIP_INDEX_URL
-COPY constraints.txt operator/sandberth/launcher /launcher/
+COPY hack/pins/constraints.txt operator/sandberth/launcher /launcher/
 RUN sed -n '/^ziglang==/,/# via/p' /launcher/constraints.txt > /zig.txt \
  && python3 -m pip install --no-cache-dir --no-compile --only-binary=:all: --require-hashes \
       --target=/zig --requirement=/zig.txt \

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.site.flags import installed
+from hack.generate.flags import installed
 from sandberth import Client
 from sandberth.cluster import services
 from sandberth.cluster.local import LocalCluster

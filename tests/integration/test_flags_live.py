@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from docs.site.flags import installed
+from hack.generate.flags import installed
 from sandberth.cluster.local import LocalCluster
 from sandberth.flags import Flags as FlagValues
 from sandberth.flags import read_configmap

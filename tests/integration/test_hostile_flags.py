@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from docs.site.flags import installed
+from hack.generate.flags import installed
 from sandberth.flags import KEYS
 from sandberth.flags import Flags as FlagValues
 from sandberth.kube import names

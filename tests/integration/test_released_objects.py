@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.site.flags import installed
+from hack.generate.flags import installed
 from sandberth.cluster import services
 from sandberth.cluster.kubectl import run_kubectl
 from sandberth.kube import names

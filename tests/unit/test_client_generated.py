@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.site.blocking import TARGET, blocking_client
+from hack.generate.blocking import TARGET, blocking_client
 from sandberth import AsyncClient
 from sandberth.kube.api.kubeconfig import ClusterAccess
 

@@ -20,12 +20,12 @@ def hashes(file: str) -> dict[str, set[str]]:
 
 
 def test_container_image_pins_the_same_package_versions_as_the_tests() -> None:
-    image, everything = pins("constraints-image.txt"), pins("constraints.txt")
+    image, everything = pins("hack/pins/constraints-image.txt"), pins("hack/pins/constraints.txt")
 
     assert image
     assert image == {name: everything[name] for name in image}
-    known = hashes("constraints.txt")
-    assert all(found and found <= known[name] for name, found in hashes("constraints-image.txt").items())
+    known = hashes("hack/pins/constraints.txt")
+    assert all(found and found <= known[name] for name, found in hashes("hack/pins/constraints-image.txt").items())
 
 
 def test_container_image_pins_every_project_dependency() -> None:
@@ -34,7 +34,7 @@ def test_container_image_pins_every_project_dependency() -> None:
         r'^    "([A-Za-z-]+)>=', project.partition("\ndependencies = [")[2].partition("]")[0], re.MULTILINE
     )
 
-    missing = {name.lower() for name in wanted} - set(pins("constraints-image.txt"))
+    missing = {name.lower() for name in wanted} - set(pins("hack/pins/constraints-image.txt"))
 
     assert wanted
     assert missing == set()

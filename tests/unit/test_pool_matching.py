@@ -2,7 +2,7 @@
 
 import pytest
 
-from docs.site.poolschema import POOL_CRD, pool_crd
+from hack.generate.poolschema import POOL_CRD, pool_crd
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.matching import shape_of, unsupported_field
 from sandberth.kube.resources.sandbox import Sandbox

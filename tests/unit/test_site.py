@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.site import reference
+from hack.generate import reference
 
 ROOT = Path(__file__).parents[2]
 FETCHING = {"script": "src", "link": "href", "img": "src", "iframe": "src", "source": "src", "object": "data"}

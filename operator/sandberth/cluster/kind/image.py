@@ -82,8 +82,10 @@ def ensure_base(docker: Docker, progress: Progress) -> str:
 
 def _requirements() -> str:
     """Return the pins of everything that the Dockerfile installs: the dependencies, and the launcher's compiler."""
-    (zig,) = re.findall(r"^ziglang==.*?# via", (_CHECKOUT / "constraints.txt").read_text(), re.MULTILINE | re.DOTALL)
-    return f"{(_CHECKOUT / 'constraints-image.txt').read_text()}\n{zig}\n"
+    (zig,) = re.findall(
+        r"^ziglang==.*?# via", (_CHECKOUT / "hack/pins/constraints.txt").read_text(), re.MULTILINE | re.DOTALL
+    )
+    return f"{(_CHECKOUT / 'hack/pins/constraints-image.txt').read_text()}\n{zig}\n"
 
 
 def _ensure_wheels(progress: Progress) -> Path:
@@ -117,7 +119,8 @@ def fill_context(context: Path, wheels: Path) -> None:
     ignored = shutil.ignore_patterns("__pycache__")
     for folder in ("operator/sandberth", "crds", "manifests"):
         shutil.copytree(_CHECKOUT / folder, context / folder, ignore=ignored)
-    for file in ("constraints.txt", "constraints-image.txt"):
+    (context / "hack/pins").mkdir(parents=True)
+    for file in ("hack/pins/constraints.txt", "hack/pins/constraints-image.txt"):
         shutil.copy(_CHECKOUT / file, context / file)
     shutil.copytree(wheels, context / "wheels")
     (context / "Dockerfile").write_text((_CHECKOUT / "Dockerfile").read_text().replace(_FROM_INDEX, _FROM_WHEELS))

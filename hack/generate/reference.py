@@ -1,4 +1,4 @@
-"""Generates the blocking client and parts of the docs: `make reference`, or `python -m docs.site.reference`.
+"""Generates the blocking client and parts of the docs: `make reference`, or `python -m hack.generate.reference`.
 
 A generated part lies between `<!-- generated: NAME -->` and `<!-- end of generated -->`. Tests check that all output is
 up to date.
@@ -8,13 +8,13 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-from docs.site.blocking import TARGET, blocking_client
-from docs.site.commands import commands
-from docs.site.conditions import reasons
-from docs.site.flags import flags
-from docs.site.poolschema import POOL_CRD, pool_crd
-from docs.site.resources import resource
-from docs.site.values import values
+from hack.generate.blocking import TARGET, blocking_client
+from hack.generate.commands import commands
+from hack.generate.conditions import reasons
+from hack.generate.flags import flags
+from hack.generate.poolschema import POOL_CRD, pool_crd
+from hack.generate.resources import resource
+from hack.generate.values import values
 
 ROOT = Path(__file__).parents[2]
 PARTS: Mapping[str, Callable[[], str]] = {

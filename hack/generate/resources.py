@@ -6,7 +6,7 @@ from typing import Any
 
 import yaml
 
-from docs.site.tables import table
+from hack.generate.tables import table
 
 Schema = Mapping[str, Any]
 BOUNDS = {

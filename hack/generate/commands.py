@@ -8,7 +8,7 @@ from typing import Any
 
 import typer
 
-from docs.site.tables import table
+from hack.generate.tables import table
 from sandberth.cli.root import app
 
 EXAMPLE = re.compile(r"^Example: (.*)$", re.MULTILINE)

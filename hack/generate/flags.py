@@ -4,7 +4,7 @@ from pathlib import Path
 
 import yaml
 
-from docs.site.tables import table
+from hack.generate.tables import table
 from sandberth.flags import Flags, read_configmap
 
 _CONFIGMAP = Path(__file__).parents[2] / "manifests/base/configmaps.yaml"

@@ -9,7 +9,7 @@ from typing import Any
 import yaml
 from yaml.nodes import MappingNode, Node
 
-from docs.site.tables import table
+from hack.generate.tables import table
 
 FILE = Path(__file__).parents[2] / "charts/sandberth/values.yaml"
 _SHORT = 40  # characters of a default that still reads well in a table
