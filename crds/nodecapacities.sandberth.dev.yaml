@@ -1,4 +1,4 @@
-# Written by hand; tests/unit/test_schemas.py proves that operator/sandberth/kube/resources/nodecapacity.py says the same.
+# Written by hand; tests/unit/kube/test_schemas.py proves that operator/sandberth/kube/resources/nodecapacity.py says the same.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

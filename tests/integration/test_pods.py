@@ -13,7 +13,7 @@ from tests.integration.applying import CONTAINERS, a_sandbox, a_template_spec, a
 from tests.integration.bed import AuditLog, Objects, OperatorProgram, wait_for
 from tests.integration.berths import Berths, berths_in, pod_creates
 from tests.integration.conftest import Kubectl
-from tests.unit.test_run_as import ROOT
+from tests.unit.kube.test_run_as import ROOT
 
 pytestmark = pytest.mark.integration
 

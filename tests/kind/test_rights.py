@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.kube import names
 from tests.kind.bed import KindBed
-from tests.unit.test_manifests import PROGRAMS
+from tests.unit.manifests.test_manifests import PROGRAMS
 
 ACCOUNTS = ("sandberth-operator", "sandberth-reporter")
 Right = tuple[str, str, str]  # A permission is (resource, object name or "", verb).

@@ -15,9 +15,9 @@ from sandberth.kube.resources.pods import PodFacts
 from tests.prove import cases
 from tests.prove.prove import first_fault
 from tests.prove.side import Box, Side
-from tests.unit.ledger import books
-from tests.unit.ledger import test_ledger_pods as pods
-from tests.unit.ledger import test_ledger_reports as reports
+from tests.unit.core.ledger import books
+from tests.unit.core.ledger import test_ledger_pods as pods
+from tests.unit.core.ledger import test_ledger_reports as reports
 
 SCHEDULES = 5_000
 Case = Callable[[type[Side]], None]

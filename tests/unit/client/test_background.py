@@ -1,0 +1,245 @@
+"""Tests the event loop behind the blocking Client with threads, interrupts, closing and forks."""
+
+import asyncio
+import multiprocessing
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from sandberth.client.background import BackgroundLoop, _Threads
+from sandberth.client.blocking import Client
+from sandberth.kube.api.errors import Unreachable
+from sandberth.kube.api.kubeconfig import ClusterAccess
+
+ROOT = Path(__file__).parents[3]
+
+INTERRUPTED = """
+import asyncio, os, signal, sys
+from sandberth.client.background import BackgroundLoop
+
+async def work():
+    try:
+        {interrupt}
+        await asyncio.sleep(600)
+    finally:
+        await asyncio.sleep(0)
+        print("tidied up", flush=True)
+
+loop = BackgroundLoop()
+try:
+    loop.call(work())
+except KeyboardInterrupt:
+    print("interrupted", flush=True)
+"""
+
+
+OUTLIVING = """
+import asyncio, threading
+from sandberth.client.background import BackgroundLoop
+
+async def look():
+    return await asyncio.get_running_loop().getaddrinfo("localhost", 443)
+
+def work():
+    threading.main_thread().join()
+    print("found" if loop.call(look()) else "nothing", flush=True)
+
+loop = BackgroundLoop()
+threading.Thread(target=work).start()
+"""
+
+
+async def nothing() -> None:
+    pass
+
+
+async def three() -> int:
+    return 3
+
+
+def test_background_loop_passes_on_the_result_or_exception_of_a_coroutine() -> None:
+    async def fail() -> None:
+        raise ZeroDivisionError
+
+    loop = BackgroundLoop()
+
+    assert loop.call(three()) == 3
+    with pytest.raises(ZeroDivisionError):
+        loop.call(fail())
+    loop.close(nothing)
+    assert loop.call(three()) == 3
+    loop.close(nothing)
+
+
+async def test_background_loop_works_in_a_thread_that_already_runs_an_event_loop() -> None:
+    loop = BackgroundLoop()
+
+    assert loop.call(three()) == 3
+
+    loop.close(nothing)
+
+
+def test_background_loop_runs_calls_from_several_threads_concurrently() -> None:
+    loop = BackgroundLoop()
+    everybody = threading.Barrier(4, timeout=30)
+
+    async def meet() -> int:
+        return await asyncio.to_thread(everybody.wait)
+
+    found: list[int] = []
+    threads = [threading.Thread(target=lambda: found.append(loop.call(meet()))) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(30)
+
+    assert sorted(found) == [0, 1, 2, 3]
+    loop.close(nothing)
+
+
+def test_closing_the_background_loop_cancels_calls_of_other_threads_and_runs_their_cleanup() -> None:
+    loop = BackgroundLoop()
+    under_way, seen = threading.Event(), list[str]()
+
+    async def work() -> None:
+        try:
+            under_way.set()
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            seen.append("tidied up")
+
+    async def last() -> None:
+        seen.append("closed")
+
+    def call() -> None:
+        with pytest.raises(RuntimeError, match="closed by another thread"):
+            loop.call(work())
+        seen.append("told")
+
+    thread = threading.Thread(target=call, daemon=True)
+    thread.start()
+    assert under_way.wait(30)
+    loop.close(last)
+    thread.join(30)
+
+    assert seen[0] == "tidied up"
+    assert sorted(seen) == ["closed", "tidied up", "told"]
+
+
+@pytest.mark.parametrize(
+    "interrupt",
+    ["os.kill(os.getpid(), signal.SIGINT)", "await asyncio.sleep(0.1); signal.raise_signal(signal.SIGINT)"],
+    ids=["to the process", "to the loop's thread"],
+)
+def test_ctrl_c_waits_for_the_cleanup_of_the_running_coroutine(interrupt: str) -> None:
+    program = INTERRUPTED.format(interrupt=interrupt)
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
+    )
+
+    assert done.stdout == "tidied up\ninterrupted\n", done.stderr
+
+
+def test_background_loop_still_resolves_host_names_after_the_main_thread_exits() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", OUTLIVING], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60
+    )
+
+    assert done.stdout == "found\n", done.stderr
+
+
+def test_executor_skips_a_call_cancelled_before_its_thread_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    begin: list[Callable[[], None]] = []
+
+    class Later:
+        """A fake thread whose target runs only when the test calls it."""
+
+        def __init__(self, *, target: Callable[[], None], **_: object) -> None:
+            self.start = lambda: begin.append(target)
+
+    monkeypatch.setattr(threading, "Thread", Later)
+    made: list[int] = []
+    outcome = _Threads().submit(made.append, 1)
+
+    assert outcome.cancel()
+    begin[0]()
+
+    assert made == []
+
+
+def test_blocking_call_from_inside_the_background_loop_raises_instead_of_deadlocking() -> None:
+    loop = BackgroundLoop()
+
+    async def inside() -> None:
+        with pytest.raises(RuntimeError, match="AsyncClient"):
+            loop.call(three())
+
+    loop.call(inside())
+    loop.close(nothing)
+
+
+def test_garbage_collected_client_closes_its_connections_and_stops_its_thread() -> None:
+    client = Client(access=ClusterAccess("http://127.0.0.1:9"))
+    connection = client._loop.call(client._async._requests.connection())
+    thread, session = client._loop._thread, connection._session
+    assert thread is not None
+    assert session is not None
+
+    del client
+
+    thread.join(30)
+    assert not thread.is_alive()
+    assert session.closed
+
+
+def test_a_client_may_be_used_again_after_it_was_closed() -> None:
+    client = Client(access=ClusterAccess("http://127.0.0.1:9"), request_timeout=0.2)
+
+    def ask() -> None:
+        with suppress(Unreachable):
+            client.list()
+
+    for _ in range(2):
+        threads = [threading.Thread(target=ask) for _ in range(80)]  # This exceeds the client's concurrency limit.
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(30)
+        with pytest.raises(Unreachable):
+            client.list()
+        client.close()
+
+
+def test_closing_an_unused_client_starts_no_thread() -> None:
+    client = Client(access=ClusterAccess("http://127.0.0.1:9"))
+
+    client.close()
+
+    assert client._loop._thread is None
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_client_raises_an_error_when_used_in_a_forked_child() -> None:
+    client = Client(access=ClusterAccess("http://127.0.0.1:9"))
+    client._loop.call(three())
+
+    def in_the_child() -> None:
+        try:
+            client.list()
+        except RuntimeError as error:
+            os._exit(7 if "fork" in str(error) else 8)
+        os._exit(9)
+
+    child = multiprocessing.get_context("fork").Process(target=in_the_child)
+    child.start()
+    child.join(30)
+
+    assert child.exitcode == 7
+    client.close()

@@ -1,0 +1,152 @@
+"""Tests how exec and logs find the right Pod after a warm start, using a scripted server."""
+
+import asyncio
+import json
+
+import pytest
+
+from sandberth import AsyncClient, ExecTimeout, Forbidden, SandboxNotFound, SandboxNotRunning
+from sandberth.kube.podbuilding.launcher import EXECUTABLE, PROGRAM_FILE
+from tests.scripted_server import scripted_server, status
+from tests.unit.client.test_execution import SUCCESS, commands, kubelet, until_closed
+from tests.unit.client.test_requests import a_sandbox
+
+LAUNCHER = [EXECUTABLE, "exec", PROGRAM_FILE]
+EXIT_127 = {"reason": "NonZeroExitCode", "details": {"causes": [{"reason": "ExitCode", "message": "127"}]}}
+NO_ENV = (b'\x02exec: "env": executable file not found in $PATH\n', b"\x03" + json.dumps(EXIT_127).encode())
+
+
+def warm(pod="pool-1", phase="Running", **metadata):
+    return a_sandbox(**metadata) | {"status": {"phase": phase, "podName": pod, "placement": {"pool": "pool"}}}
+
+
+def a_pod(owner="u-1", program=EXECUTABLE):
+    containers = [{"name": "proxy"}, {"name": "sandbox", "command": [program]}]
+    return {
+        "metadata": {"name": "pod", "uid": "p", "resourceVersion": "1", "ownerReferences": [{"uid": owner}]},
+        "spec": {"containers": containers},
+    }
+
+
+def used(server):
+    return [request.path.partition("/pods/")[2] for request in server.seen if "container" in request.query]
+
+
+@pytest.fixture
+async def server():
+    async with scripted_server() as script:
+        yield script
+
+
+@pytest.fixture
+async def client(server):
+    async with AsyncClient(access=server.access, request_timeout=20) as client:
+        yield client
+
+
+@pytest.fixture
+async def sandbox(server, client):
+    server.answer(warm())
+    return await client.get("box")
+
+
+async def test_logs_are_read_from_a_warm_pod_only_once_the_sandbox_owns_that_pod(server, sandbox):
+    server.answer(a_pod("pool")).answer(warm()).answer(a_pod("another")).answer(warm(None, "Pending"))
+    server.answer(warm("pool-2")).answer(a_pod()).answer(b"mine")
+
+    assert await sandbox.logs() == "mine"
+    assert used(server) == ["pool-2/log"]
+    assert sandbox.pod_name == "pool-1"  # Only wait() and refresh() update the properties of a Sandbox.
+
+
+async def test_exec_waits_for_the_cold_start_after_a_failed_warm_pod_claim(server, sandbox):
+    server.answer(status(404, "NotFound"), status=404).answer(a_sandbox(phase="Starting"))
+    server.answer(a_sandbox(phase="Running")).requests.append(kubelet(SUCCESS))
+
+    await sandbox.exec(["true"])
+
+    assert (used(server), commands(server)[0][0]) == (["box/exec"], "env")
+
+
+@pytest.mark.parametrize("phase", ["", "Running"])
+async def test_logs_find_the_warm_pod_even_if_the_sandbox_was_read_before_the_claim(server, client, phase):
+    server.answer(a_sandbox(phase=phase))
+    if phase:
+        server.answer(status(404, "NotFound"), status=404)
+    server.answer(warm()).answer(a_pod()).answer(b"\ntwo\n")
+    sandbox = await client.get("box")
+
+    assert [line async for line in sandbox.logs(follow=True)] == ["", "two"]
+    assert used(server)[-1] == "pool-1/log"
+
+
+@pytest.mark.parametrize(("later", "text"), [(warm(phase="Failed"), "has no Pod"), (warm(uid="u-2"), "recreated")])
+async def test_exec_stops_waiting_for_a_pod_if_the_sandbox_fails_or_is_recreated(server, sandbox, later, text):
+    server.answer(a_pod("u-2")).answer(later).answer(a_pod("u-2"))
+
+    with pytest.raises(SandboxNotFound, match=text):
+        await sandbox.exec(["true"])
+    assert used(server) == []
+
+
+async def test_logs_error_for_a_missing_pod_says_that_the_sandbox_has_ended(server, client):
+    server.answer(a_sandbox(phase="Running")).answer(status(404, "NotFound"), status=404)
+    server.answer(a_sandbox(phase="Succeeded"))
+
+    with pytest.raises(SandboxNotFound, match=r"has no Pod: it has ended \(Succeeded\)"):
+        await (await client.get("box")).logs()
+
+
+async def test_logs_stop_waiting_for_an_owned_pod_after_the_request_timeout(server):
+    for _ in range(20):
+        server.answer(warm()).answer(a_pod("pool"))
+
+    async with AsyncClient(access=server.access, request_timeout=1) as client:
+        with pytest.raises(SandboxNotRunning, match="owns no running Pod after 1 s"):
+            await (await client.get("box")).logs()
+
+
+async def test_exec_cancelled_while_waiting_for_a_pod_sends_no_kill_command(server, sandbox):
+    server.answer(a_pod("another"))
+    running = asyncio.create_task(sandbox.exec(["true"]))
+    await server.until_seen(3)
+
+    running.cancel()
+
+    with pytest.raises(asyncio.CancelledError):
+        await running
+    assert used(server) == []
+
+
+async def test_logs_error_names_the_missing_permission_to_get_pods(server, sandbox):
+    server.answer(status(403, "Forbidden"), status=403)
+
+    with pytest.raises(Forbidden, match="get pods in namespace default"):
+        await sandbox.logs()
+
+
+@pytest.mark.parametrize(
+    ("program", "container", "prefix"), [(EXECUTABLE, None, LAUNCHER), (EXECUTABLE, "proxy", []), ("sleep", None, [])]
+)
+async def test_exec_uses_the_warm_start_launcher_only_in_the_container_that_runs_it(
+    server, sandbox, program, container, prefix
+):
+    server.answer(a_pod(program=program)).requests.extend([kubelet(then=until_closed), kubelet(SUCCESS)])
+
+    with pytest.raises(ExecTimeout, match="was killed"):
+        await sandbox.exec(["true"], container=container, timeout=0.01)
+
+    command, killing = commands(server)
+    assert (command[:-2], killing[0]) == ([*prefix, "env"], "sh")
+    assert used(server) == ["pool-1/exec"] * 2
+
+
+@pytest.mark.parametrize(("probe", "code", "repeated"), [(NO_ENV, 0, [[*LAUNCHER, "job"]]), ([SUCCESS], 127, [])])
+async def test_exit_code_127_is_retried_without_the_env_program_only_if_the_image_lacks_it(
+    server, sandbox, probe, code, repeated
+):
+    for messages in (NO_ENV, probe, [SUCCESS]):
+        server.answer(a_pod()).requests.append(kubelet(*messages))
+
+    assert (await sandbox.exec(["job"])).exit_code == code
+    assert commands(server)[2:] == repeated

@@ -1,0 +1,111 @@
+"""Tests that only the leader may write, and that the client blocks writes without leadership."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from sandberth.control.leaderelection.leadership import Leadership, NotLeading
+from sandberth.kube.api.client import Client
+from tests.scripted_server import scripted_server
+
+WATCHED = """
+import sys, threading, time
+from sandberth.control.leaderelection.leadership import Leadership, clock
+from sandberth.control.leaderelection.watchdog import watch
+leadership = Leadership(elected=True)
+leadership.extend(clock() + 3600)
+watch(leadership)
+print("begun", flush=True)
+if sys.argv[1] == "ends":
+    leadership.end()
+leadership.extend(clock() + 0.4)
+time.sleep(1.5 if sys.argv[1] == "ends" else 100)
+"""
+
+
+def test_leadership_always_holds_if_leader_election_is_disabled() -> None:
+    leadership = Leadership(elected=False, now_s=lambda: 1e12)
+
+    leadership.check()
+
+    assert leadership.holds
+
+
+def test_leadership_holds_only_until_its_deadline() -> None:
+    now_s = 10.0
+    leadership = Leadership(elected=True, now_s=lambda: now_s)
+    with pytest.raises(NotLeading):
+        leadership.check()
+
+    leadership.extend(20.0)
+    now_s = 19.9
+    leadership.check()
+    now_s = 20.0
+
+    with pytest.raises(NotLeading):
+        leadership.check()
+
+
+def test_ended_leadership_cannot_be_extended() -> None:
+    leadership = Leadership(elected=True, now_s=lambda: 0.0)
+    leadership.extend(20.0)
+
+    leadership.end()
+    leadership.extend(40.0)
+
+    assert not leadership.holds
+
+
+async def test_client_without_leadership_blocks_writes_and_allows_reads() -> None:
+    leadership = Leadership(elected=True)
+    async with scripted_server() as server, Client(server.access, before_write=leadership.check) as client:
+        for method in ("POST", "PUT", "PATCH", "DELETE"):
+            with pytest.raises(NotLeading):
+                await client.request(method, "/api/v1/pods", body={})
+        server.answer({"kind": "PodList"})
+
+        assert await client.get("/api/v1/pods") == {"kind": "PodList"}
+        with pytest.raises(NotLeading):
+            await client.post("/api/v1/pods", {})  # This write would reuse the open connection.
+
+        assert [request.method for request in server.seen] == ["GET"]
+
+
+async def test_write_is_blocked_if_leadership_expires_while_it_waits_for_a_connection() -> None:
+    now_s = 0.0
+    leadership = Leadership(elected=True, now_s=lambda: now_s)
+    leadership.extend(10.0)
+    async with (
+        scripted_server() as server,
+        Client(server.access, connections=1, before_write=leadership.check) as client,
+    ):
+        held = asyncio.create_task(client.watch_lines("/api/v1/pods").__anext__())
+        await server.until_seen(1)
+        write = asyncio.create_task(client.post("/api/v1/pods", {}))
+        await asyncio.sleep(0)
+
+        now_s = 11.0
+        held.cancel()
+
+        with pytest.raises(NotLeading):
+            await write
+        server.answer({"kind": "PodList"})
+        assert await client.get("/api/v1/pods") == {"kind": "PodList"}, "the connection is free again"
+        assert [request.method for request in server.seen] == ["GET", "GET"]
+
+
+@pytest.mark.parametrize(("how", "code"), [("expires", 1), ("ends", 0)])
+def test_watchdog_kills_a_hung_process_if_leadership_expires_but_not_if_it_was_released(how: str, code: int) -> None:
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3] / "operator")}
+
+    done = subprocess.run(
+        [sys.executable, "-c", WATCHED, how], capture_output=True, text=True, check=False, timeout=90, env=environment
+    )
+
+    assert done.stdout == "begun\n"
+    assert done.returncode == code
+    assert ("was not renewed in time" in done.stderr) == (code == 1)

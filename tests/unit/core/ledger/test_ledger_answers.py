@@ -1,0 +1,106 @@
+"""Tests how the ledger handles reservations and the responses to creates."""
+
+import pytest
+
+from sandberth.core.errors import LedgerError
+from sandberth.core.ledger import Ledger
+from sandberth.core.resources import ZERO
+from tests.builders import a_pod, a_size
+from tests.unit.core.ledger.books import NODE, OTHER, SIZE, X, held, report, reserve
+
+
+def test_release_frees_exactly_what_was_reserved(ledger: Ledger) -> None:
+    reserve(ledger, size=a_size(777, 12_345))
+    assert held(ledger) == a_size(777, 12_345)
+
+    ledger.release(X)
+
+    assert held(ledger) == ZERO
+    assert ledger.attempt(X) is None
+    assert ledger.account(NODE).in_progress == 0
+
+
+def test_a_second_reservation_or_release_of_an_attempt_changes_nothing(ledger: Ledger) -> None:
+    reserve(ledger)
+    reserve(ledger)
+    assert held(ledger) == SIZE
+
+    ledger.release(X)
+    ledger.release(X)
+
+    assert held(ledger) == ZERO
+
+
+def test_reserving_one_attempt_on_two_nodes_raises_a_ledger_error(ledger: Ledger) -> None:
+    reserve(ledger)
+
+    with pytest.raises(LedgerError, match="node-a"):
+        reserve(ledger, node_uid=OTHER)
+
+    assert held(ledger, OTHER) == ZERO
+
+
+def test_a_reservation_on_an_unknown_node_is_a_key_error(ledger: Ledger) -> None:
+    with pytest.raises(KeyError):
+        reserve(ledger, node_uid="nobody")
+
+    assert ledger.attempt(X) is None
+
+
+def test_create_response_replaces_the_reserved_size_with_the_size_of_the_pod(ledger: Ledger) -> None:
+    reserve(ledger)
+
+    ledger.create_answered(a_pod(nominal=a_size(2_000)), 10)
+
+    assert held(ledger) == a_size(2_000)
+
+
+def test_create_response_resizes_an_allocation_while_its_node_is_unknown(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.node_vanished(NODE)
+
+    ledger.create_answered(a_pod(nominal=a_size(2_000)), 10)
+    ledger.node_appeared("new-uid", "node-a")
+
+    assert held(ledger, "new-uid") == a_size(2_000)
+
+
+def test_release_keeps_the_capacity_if_the_pod_was_already_observed(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod())
+
+    ledger.release(X)
+
+    assert held(ledger) == SIZE
+
+
+def test_reservation_outlasts_reports_and_cache_progress_until_the_create_succeeds(ledger: Ledger) -> None:
+    reserve(ledger)
+    report(ledger, 1)
+    report(ledger, 2)
+    ledger.pods_passed(1_000)
+    assert held(ledger) == SIZE
+
+    ledger.create_answered(a_pod(), 1_001)
+
+    assert held(ledger) == SIZE
+    assert ledger.account(NODE).in_progress == 0
+
+
+def test_reservation_is_freed_when_its_create_is_rejected_after_a_report(ledger: Ledger) -> None:
+    reserve(ledger)
+    report(ledger, 1)
+
+    ledger.release(X)
+
+    assert held(ledger) == ZERO
+
+
+def test_retry_on_another_node_holds_capacity_only_on_that_node(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.release(X)
+
+    reserve(ledger, "sandbox.2", OTHER)
+
+    assert held(ledger) == ZERO
+    assert held(ledger, OTHER) == SIZE

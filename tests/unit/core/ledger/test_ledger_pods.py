@@ -1,0 +1,448 @@
+"""Tests that an attempt counts once, from its reservation until its Pod ends, in any order of events."""
+
+from collections.abc import Callable
+from itertools import permutations
+
+import pytest
+
+from sandberth.core.ledger import Ledger
+from sandberth.core.resources import ZERO
+from tests.builders import GIB, a_pod, a_size
+from tests.prove.sums import verify_sums
+from tests.unit.core.ledger.books import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
+
+
+def test_pod_observed_before_its_create_response_counts_once(ledger: Ledger) -> None:
+    report(ledger)
+    reserve(ledger)
+
+    ledger.pod_observed(a_pod())
+    assert held(ledger) == SIZE
+    assert ledger.account(NODE).in_progress == 1
+
+    ledger.create_answered(a_pod(), 10)
+    assert held(ledger) == SIZE
+    assert ledger.account(NODE).in_progress == 0
+    assert optimistic(ledger) == SIZE
+
+
+@pytest.mark.parametrize("order", list(permutations(["answered", "observed", "ended", "answered again", "report"])))
+def test_ended_pod_holds_nothing_whatever_the_order_of_late_and_repeated_events(
+    ledger: Ledger, order: tuple[str, ...]
+) -> None:
+    report(ledger)
+    reserve(ledger)
+
+    def end() -> None:
+        ledger.pod_ended("pod-1", X, "node-a")
+        ledger.pods_passed(11)
+
+    steps: dict[str, Callable[[], None]] = {
+        "answered": lambda: ledger.create_answered(a_pod(), 10),
+        "answered again": lambda: ledger.create_answered(a_pod(), 10),
+        "observed": lambda: ledger.pod_observed(a_pod()) if "ended" not in done else None,
+        "ended": end,
+        "report": lambda: report(ledger, 2),
+    }
+    done: list[str] = []
+
+    for step in order:
+        steps[step]()
+        done.append(step)
+        verify_sums(ledger)
+
+    account = ledger.account(NODE)
+    assert account.held == account.reconciled == ZERO
+    assert (account.in_progress, account.starting, account.sandboxes) == (0, 0, 0)
+
+
+def test_create_response_for_an_ended_pod_holds_no_capacity(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod())
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    ledger.create_answered(a_pod(), 10)
+
+    assert held(ledger) == ZERO
+
+
+def test_unanswered_create_keeps_its_reservation_when_its_first_pod_ends(ledger: Ledger) -> None:
+    """The create timed out and was sent again: the first try's Pod ends, and the second try makes another."""
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="pod-1"))
+
+    ledger.pod_ended("pod-1", X, "node-a")
+    assert held(ledger) == SIZE
+    assert (ledger.account(NODE).in_progress, ledger.account(NODE).starting) == (1, 1)
+
+    ledger.create_answered(a_pod(pod_uid="pod-2"), 20)
+    assert held(ledger) == SIZE
+
+    ledger.pod_ended("pod-2", X, "node-a")
+    assert held(ledger) == ZERO
+
+
+def test_old_report_does_not_revive_an_attempt_rejected_after_its_pod_ended(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod())
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    ledger.release(X)
+    report(ledger, 1, X)
+
+    assert reconciled(ledger) == ZERO
+
+
+def test_unanswered_create_keeps_its_reservation_while_its_pod_is_on_another_node(ledger: Ledger) -> None:
+    """An operator before this one sent the same attempt to another node, and its Pod shows up only now."""
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="older", node_name="node-b"))
+    assert held(ledger) == held(ledger, OTHER) == SIZE
+
+    ledger.pod_ended("older", X, "node-b")
+    assert (held(ledger), held(ledger, OTHER)) == (SIZE, ZERO)
+
+    ledger.create_answered(a_pod(), 20)
+    assert (held(ledger), held(ledger, OTHER)) == (SIZE, ZERO)
+
+
+def test_adopting_a_pod_on_another_node_frees_the_reservation(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="older", node_name="node-b"))
+
+    ledger.create_answered(a_pod(pod_uid="older", node_name="node-b"), 20)
+
+    assert (held(ledger), held(ledger, OTHER)) == (ZERO, SIZE)
+    assert ledger.account(OTHER).in_progress == 0
+
+
+def test_rejected_create_is_no_longer_in_progress_even_if_its_pod_exists(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod())
+
+    ledger.release(X)
+    assert ledger.account(NODE).in_progress == 0
+
+    ledger.pod_ended("pod-1", X, "node-a")
+    assert held(ledger) == ZERO
+
+
+def test_create_is_no_longer_in_progress_after_a_response_that_names_an_earlier_pod(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="pod-1"))
+    ledger.pod_ended("pod-1", X, "node-a")
+    ledger.pod_observed(a_pod(pod_uid="pod-2"))
+
+    ledger.create_answered(a_pod(pod_uid="pod-1"), 10)
+    ledger.pod_ended("pod-2", X, "node-a")
+
+    assert held(ledger) == ZERO
+    assert ledger.account(NODE).in_progress == 0
+
+
+def test_reported_sandbox_still_counts_after_a_create_with_the_same_id_is_rejected(ledger: Ledger) -> None:
+    """A Pod that was force-deleted before this operator began still runs, and its attempt number is used again."""
+    report(ledger, 1, X)
+    reserve(ledger)
+
+    ledger.release(X)
+
+    assert reconciled(ledger) == SIZE
+
+
+def test_repeated_create_response_does_not_revive_an_ended_pod(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+    ledger.pod_observed(a_pod())
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    ledger.create_answered(a_pod(), 10)
+
+    assert held(ledger) == ZERO
+
+
+def test_late_create_response_does_not_revive_an_ended_pod_whose_tombstone_is_gone(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod())
+    ledger.pod_ended("pod-1", X, "node-a")
+    ledger.pods_passed(11)
+    for sequence in range(1, 4):
+        report(ledger, sequence, "foreign.1", "foreign.2")
+
+    ledger.create_answered(a_pod(), 10)
+
+    assert held(ledger) == ZERO
+    assert optimistic(ledger) == a_size(2_000, 2 * GIB)
+
+
+def test_second_pod_of_an_attempt_holds_capacity_after_the_first_ended(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="pod-1"))
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    ledger.create_answered(a_pod(pod_uid="pod-2"), 20)
+
+    assert held(ledger) == SIZE
+
+
+def test_create_response_with_a_second_pod_of_the_same_name_frees_the_first(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(pod_uid="pod-1"), 10)
+
+    ledger.create_answered(a_pod(pod_uid="pod-2"), 20)
+    assert held(ledger) == SIZE
+    ledger.pod_ended("pod-1", X, "node-a")
+    assert held(ledger) == SIZE
+
+    ledger.pod_ended("pod-2", X, "node-a")
+    assert held(ledger) == ZERO
+
+
+def test_late_create_response_for_an_ended_pod_does_not_replace_its_successor(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="pod-1"))
+    ledger.pod_ended("pod-1", X, "node-a")
+    ledger.pod_observed(a_pod(pod_uid="pod-2"))
+    ledger.pods_passed(30)
+
+    ledger.create_answered(a_pod(pod_uid="pod-1"), 10)
+
+    allocation = ledger.attempt(X)
+    assert allocation is not None
+    assert allocation.pod_uid == "pod-2"
+    assert held(ledger) == SIZE
+
+
+def test_two_live_pods_with_one_attempt_id_both_hold_capacity(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod(pod_uid="pod-1"))
+    ledger.pod_observed(a_pod(pod_uid="copied-label", nominal=a_size(500, GIB)))
+    ledger.pod_observed(a_pod(pod_uid="pod-1"))
+    assert held(ledger) == a_size(1_500, 2 * GIB)
+
+    ledger.pod_ended("copied-label", X, "node-a")
+    assert held(ledger) == SIZE
+
+    ledger.pod_ended("pod-1", X, "node-a")
+    assert held(ledger) == ZERO
+
+
+def test_pod_with_an_empty_attempt_id_is_treated_as_a_foreign_pod(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod("", pod_uid="pod-1"))
+    ledger.pod_observed(a_pod("", pod_uid="pod-2"))
+    ledger.create_answered(a_pod("", pod_uid="pod-3"), 1)
+    ledger.pod_ended("pod-4", "", "node-a")
+
+    assert held(ledger) == a_size(2_000, 2 * GIB)
+    assert not ledger.account(NODE).tombstones
+
+
+def test_report_does_not_revive_a_pod_that_was_terminal_when_first_seen(ledger: Ledger) -> None:
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    report(ledger, 1, X)
+
+    assert reconciled(ledger) == ZERO
+
+
+def test_reservation_lasts_until_the_create_response_if_the_pod_is_first_seen_terminal(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_ended("pod-1", X, "node-a")
+    ledger.pods_passed(12)
+    assert held(ledger) == SIZE
+
+    ledger.create_answered(a_pod(), 10)
+
+    assert held(ledger) == ZERO
+    assert ledger.account(NODE).in_progress == 0
+
+
+def test_unobserved_pod_holds_capacity_until_the_cache_reaches_its_resource_version(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+
+    ledger.pods_passed(9)
+    assert held(ledger) == SIZE
+
+    ledger.pods_passed(10)
+    assert held(ledger) == ZERO
+
+
+def test_observed_pod_keeps_its_capacity_when_the_cache_version_advances(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+    ledger.pod_observed(a_pod())
+
+    ledger.pods_passed(1_000)
+
+    assert held(ledger) == SIZE
+
+
+def test_ledger_ignores_a_pod_cache_version_older_than_the_last(ledger: Ledger) -> None:
+    ledger.pods_passed(20)
+    ledger.pods_passed(5)
+    reserve(ledger)
+
+    ledger.create_answered(a_pod(), 15)
+
+    assert held(ledger) == ZERO
+
+
+def test_create_response_with_an_older_resource_version_does_not_free_the_pod_early(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 50)
+    ledger.create_answered(a_pod(), 10)
+
+    ledger.pods_passed(20)
+
+    assert held(ledger) == SIZE
+
+
+def test_pod_that_ends_before_any_report_holds_no_capacity(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    assert reconciled(ledger) == ZERO
+
+
+def test_pod_deleted_before_its_create_response_leaves_the_optimistic_sum_unchanged(ledger: Ledger) -> None:
+    report(ledger, 1, "foreign.1")
+    reserve(ledger)
+
+    ledger.delete_answered(X)
+    ledger.create_answered(a_pod(), 10)
+    assert held(ledger) == SIZE
+    ledger.pods_passed(11)
+
+    assert optimistic(ledger) == SIZE
+    assert held(ledger) == ZERO
+
+
+def test_ending_an_old_pod_does_not_free_a_new_pod_of_the_same_name(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod("old.1", pod_uid="pod-1", nominal=a_size(3_000)))
+
+    ledger.pod_observed(a_pod("new.1", pod_uid="pod-2"))
+    ledger.pod_ended("pod-1", "old.1", "node-a")
+
+    assert held(ledger) == SIZE
+
+
+@pytest.mark.parametrize(("attempt_id", "node_name"), [(X, "node-a"), (None, ""), (None, "node-b")])
+def test_ended_pod_is_freed_by_its_uid_even_without_its_attempt_id_or_node(
+    ledger: Ledger, attempt_id: str | None, node_name: str
+) -> None:
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_ended("pod-1", attempt_id, node_name)
+
+    assert held(ledger) == ZERO
+    assert X in ledger.account(NODE).tombstones
+
+
+def test_pod_updates_change_its_size_and_starting_flag_but_never_count_it_twice(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(starting=True), 10)
+    for _ in range(3):
+        ledger.pod_observed(a_pod(starting=True))
+    assert held(ledger) == SIZE
+    assert ledger.account(NODE).starting == 1
+
+    ledger.pod_observed(a_pod(nominal=a_size(3_000)))
+
+    assert held(ledger) == a_size(3_000)
+    assert ledger.account(NODE).starting == 0
+
+
+def test_pod_observed_on_another_node_moves_its_held_and_optimistic_sums_there(ledger: Ledger) -> None:
+    report(ledger, 1, "foreign.1")
+    report(ledger, 1, "foreign.2", node_uid=OTHER)
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+
+    ledger.pod_observed(a_pod(node_name="node-b"))
+    assert held(ledger) == ZERO
+    assert held(ledger, OTHER) == SIZE
+    assert optimistic(ledger) == SIZE
+    assert optimistic(ledger, OTHER) == a_size(2_000, 2 * GIB)
+
+    ledger.pod_ended("pod-1", X, "node-b")
+    assert held(ledger, OTHER) == ZERO
+    assert optimistic(ledger, OTHER) == SIZE
+
+
+def test_pod_moved_to_an_unknown_node_counts_once_that_node_appears(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_observed(a_pod(node_name="node-c"))
+    assert held(ledger) == ZERO
+
+    ledger.node_appeared("uid-of-node-c", "node-c")
+    assert held(ledger, "uid-of-node-c") == SIZE
+
+
+def test_foreign_pods_hold_capacity_but_do_not_count_as_sandboxes(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod(None, pod_uid="foreign", starting=True))
+    account = ledger.account(NODE)
+    assert held(ledger) == SIZE
+    assert (account.sandboxes, account.starting) == (0, 0)
+
+    ledger.pod_observed(a_pod(None, pod_uid="foreign", starting=False))
+    ledger.pod_ended("foreign", None, "node-a")
+
+    assert held(ledger) == ZERO
+    assert account.starting == 0
+
+
+# --- Pods that are bound after they were made ---
+
+
+def test_pod_bound_to_another_node_than_reserved_holds_capacity_only_there(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 5)
+
+    ledger.pod_observed(a_pod(node_name="node-b"))
+
+    assert held(ledger) == ZERO
+    assert held(ledger, OTHER) == SIZE
+
+
+def test_late_create_response_does_not_move_a_pod_back_to_the_reserved_node(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.pod_observed(a_pod(node_name="node-b"))
+
+    ledger.create_answered(a_pod(), 5)
+
+    assert held(ledger) == ZERO
+    assert held(ledger, OTHER) == SIZE
+
+
+def test_tombstone_goes_to_the_node_where_the_pod_ended_even_if_never_observed_there(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod())
+
+    for _ in range(2):
+        ledger.pod_ended("pod-1", X, "node-b")
+
+    assert held(ledger) == ZERO
+    assert not ledger.account(NODE).tombstones
+    report(ledger, 1, X, node_uid=OTHER)
+    assert reconciled(ledger, OTHER) == ZERO
+
+
+@pytest.mark.parametrize("outcome", ["refused", "ended too"])
+def test_pod_that_ends_on_another_node_leaves_no_tombstone_on_the_reserved_node(ledger: Ledger, outcome: str) -> None:
+    """An earlier operator created the Pod on node-b. If node-a reports the same attempt, it really runs there."""
+    reserve(ledger)
+    ledger.pod_observed(a_pod(pod_uid="of another", node_name="node-b"))
+    ledger.pod_ended("of another", X, "node-b")
+
+    if outcome == "refused":
+        ledger.release(X)
+    else:
+        ledger.pods_passed(20)
+        ledger.create_answered(a_pod(pod_uid="of another", node_name="node-b"), 10)
+    report(ledger, 2, X)
+
+    assert (held(ledger), reconciled(ledger)) == (ZERO, SIZE)
+    verify_sums(ledger)

@@ -1,0 +1,323 @@
+"""Tests the order of reports, tombstones, zombies, and the optimistic sum between two reports."""
+
+import inspect
+
+import pytest
+
+from sandberth.core import account as account_module
+from sandberth.core import ledger as ledger_module
+from sandberth.core.account import Account
+from sandberth.core.ledger import Ledger
+from sandberth.core.resources import ZERO, Resources
+from sandberth.core.views import View
+from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
+from tests.prove.sums import verify_sums
+from tests.unit.core.ledger.books import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
+
+# --- reports ---
+
+
+def test_report_that_omits_a_new_pod_does_not_free_its_capacity(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+
+    report(ledger, 1)
+
+    assert reconciled(ledger) == SIZE
+
+
+def test_attempt_reported_before_its_create_response_counts_once(ledger: Ledger) -> None:
+    reserve(ledger)
+    report(ledger, 1, X)
+    assert reconciled(ledger) == SIZE
+
+    ledger.create_answered(a_pod(), 10)
+    ledger.pod_observed(a_pod())
+
+    assert reconciled(ledger) == SIZE
+
+
+def test_late_delete_response_does_not_subtract_an_ended_pod_twice(ledger: Ledger) -> None:
+    report(ledger, 1, X, "foreign.1")
+    ledger.pod_observed(a_pod())
+    ledger.pod_observed(a_pod("foreign.1", pod_uid="foreign"))
+    ledger.pod_ended("pod-1", X, "node-a")
+    report(ledger, 2, "foreign.1")
+
+    ledger.delete_answered(X)
+
+    assert optimistic(ledger) == reconciled(ledger) == SIZE
+
+
+def test_pod_reported_before_it_is_observed_counts_once_and_not_as_starting(ledger: Ledger) -> None:
+    report(ledger, 1, X)
+
+    ledger.pod_observed(a_pod())
+
+    account = ledger.account(NODE)
+    assert optimistic(ledger) == reconciled(ledger) == SIZE
+    assert (account.in_progress, account.starting) == (0, 0)
+
+
+def test_ledger_and_account_modules_read_no_clock() -> None:
+    sources = inspect.getsource(ledger_module) + inspect.getsource(account_module)
+
+    assert not any(word in sources for word in ("import time", "datetime", "monotonic(", "reported_at"))
+
+
+def test_reservation_never_expires(ledger: Ledger) -> None:
+    reserve(ledger)
+    ledger.accept_report(a_report(NODE, 1), NOW_S)
+
+    ledger.accept_report(a_report(NODE, 2), NOW_S + 10**9)
+
+    assert held(ledger) == SIZE
+    assert ledger.account(NODE).accounted(View.RECONCILED, NOW_S + 10**12) == SIZE
+
+
+def test_report_of_a_restarted_reporter_replaces_the_earlier_list_of_sandboxes(ledger: Ledger) -> None:
+    report(ledger, 7, X, "foreign.1")
+    ledger.pod_observed(a_pod())
+
+    accepted = ledger.accept_report(
+        a_report(NODE, 1, epoch=2, allocated=SIZE, sandboxes={X: SIZE}),
+        NOW_S,
+    )
+
+    assert accepted
+    assert reconciled(ledger) == SIZE
+
+
+def test_empty_report_of_a_restarted_reporter_frees_no_pod(ledger: Ledger) -> None:
+    report(ledger, 7, X, "foreign.1")
+    ledger.pod_observed(a_pod())
+
+    ledger.accept_report(a_report(NODE, 1, epoch=2), NOW_S)
+
+    assert reconciled(ledger) == SIZE
+
+
+@pytest.mark.parametrize(("epoch", "sequence"), [(2, 5), (2, 4), (1, 99)])
+def test_report_that_is_not_newer_than_the_last_is_dropped(ledger: Ledger, epoch: int, sequence: int) -> None:
+    ledger.accept_report(a_report(NODE, 5, epoch=2), NOW_S)
+
+    taken = ledger.accept_report(a_report(NODE, sequence, epoch=epoch, sandboxes={"y.1": SIZE}), NOW_S)
+
+    assert not taken
+    assert reconciled(ledger) == ZERO
+
+
+def test_a_report_of_a_node_that_is_not_known_is_dropped(ledger: Ledger) -> None:
+    assert not ledger.accept_report(a_report("nobody"), NOW_S)
+
+
+def test_reports_of_a_recreated_node_capacity_are_accepted_and_those_of_the_old_one_dropped(ledger: Ledger) -> None:
+    assert ledger.accept_report(a_report(NODE, 50, history="old"), NOW_S)
+
+    assert ledger.accept_report(a_report(NODE, 1, history="new"), NOW_S)
+    assert not ledger.accept_report(a_report(NODE, 51, history="old"), NOW_S)
+    assert ledger.accept_report(a_report(NODE, 2, history="new"), NOW_S)
+
+
+def test_incomplete_report_updates_the_totals_but_not_the_list_of_sandboxes(ledger: Ledger) -> None:
+    report(ledger, 1, "foreign.1")
+
+    report(ledger, 2, "foreign.2", "foreign.3", complete=False)
+
+    account = ledger.account(NODE)
+    assert set(account.reported_only) == {"foreign.1"}
+    assert account.accounted(View.METRICS, NOW_S) == a_size(2_000, 2 * GIB)
+
+
+def test_sandbox_of_another_replica_counts_by_the_report_until_its_pod_is_observed(ledger: Ledger) -> None:
+    report(ledger, 1, X)
+    assert reconciled(ledger) == SIZE
+    assert held(ledger) == ZERO
+
+    ledger.pod_observed(a_pod())
+    assert reconciled(ledger) == held(ledger) == SIZE
+
+    ledger.pod_ended("pod-1", X, "node-a")
+    report(ledger, 2, X)
+    assert reconciled(ledger) == ZERO
+
+
+def test_an_attempt_held_on_one_node_does_not_count_on_another_that_lists_it(ledger: Ledger) -> None:
+    reserve(ledger)
+
+    report(ledger, 1, X, node_uid=OTHER)
+
+    assert reconciled(ledger, OTHER) == ZERO
+
+
+def test_sandbox_listed_by_three_reports_after_its_pod_ended_counts_as_a_zombie(ledger: Ledger) -> None:
+    ledger.pod_observed(a_pod())
+    ledger.pod_ended("pod-1", X, "node-a")
+    account = ledger.account(NODE)
+
+    report(ledger, 1, X)
+    report(ledger, 2, X)
+    assert (account.zombies, reconciled(ledger)) == (0, ZERO)
+
+    report(ledger, 3, X)
+    assert (account.zombies, reconciled(ledger)) == (1, SIZE)
+
+    ledger.pod_ended("pod-1", X, "node-a")  # The terminal Pod is deleted only now.
+    assert (account.zombies, reconciled(ledger)) == (1, SIZE)
+
+    report(ledger, 4)
+    assert (account.zombies, reconciled(ledger)) == (0, ZERO)
+
+
+def test_sandbox_listed_by_three_reports_in_a_row_without_any_pod_counts_as_a_zombie(ledger: Ledger) -> None:
+    account, seen = ledger.account(NODE), []
+
+    for number in range(1, 4):
+        report(ledger, number, X)
+        seen.append((account.zombies, reconciled(ledger)))
+    report(ledger, 4)
+    report(ledger, 5, X)
+
+    assert seen == [(0, SIZE), (0, SIZE), (1, SIZE)]
+    assert account.zombies == 0, "only reports in a row make a zombie"
+
+
+def test_sandbox_stops_counting_as_a_zombie_when_its_pod_is_observed_again(ledger: Ledger) -> None:
+    ledger.pod_ended("pod-1", X, "node-a")
+    for sequence in (1, 2, 3):
+        report(ledger, sequence, X)
+
+    ledger.pod_observed(a_pod())
+
+    assert ledger.account(NODE).zombies == 0
+    assert reconciled(ledger) == SIZE
+
+
+def test_tombstone_is_dropped_only_after_two_reports_in_a_row_omit_the_attempt(ledger: Ledger) -> None:
+    ledger.pod_ended("pod-1", X, "node-a")
+    report(ledger, 1)
+    report(ledger, 2, X)
+    assert reconciled(ledger) == ZERO
+
+    report(ledger, 3)
+    assert X in ledger.account(NODE).tombstones
+
+    report(ledger, 4)
+    assert X not in ledger.account(NODE).tombstones
+
+
+def test_incomplete_reports_do_not_expire_a_tombstone(ledger: Ledger) -> None:
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    for sequence in (1, 2, 3):
+        report(ledger, sequence, complete=False)
+
+    assert X in ledger.account(NODE).tombstones
+
+
+def test_one_report_drops_all_expired_tombstones(ledger: Ledger) -> None:
+    for number in range(5):
+        ledger.pod_ended(f"pod-{number}", f"sandbox-{number}.1", "node-a")
+
+    report(ledger, 1)
+    report(ledger, 2)
+
+    assert not ledger.account(NODE).tombstones
+
+
+# --- the optimistic sum ---
+
+
+def test_optimistic_sum_rises_once_on_create_and_falls_once_on_delete(ledger: Ledger) -> None:
+    report(ledger, 1, "foreign.1")
+    reserve(ledger)
+    assert optimistic(ledger) == a_size(2_000, 2 * GIB)
+    ledger.create_answered(a_pod(), 10)
+    ledger.create_answered(a_pod(), 10)
+    ledger.pod_observed(a_pod())
+    assert optimistic(ledger) == a_size(2_000, 2 * GIB)
+
+    ledger.delete_answered(X)
+    ledger.delete_answered(X)
+    assert optimistic(ledger) == SIZE
+    assert held(ledger) == SIZE
+
+    ledger.pod_ended("pod-1", X, "node-a")
+    ledger.pod_ended("pod-1", X, "node-a")
+    assert optimistic(ledger) == SIZE
+    assert held(ledger) == ZERO
+
+
+@pytest.mark.parametrize("end", ["ended", "passed", "deleted"])
+def test_pod_leaves_the_optimistic_sum_however_it_ends(ledger: Ledger, end: str) -> None:
+    report(ledger, 1, "foreign.1")
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+
+    match end:
+        case "ended":
+            ledger.pod_ended("pod-1", X, "node-a")
+        case "passed":
+            ledger.pods_passed(10)
+        case _:
+            ledger.delete_answered(X)
+
+    assert optimistic(ledger) == SIZE
+
+
+def test_resized_pod_leaves_nothing_in_the_optimistic_sum_when_it_ends(ledger: Ledger) -> None:
+    report(ledger, 1, "foreign.1")
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+    ledger.pod_observed(a_pod(nominal=a_size(3_000, 2 * GIB)))
+    assert optimistic(ledger) == a_size(4_000, 3 * GIB)
+
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    assert optimistic(ledger) == SIZE
+
+
+def test_each_report_resets_the_optimistic_sum(ledger: Ledger) -> None:
+    report(ledger, 1)
+    reserve(ledger)
+    ledger.create_answered(a_pod(), 10)
+
+    report(ledger, 2, X)
+
+    assert optimistic(ledger) == SIZE
+
+
+def test_optimistic_sum_stops_at_zero_if_the_report_already_omits_an_ended_pod(ledger: Ledger) -> None:
+    report(ledger, 1)
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    assert optimistic(ledger) == ZERO
+
+
+def test_optimistic_cpu_still_falls_when_optimistic_memory_is_at_zero(ledger: Ledger) -> None:
+    ledger.accept_report(a_report(NODE, 1, allocated=Resources(5_000, 1)), NOW_S)
+    ledger.pod_observed(a_pod())
+
+    ledger.pod_ended("pod-1", X, "node-a")
+
+    assert optimistic(ledger) == Resources(4_000, 0)
+
+
+def test_pod_created_by_another_operator_is_not_added_to_the_optimistic_sum(ledger: Ledger) -> None:
+    report(ledger, 1)
+
+    ledger.pod_observed(a_pod())
+
+    assert optimistic(ledger) == ZERO
+    assert reconciled(ledger) == SIZE
+
+
+def test_verify_sums_detects_a_wrong_running_sum(ledger: Ledger) -> None:
+    reserve(ledger)
+    account: Account = ledger.account(NODE)
+    account.held_cpu += 1
+
+    with pytest.raises(AssertionError, match="held"):
+        verify_sums(ledger)

@@ -1,0 +1,49 @@
+"""Tests each row of the table of transitions at the top of `core/ledger.py`."""
+
+import pytest
+
+from sandberth.core.account import AllocationState
+from sandberth.core.resources import ZERO
+from tests.builders import a_pod
+from tests.unit.core.ledger.books import SIZE, X, held, reserve
+
+EVENTS = {
+    "reserve": reserve,
+    "release": lambda ledger: ledger.release(X),
+    "create_answered": lambda ledger: ledger.create_answered(a_pod(), 10),
+    "other_pod_created": lambda ledger: ledger.create_answered(a_pod(pod_uid="pod-2"), 20),
+    "delete_answered": lambda ledger: ledger.delete_answered(X),
+    "pod_observed": lambda ledger: ledger.pod_observed(a_pod()),
+    "pod_ended": lambda ledger: ledger.pod_ended("pod-1", X, "node-a"),
+    "pods_passed": lambda ledger: ledger.pods_passed(10),
+}
+
+
+@pytest.mark.parametrize(
+    ("events", "state"),
+    [
+        ("reserve", AllocationState.RESERVED),
+        ("create_answered", AllocationState.ASSUMED),
+        ("pod_observed", AllocationState.OBSERVED),
+        ("reserve release", None),
+        ("reserve create_answered", AllocationState.ASSUMED),
+        ("reserve pods_passed create_answered", None),
+        ("reserve pod_observed", AllocationState.OBSERVED_EARLY),
+        ("reserve pod_observed create_answered", AllocationState.OBSERVED),
+        ("reserve pod_observed release", AllocationState.OBSERVED),
+        ("reserve pod_observed pod_ended", AllocationState.RESERVED),
+        ("reserve create_answered pod_observed", AllocationState.OBSERVED),
+        ("reserve create_answered pod_ended", None),
+        ("reserve create_answered pods_passed", None),
+        ("pod_observed pod_ended", None),
+        ("pod_observed other_pod_created", AllocationState.ASSUMED),
+        ("pod_observed delete_answered", AllocationState.OBSERVED),
+    ],
+)
+def test_events_lead_an_allocation_to_the_documented_state(ledger, events, state):
+    for event in events.split():
+        EVENTS[event](ledger)
+
+    allocation = ledger.attempt(X)
+    assert (allocation and allocation.state) is state
+    assert held(ledger) == (ZERO if state is None else SIZE)

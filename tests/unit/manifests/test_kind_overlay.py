@@ -1,0 +1,41 @@
+"""Tests the manifests that `make kind` applies, as far as that is possible without a cluster."""
+
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from sandberth.cluster.kind.image import DEFAULT_TAG
+from sandberth.kube import names
+from sandberth.kube.resources.sandbox import Sandbox
+
+ROOT = Path(__file__).parents[3]
+
+
+def documents(path: str) -> list[dict[str, Any]]:
+    return [document for document in yaml.safe_load_all((ROOT / path).read_text()) if document]
+
+
+def test_kind_overlay_extends_the_base_and_never_pulls_the_image() -> None:
+    (overlay,) = documents("manifests/overlays/kind/kustomization.yaml")
+    first = overlay["patches"][0]
+
+    assert overlay["resources"] == ["../../base"]
+    assert first["target"]["kind"] == "Deployment|DaemonSet"
+    assert yaml.safe_load(first["patch"]) == [
+        {"op": "add", "path": "/spec/template/spec/containers/0/imagePullPolicy", "value": "Never"}
+    ]
+
+
+def test_base_kustomization_uses_the_image_tag_that_the_build_produces() -> None:
+    (base,) = documents("manifests/base/kustomization.yaml")
+
+    assert [f"{image['name']}:{image['newTag']}" for image in base["images"]] == [DEFAULT_TAG]
+
+
+def test_kind_samples_are_sandboxes_that_use_the_locally_built_image() -> None:
+    samples = documents("manifests/examples/kind/samples.yaml")
+
+    assert len({Sandbox.from_object(sample).name for sample in samples}) == 6
+    assert {sample["spec"]["image"] for sample in samples} == {DEFAULT_TAG}
+    assert {sample["apiVersion"] for sample in samples} == {names.API_VERSION}

@@ -1,0 +1,366 @@
+"""Tests that the manifests grant least privilege, agree with the code, and contain valid examples."""
+
+import inspect
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from sandberth.cli import operator, reporter
+from sandberth.flags import Flags
+from sandberth.kube import names
+from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.template import HOST_FEATURES, sandbox_refusals, scheduler_features
+from sandberth.kube.resources.sandbox import Sandbox
+
+ROOT = Path(__file__).parents[3]
+BASE = ROOT / "manifests/base"
+SECURITY = ROOT / "docs/security.md"
+API_REPORTER = ROOT / "manifests/components/api-reporter"
+FILES = sorted([*ROOT.glob("manifests/**/*.yaml"), *ROOT.glob("crds/*.yaml")])
+KUSTOMIZATIONS = [path for path in FILES if path.name == "kustomization.yaml"]
+EXAMPLES = sorted(ROOT.glob("manifests/examples/*.yaml"))
+
+READ = ["get", "list", "watch"]
+Rule = tuple[str, str, tuple[str, ...], tuple[str, ...]]
+
+# These are all permissions of the operator and the reporters, as (role, resource.group, resource names, verbs).
+PROGRAMS: set[Rule] = {
+    ("ClusterRole/sandberth-operator", "sandboxes.sandberth.dev", (), (*READ, "delete")),
+    ("ClusterRole/sandberth-operator", "sandboxes/status.sandberth.dev", (), ("update",)),
+    ("ClusterRole/sandberth-operator", "nodecapacities.sandberth.dev", (), (*READ, "create", "delete")),
+    ("ClusterRole/sandberth-operator", "nodecapacities/status.sandberth.dev", (), ("patch",)),
+    ("ClusterRole/sandberth-operator", "pods.", (), (*READ, "create", "delete")),
+    ("ClusterRole/sandberth-operator", "sandboxpools.sandberth.dev", (), tuple(READ)),
+    ("ClusterRole/sandberth-operator", "sandboxpools/status.sandberth.dev", (), ("patch",)),
+    ("ClusterRole/sandberth-operator", "pods.", (), ("patch",)),
+    ("ClusterRole/sandberth-operator", "configmaps.", (), ("create",)),
+    ("ClusterRole/sandberth-operator", "configmaps.", (launcher.CONFIGMAP,), ("get",)),
+    ("ClusterRole/sandberth-operator", "nodes.", (), tuple(READ)),
+    ("ClusterRole/sandberth-operator", "configmaps.", ("sandberth-flags",), tuple(READ)),
+    ("ClusterRole/sandberth-operator", "runtimeclasses.node.k8s.io", (), ("get",)),
+    ("ClusterRole/sandberth-operator", "persistentvolumeclaims.", (), ("get",)),
+    ("ClusterRole/sandberth-operator", "persistentvolumes.", (), ("get",)),
+    ("ClusterRole/sandberth-operator", "events.", (), ("create", "patch")),
+    ("Role/sandberth-operator", "configmaps.", ("sandberth-installed-flags", "sandberth-flags-status"), ("get",)),
+    ("Role/sandberth-operator", "configmaps.", ("sandberth-flags", "sandberth-flags-status"), ("patch",)),
+    ("Role/sandberth-operator", "namespaces.", (names.NAMESPACE,), ("get",)),
+    ("Role/sandberth-operator", "leases.coordination.k8s.io", (), ("create",)),
+    ("Role/sandberth-operator", "leases.coordination.k8s.io", (names.OPERATOR_LEASE,), ("get", "update")),
+    ("ClusterRole/sandberth-reporter", "nodes/pods.", (), ("get",)),
+    ("ClusterRole/sandberth-reporter", "nodes/stats.", (), ("get",)),
+    ("ClusterRole/sandberth-reporter", "nodecapacities.sandberth.dev", (), ("get",)),
+    ("ClusterRole/sandberth-reporter", "nodecapacities/status.sandberth.dev", (), ("patch",)),
+    ("ClusterRole/sandberth-reporter-api", "nodecapacities.sandberth.dev", (), tuple(READ)),
+    ("ClusterRole/sandberth-reporter-api", "nodecapacities/status.sandberth.dev", (), ("patch",)),
+    ("ClusterRole/sandberth-reporter-api", "pods.", (), tuple(READ)),
+    ("ClusterRole/sandberth-reporter-api", "nodes.", (), tuple(READ)),
+    ("ClusterRole/sandberth-reporter-api", "nodes.metrics.k8s.io", (), ("get", "list")),
+}
+
+
+def documents(path: Path) -> list[dict[str, Any]]:
+    return [document for document in yaml.safe_load_all(path.read_text()) if document]
+
+
+def objects(kind: str, *folders: Path) -> dict[str, dict[str, Any]]:
+    """Return the objects of a kind in these folders, by name."""
+    return {
+        document["metadata"]["name"]: document
+        for folder in folders
+        for path in folder.glob("*.yaml")
+        for document in documents(path)
+        if document["kind"] == kind
+    }
+
+
+def base_objects(kind: str) -> dict[str, dict[str, Any]]:
+    return objects(kind, BASE)
+
+
+def all_objects(kind: str) -> dict[str, dict[str, Any]]:
+    """Return the objects of a kind in the base and in the api-reporter component, by name."""
+    return objects(kind, BASE, API_REPORTER)
+
+
+def roles() -> Iterator[dict[str, Any]]:
+    yield from all_objects("ClusterRole").values()
+    yield from all_objects("Role").values()
+
+
+def granted(role: dict[str, Any]) -> Iterator[Rule]:
+    for rule in role["rules"]:
+        for group in rule["apiGroups"]:
+            for resource in rule["resources"]:
+                yield (
+                    f"{role['kind']}/{role['metadata']['name']}",
+                    f"{resource}.{group}",
+                    tuple(rule.get("resourceNames", ())),
+                    tuple(rule["verbs"]),
+                )
+
+
+@pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(ROOT)))
+def test_every_manifest_parses_and_has_a_kind_and_api_version(path: Path) -> None:
+    found = documents(path)
+
+    assert found
+    assert all(document.get("kind") and document.get("apiVersion") for document in found)
+
+
+@pytest.mark.parametrize("path", KUSTOMIZATIONS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_kustomization_lists_all_files_of_its_folder_and_no_missing_ones(path: Path) -> None:
+    kustomization = documents(path)[0]
+    named = [*kustomization.get("resources", ()), *kustomization.get("components", ())]
+    resources = [(path.parent / name).resolve() for name in named]
+
+    siblings = {file.resolve() for file in path.parent.glob("*.yaml") if file != path}
+
+    assert [resource for resource in resources if not resource.exists()] == []
+    assert siblings - set(resources) == set()
+
+
+def test_operator_and_reporter_roles_grant_exactly_the_expected_permissions() -> None:
+    found = {rule for role in roles() if "labels" not in role["metadata"] for rule in granted(role)}
+
+    assert found == PROGRAMS
+
+
+def test_security_docs_list_exactly_the_permissions_that_the_roles_grant() -> None:
+    rows = re.findall(r"^\| `(sandberth-[a-z-]+)` \| `([^`]+)`([^|]*)\| ([^|]+) \|", SECURITY.read_text(), re.MULTILINE)
+
+    told = {
+        (account, resource, tuple(re.findall(r"`([^`]+)`", names)), tuple(verbs.split(", ")))
+        for account, resource, names, verbs in rows
+    }
+
+    assert told == {
+        (role.partition("/")[2], resource.removesuffix("."), resource_names, verbs)
+        for role, resource, resource_names, verbs in PROGRAMS
+    }
+
+
+def test_no_role_holds_a_wildcard() -> None:
+    fields = ("apiGroups", "resources", "verbs")
+
+    found = [value for role in roles() for rule in role["rules"] for field in fields for value in rule[field]]
+
+    assert [value for value in found if "*" in value] == []
+
+
+def test_user_roles_grant_write_access_only_to_the_expected_resources() -> None:
+    found = {rule for role in roles() if "labels" in role["metadata"] for rule in granted(role)}
+
+    writable = {(role, resource) for role, resource, _, verbs in found if set(verbs) - set(READ)}
+    assert writable == {
+        ("ClusterRole/sandberth-edit", "sandboxes.sandberth.dev"),
+        ("ClusterRole/sandberth-edit", "sandboxpools.sandberth.dev"),
+        ("ClusterRole/sandberth-edit", "sandboxpools/scale.sandberth.dev"),
+        ("ClusterRole/sandberth-flags-editor", "configmaps."),
+        # Creating a SubjectAccessReview stores nothing.
+        ("ClusterRole/sandberth-inspector", "subjectaccessreviews.authorization.k8s.io"),
+    }
+
+
+def test_inspector_role_is_not_aggregated_into_the_default_roles() -> None:
+    labels = base_objects("ClusterRole")["sandberth-inspector"]["metadata"]["labels"]
+
+    assert not [label for label in labels if label.startswith("rbac.authorization.k8s.io/aggregate-to-")]
+
+
+def test_bindings_name_roles_and_accounts_that_exist() -> None:
+    accounts = all_objects("ServiceAccount")
+    bindings = [*all_objects("ClusterRoleBinding").values(), *all_objects("RoleBinding").values()]
+
+    subjects = {subject["name"] for binding in bindings for subject in binding["subjects"]}
+
+    expected = {
+        names.OPERATOR_SERVICE_ACCOUNT,
+        names.REPORTER_SERVICE_ACCOUNT,
+        names.API_REPORTER_SERVICE_ACCOUNT,
+    }
+    assert subjects == set(accounts) == expected
+    for binding in bindings:
+        assert binding["roleRef"]["name"] in all_objects(binding["roleRef"]["kind"])
+
+
+def test_manifests_contain_no_user_settings_that_an_upgrade_could_overwrite() -> None:
+    with_data = [name for name, config in base_objects("ConfigMap").items() if "data" in config]
+
+    assert with_data == [names.INSTALLED_FLAGS_CONFIGMAP]
+    assert "annotations" not in base_objects("Namespace")[names.NAMESPACE]["metadata"]
+
+
+def test_flags_configmap_help_annotation_lists_every_key_without_a_value() -> None:
+    text = base_objects("ConfigMap")[names.FLAGS_CONFIGMAP]["metadata"]["annotations"]["sandberth.dev/keys"]
+
+    assert [line.partition("  # ")[0] for line in text.splitlines()[1:]] == list(Flags().by_key())
+
+
+def test_the_annotation_and_the_configmap_of_installed_flags_have_the_same_values() -> None:
+    configmaps = base_objects("ConfigMap")
+    lines = configmaps[names.FLAGS_CONFIGMAP]["metadata"]["annotations"]["sandberth.dev/installed-flags"]
+
+    assert dict(line.split("=") for line in lines.splitlines()) == configmaps[names.INSTALLED_FLAGS_CONFIGMAP]["data"]
+
+
+def test_admission_policies_use_only_namespaces_as_parameters() -> None:
+    policies = base_objects("ValidatingAdmissionPolicy").values()
+
+    kinds = {policy["spec"]["paramKind"]["kind"] for policy in policies if "paramKind" in policy["spec"]}
+
+    assert kinds == {"Namespace"}
+
+
+def test_admission_policy_has_a_rule_for_every_host_feature() -> None:
+    policy = base_objects("ValidatingAdmissionPolicy")["hostfeatures.sandberth.dev"]["spec"]
+
+    guarded = {rule["expression"].split("'")[1] for rule in policy["validations"]}
+
+    assert guarded == set(HOST_FEATURES)
+    assert names.HOST_FEATURES_ANNOTATION in policy["variables"][1]["expression"]
+
+
+def test_the_policy_on_sandboxes_is_not_evaluated_at_status_writes() -> None:
+    policy = base_objects("ValidatingAdmissionPolicy")["sandboxes.sandberth.dev"]["spec"]
+
+    assert [rule["resources"] for rule in policy["matchConstraints"]["resourceRules"]] == [
+        [names.SANDBOXES, names.SANDBOXPOOLS]
+    ]
+
+
+def test_every_admission_policy_has_a_deny_binding_and_fails_closed() -> None:
+    bindings = base_objects("ValidatingAdmissionPolicyBinding").values()
+
+    assert {binding["spec"]["policyName"] for binding in bindings} == set(base_objects("ValidatingAdmissionPolicy"))
+    assert all(binding["spec"]["validationActions"] == ["Deny"] for binding in bindings)
+    assert all(
+        policy["spec"]["failurePolicy"] == "Fail" for policy in base_objects("ValidatingAdmissionPolicy").values()
+    )
+
+
+DEPLOYED = pytest.mark.parametrize(
+    ("kind", "name"),
+    [
+        ("Deployment", "sandberth-operator"),
+        ("Deployment", "sandberth-reporter-api"),
+        ("DaemonSet", "sandberth-reporter"),
+    ],
+)
+
+
+@DEPLOYED
+def test_workloads_disable_service_links(kind: str, name: str) -> None:
+    """With service links, a Service `sandberth-metrics` would set SANDBERTH_METRICS_PORT to a URL instead of a port."""
+    assert all_objects(kind)[name]["spec"]["template"]["spec"]["enableServiceLinks"] is False
+
+
+@DEPLOYED
+def test_workloads_meet_the_restricted_pod_security_level(kind: str, name: str) -> None:
+    pod = all_objects(kind)[name]["spec"]["template"]["spec"]
+    container = pod["containers"][0]
+
+    assert pod["serviceAccountName"] == name
+    assert pod["securityContext"]["runAsNonRoot"]
+    assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+    assert not {"hostNetwork", "hostPID", "hostIPC"} & pod.keys()
+    assert [set(volume) for volume in pod["volumes"]] == [{"name", "projected"}]
+    assert container["securityContext"] == {
+        "allowPrivilegeEscalation": False,
+        "readOnlyRootFilesystem": True,
+        "capabilities": {"drop": ["ALL"]},
+    }
+    assert (container["livenessProbe"]["httpGet"]["path"], container["readinessProbe"]["httpGet"]["path"]) == (
+        "/livez",
+        "/readyz",
+    )
+
+
+@DEPLOYED
+def test_workloads_do_not_set_a_fixed_user_or_group(kind: str, name: str) -> None:
+    """OpenShift has a range of users for each namespace, and refuses a Pod that names another."""
+    pod = all_objects(kind)[name]["spec"]["template"]["spec"]
+
+    for context in (pod["securityContext"], pod["containers"][0]["securityContext"]):
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & context.keys()
+
+
+def test_operator_has_two_spread_replicas_and_keeps_one_during_an_update_or_drain() -> None:
+    spec = base_objects("Deployment")["sandberth-operator"]["spec"]
+    budget = base_objects("PodDisruptionBudget")["sandberth-operator"]["spec"]
+    pod = spec["template"]["spec"]
+    apart = pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"][0]["podAffinityTerm"]
+
+    assert spec["replicas"] == 2
+    assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
+    assert budget["maxUnavailable"] == 1
+    assert spec["selector"] == budget["selector"] == apart["labelSelector"]
+    assert spec["template"]["metadata"]["labels"] == spec["selector"]["matchLabels"]
+    assert apart["topologyKey"] == "kubernetes.io/hostname"
+    assert pod["priorityClassName"] == "system-cluster-critical"
+
+
+def test_api_reporter_has_one_replica_and_the_recreate_strategy() -> None:
+    spec = all_objects("Deployment")["sandberth-reporter-api"]["spec"]
+
+    assert spec["replicas"] == 1
+    assert spec["strategy"] == {"type": "Recreate"}
+
+
+def test_reporter_daemonset_tolerates_all_taints_and_is_node_critical() -> None:
+    pod = base_objects("DaemonSet")["sandberth-reporter"]["spec"]["template"]["spec"]
+
+    assert pod["tolerations"] == [{"operator": "Exists"}]
+    assert pod["priorityClassName"] == "system-node-critical"
+
+
+def test_reporter_daemonset_sets_no_limits_so_the_downward_api_gives_node_allocatable() -> None:
+    container = base_objects("DaemonSet")["sandberth-reporter"]["spec"]["template"]["spec"]["containers"][0]
+    fields = {item["name"]: item["valueFrom"].get("resourceFieldRef") for item in container["env"]}
+
+    assert fields["SANDBERTH_ALLOCATABLE_MILLICORES"] == {"resource": "limits.cpu", "divisor": "1m"}
+    assert fields["SANDBERTH_ALLOCATABLE_BYTES"] == {"resource": "limits.memory"}
+    assert container["resources"].keys() == {"requests"}
+
+
+@pytest.mark.parametrize("program", [reporter, operator], ids=["reporter", "operator"])
+def test_every_environment_variable_in_the_manifests_is_a_known_option(program: Any) -> None:
+    paths = [*BASE.glob("*.yaml"), *BASE.parent.glob("components/*/*.yaml")]
+    text = "".join(path.read_text() for path in paths if (path.parent.name == "scheduler") == (program is operator))
+    variables = set(re.findall(r"SANDBERTH_[A-Z_]+", text))
+
+    known = set(re.findall(r'envvar="(SANDBERTH_[A-Z_]+)"', inspect.getsource(program)))
+
+    assert variables
+    assert variables <= known
+
+
+def test_local_overlay_removes_all_workloads_and_disruption_budgets_from_the_base() -> None:
+    overlay = documents(ROOT / "manifests/overlays/local/kustomization.yaml")[0]
+    component = documents(API_REPORTER / "kustomization.yaml")[0]
+    patches = [yaml.safe_load(patch["patch"]) for patch in (*overlay["patches"], *component["patches"])]
+
+    assert overlay["resources"] == ["../../base"]
+    assert overlay["components"] == ["../../components/api-reporter", "../../components/flow-control"]
+    assert all(patch["$patch"] == "delete" for patch in patches)
+    removed = {(patch["kind"], patch["metadata"]["name"]) for patch in patches}
+    programs = {
+        (kind, name) for kind in ("Deployment", "DaemonSet", "PodDisruptionBudget") for name in all_objects(kind)
+    }
+    assert removed == programs
+
+
+@pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
+def test_example_sandbox_is_valid_and_named_like_its_file(path: Path) -> None:
+    document = documents(path)[0]
+
+    sandbox = Sandbox.from_object(document)
+
+    assert path.read_text().startswith("# ")
+    assert document["apiVersion"] == names.API_VERSION
+    assert sandbox.name == path.stem
+    assert sandbox_refusals(sandbox) == []
+    assert bool(scheduler_features(sandbox.spec)) == (path.stem == "volume")

@@ -1,0 +1,39 @@
+"""Pages and source files that are referred to exist, and commands that appear on two pages agree."""
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[3]
+MANUAL = [ROOT / "README.md", *(page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "reference")]
+PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "charts/sandberth/README.md"]
+PAGE_PATH = re.compile(r"\bdocs/[\w/-]+\.md\b")
+SOURCE_PATH = re.compile(r"(?:[\w-]+/)+\w+\.py\b")
+
+
+def test_every_manual_page_named_in_source_or_manifests_exists() -> None:
+    files = [file for folder in ("operator", "manifests", "charts", "crds") for file in (ROOT / folder).rglob("*")]
+    named = {
+        (str(file.relative_to(ROOT)), page)
+        for file in (ROOT / "Makefile", *files)
+        if file.is_file() and "__pycache__" not in file.parts
+        for page in PAGE_PATH.findall(file.read_text(errors="replace"))
+    }
+
+    assert named
+    assert sorted((file, page) for file, page in named if not (ROOT / page).is_file()) == []
+
+
+def test_every_source_file_that_a_page_names_exists() -> None:
+    named = {path for page in PAGES for path in SOURCE_PATH.findall(page.read_text())}
+    bases = (ROOT, ROOT / "operator/sandberth", ROOT / "docs")
+
+    assert named
+    assert sorted(path for path in named if not any((base / path).is_file() for base in bases)) == []
+
+
+def test_readme_and_install_page_give_the_same_three_commands_for_a_kind_cluster() -> None:
+    _, _, section = (ROOT / "docs/install.md").read_text().partition("\n## In your own kind cluster\n")
+    commands = re.findall(r"^    (.+\n)", section.partition("\n## ")[0], re.MULTILINE)
+
+    assert len(commands) == 3
+    assert "".join(commands) in (ROOT / "README.md").read_text()

@@ -1,0 +1,27 @@
+"""What `sandberth run` says while it waits."""
+
+import asyncio
+import logging
+from types import SimpleNamespace
+
+import pytest
+
+from sandberth.client.snapshot import Snapshot
+from sandberth.shell import waiting
+from tests.unit.client.test_requests import a_sandbox
+
+
+@pytest.mark.parametrize(("ready", "said"), [(False, ["waiting: no status from the operator yet"]), (True, [])])
+async def test_run_logs_a_missing_status_only_if_the_sandbox_has_none(caplog, monkeypatch, ready, said):
+    monkeypatch.setattr(waiting, "_SILENT_SECONDS", 0)
+    caplog.set_level(logging.INFO, waiting.LOG.name)
+    status = Snapshot(a_sandbox(ready=ready)).status
+
+    async def wait(*_, **__):
+        await asyncio.sleep(0.2)
+        # The second sleep lets the caller check the status once, even if this process was stalled.
+        await asyncio.sleep(0.2)
+
+    await waiting.wait_for_start(SimpleNamespace(status=status, wait=wait), 60)
+
+    assert caplog.messages == said

@@ -1,0 +1,91 @@
+"""Tests that `operator/` does not shadow the standard library, and that light commands avoid heavy imports."""
+
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+import pytest
+
+import sandberth.client
+
+ROOT = Path(__file__).parents[3]
+HEAVY = ("kopf", "kubernetes", "aiohttp")
+LIST_HEAVY = f"import sys; print([name for name in {HEAVY} if name in sys.modules], file=sys.stderr)"
+
+
+def run_python(code: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+def test_import_operator_finds_the_standard_library_from_the_repository_root() -> None:
+    done = run_python("import operator; print(operator.__file__)")
+
+    assert Path(done.stdout.strip()).parent == Path(sysconfig.get_path("stdlib"))
+
+
+def test_operator_folder_is_not_a_python_package() -> None:
+    assert (ROOT / "operator").is_dir()
+    assert not (ROOT / "operator" / "__init__.py").exists()
+
+
+@pytest.mark.parametrize("module", ["sandberth", "sandberth.core", "sandberth.core.placement", "sandberth.flags"])
+def test_core_modules_do_not_import_kopf_kubernetes_or_aiohttp(module: str) -> None:
+    done = run_python(f"import {module}; {LIST_HEAVY}")
+
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.strip() == "[]"
+
+
+def test_node_reporter_does_not_import_heavy_libraries() -> None:
+    heavy = (*HEAVY, "pydantic", "orjson", "uvloop", "typer", "rich", "prometheus_client")
+
+    done = run_python(f"import sandberth.reporter.kubelet_process, sys; print(set({heavy}) & sys.modules.keys())")
+
+    assert done.stdout.strip() == "set()", done.stderr
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--help"],
+        ["version", "--client"],
+        ["completion", "bash"],
+        *([name, "--help"] for name in ("list", "wait", "doctor")),
+    ],
+)
+def test_help_commands_do_not_import_kopf_kubernetes_or_aiohttp(arguments: list[str]) -> None:
+    code = f"""
+import atexit, sys
+from sandberth.cli import main
+sys.argv = ["sandberth", *{arguments}]
+atexit.register(lambda: print([name for name in {HEAVY} if name in sys.modules], file=sys.stderr))
+main()
+"""
+
+    done = run_python(code)
+
+    assert done.returncode == 0, done.stderr
+    assert "andberth" in done.stdout
+    assert done.stderr.strip() == "[]"
+
+
+def test_python_client_does_not_import_kopf_or_kubernetes() -> None:
+    done = run_python(f"from sandberth import AsyncClient, Client, SandboxNotPlaced; {LIST_HEAVY}")
+
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.strip() == "['aiohttp']"
+
+
+def test_python_client_logs_only_if_logging_is_configured() -> None:
+    warn = "import logging, sandberth.client; logging.getLogger('sandberth.kube.api.informer').warning('a break')"
+
+    assert run_python(warn).stderr == ""
+    assert "a break" in run_python(f"import logging; logging.basicConfig(); {warn}").stderr
+
+
+def test_package_exports_every_public_client_name_and_rejects_unknown_names() -> None:
+    for name in sandberth.client.__all__:
+        assert getattr(sandberth, name) is getattr(sandberth.client, name)
+    with pytest.raises(AttributeError, match="has no attribute 'Klient'"):
+        sandberth.Klient  # noqa: B018

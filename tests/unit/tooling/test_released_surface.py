@@ -1,0 +1,84 @@
+"""Tests that every released interface still exists and accepts at least the input that it accepted before."""
+
+import pytest
+
+from tests.released.comparison import breaks
+from tests.released.surface import metric_lines, recorded, surface
+from tests.unit.control.test_metrics import documented
+
+# This maps each intended change, as the first test prints it, to its reason.
+# Only changed defaults, and changes that cannot be compared automatically, may be listed.
+CORRECTIONS = {
+    'chart.image.tag: default was "dev", is ""': "A chart must install the image of its own version.",
+}
+
+
+@pytest.fixture(scope="module")
+def found():
+    return breaks(recorded(), surface())
+
+
+def test_released_interface_is_not_removed_or_narrowed(found):
+    assert [each.text for each in found if not (each.may_be_corrected and each.text in CORRECTIONS)] == []
+
+
+def test_interface_snapshot_includes_every_documented_metric():
+    assert documented().keys() <= {line.split()[1] for line, _ in metric_lines()}
+
+
+def test_every_listed_interface_correction_matches_a_real_change(found):
+    assert CORRECTIONS.keys() <= {each.text for each in found if each.may_be_corrected}
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"required": []}, {"required": ["new"]}),
+        ({"type": ["string", "integer"]}, {"type": ["string"]}),
+        ({"type": ["text"]}, {"type": ["integer"]}),
+        ({}, {"type": ["string"]}),
+        ({"enum": ["a", "b"]}, {"enum": ["a", "c"]}),
+        ({}, {"enum": ["a"]}),
+        ({"minimum": 1}, {"minimum": 2}),
+        ({}, {"minimum": 1}),
+        ({"maximum": 9}, {"maximum": 8}),
+        ({}, {"maxLength": 9}),
+        ({"pattern": "^a"}, {"pattern": "^b"}),
+        ({"rules": ["a"]}, {"rules": ["a", "b"]}),
+        ({"default": 1}, {"default": 2}),
+        ({"default": 1}, {}),
+        ({}, {"default": 1}),
+        ({"positional": ["a", "b"]}, {"positional": ["b", "a"]}),
+        ({"labels": ["node"]}, {"labels": []}),
+        ({"environment": ["OLD"]}, {"environment": ["NEW"]}),
+        ({"gives": ["string"]}, {"gives": ["null", "string"]}),
+        ({"path": ".a"}, {"path": ".b"}),
+    ],
+)
+def test_narrowing_an_interface_counts_as_a_breaking_change(before, after):
+    assert len(breaks({"line": before}, {"line": after})) == 1
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"required": ["old"]}, {"required": []}),
+        ({"type": ["string"]}, {"type": ["string", "integer"]}),
+        ({"type": ["integer"]}, {"type": ["number"]}),
+        ({"type": ["string"]}, {}),
+        ({"enum": ["a"]}, {"enum": ["b", "a"]}),
+        ({"minimum": 1}, {"minimum": 0}),
+        ({"maximum": 9}, {}),
+        ({"pattern": "^a"}, {}),
+        ({"rules": ["a", "b"]}, {"rules": ["a"]}),
+        ({"positional": ["a"]}, {"positional": ["a", "b"]}),
+        ({"labels": ["node"]}, {"labels": ["node", "zone"]}),
+        ({"gives": ["null", "string"]}, {"gives": ["string"]}),
+    ],
+)
+def test_widening_an_interface_is_not_a_breaking_change(before, after):
+    assert breaks({"line": before}, {"line": after, "new line": {"required": ["all"]}}) == []
+
+
+def test_removed_interface_entry_cannot_be_allowed_as_a_correction():
+    assert [(each.text, each.may_be_corrected) for each in breaks({"line": {}}, {})] == [("line is gone", False)]

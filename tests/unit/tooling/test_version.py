@@ -1,0 +1,42 @@
+"""The version has one source, `sandberth.__version__`. The chart and the manual follow it."""
+
+import re
+import tomllib
+from pathlib import Path
+
+import yaml
+
+from sandberth import __version__
+
+ROOT = Path(__file__).parents[3]
+# Image tags, in the forms of Docker, Helm and kustomize, and the file names of a release.
+NAMED_VERSION = re.compile(r"(?:sandberth[:-]|image\.tag=|name: sandberth\b.*newTag: )v?(\d+\.\d+\.\d+)")
+
+
+def test_the_python_package_reads_its_version_from_the_source():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+
+    assert "version" in project["project"]["dynamic"]
+    assert f'__version__ = "{__version__}"' in (ROOT / project["tool"]["hatch"]["version"]["path"]).read_text()
+
+
+def test_chart_has_the_package_version_and_an_empty_default_image_tag():
+    chart = yaml.safe_load((ROOT / "charts/sandberth/Chart.yaml").read_text())
+    values = yaml.safe_load((ROOT / "charts/sandberth/values.yaml").read_text())
+
+    assert (chart["version"], chart["appVersion"]) == (__version__, __version__), "update charts/sandberth/Chart.yaml"
+    assert values["image"]["tag"] == "", "an empty tag stands for appVersion"
+
+
+def test_image_tags_and_file_names_in_the_manual_have_the_version():
+    pages = [ROOT / "README.md", ROOT / "charts/sandberth/README.md", *(ROOT / "docs").rglob("*.md")]
+    named = {(str(page.relative_to(ROOT)), each) for page in pages for each in NAMED_VERSION.findall(page.read_text())}
+
+    assert sorted((page, version) for page, version in named if version != __version__) == []
+    assert {"README.md", "docs/install.md"} <= {page for page, _ in named}
+
+
+def test_newest_changelog_entry_has_the_package_version():
+    newest, *_ = re.findall(r"^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+
+    assert newest == __version__, "add a section to CHANGELOG.md"
