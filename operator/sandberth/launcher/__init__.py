@@ -1,1 +1,1 @@
-"""The static program that waits in a warm Pod with `start: OnClaim`. `kube/podbuilding/launcher.py` describes its input."""
+"""The static program that waits in a warm Pod with `start: OnClaim`; see `kube/podbuilding/launcher.py`."""

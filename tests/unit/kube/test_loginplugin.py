@@ -190,7 +190,8 @@ async def test_the_first_login_does_not_count_towards_the_request_timeout(tmp_pa
 def test_login_plugin_reads_the_terminal_only_if_its_interactive_mode_allows_it(tmp_path, mode, token, is_interactive):
     lines = ('echo "$KUBERNETES_EXEC_INFO" >&2', "read word || word=x", f"printf '{credential(token='%s')}' $word")
     command = a_command(tmp_path, *lines)
-    code = f"from sandberth.kube.api.loginplugin import *; print(LoginCommand({command.argv}, {{}}, {V1!r}, {mode!r}).run())"
+    login = f"LoginCommand({command.argv}, {{}}, {V1!r}, {mode!r})"
+    code = f"from sandberth.kube.api.loginplugin import *; print({login}.run())"
     keyboard, terminal = pty.openpty()
 
     with os.fdopen(keyboard), os.fdopen(terminal):

@@ -11,7 +11,7 @@ from typing import Protocol, TypeGuard
 from sandberth.control.cache.accounting import allocation_of, report_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
-from sandberth.core.fleet import NodeObject as FleetNode
+from sandberth.core.fleet import Node as FleetNode
 from sandberth.core.node import NodeSettings
 from sandberth.kube.resources.nodecapacity import NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
