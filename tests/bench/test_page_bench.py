@@ -14,7 +14,7 @@ from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
-from sandberth.kube.resources.sandbox import StoredCandidate, StoredDecision
+from sandberth.kube.resources.sandbox import Candidate, Decision
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, an_allocatable
 
 pytestmark = pytest.mark.bench
@@ -43,13 +43,10 @@ def fleet() -> Fleet:
 def decisions() -> DecisionLog:
     decisions = DecisionLog()
     candidates = tuple(
-        StoredCandidate(node=f"node-{i:04}", score=0.1, accounted="10", in_progress=1, report_age_seconds=9)
-        for i in range(3)
+        Candidate(node=f"node-{i:04}", score=0.1, accounted="10", in_progress=1, report_age_seconds=9) for i in range(3)
     )
     for i in range(LENGTH):
-        decision = StoredDecision(
-            attempt=1, node="node-0000", score=0.1, view="reconciled", sampled=3, candidates=candidates
-        )
+        decision = Decision(attempt=1, node="node-0000", score=0.1, view="reconciled", sampled=3, candidates=candidates)
         decisions.add("team", f"sandbox-{i}", decision, "node-0000 has the lowest load of 3 compared: score 0.1000")
     return decisions
 
@@ -99,6 +96,6 @@ def test_bench_dashboard_load_history_sample(benchmark: Any, fleet: Fleet) -> No
 
 def test_bench_adding_a_decision_to_the_dashboard_log(benchmark: Any) -> None:
     """This runs for every placement decision, even if the dashboard is disabled."""
-    decisions, decision = DecisionLog(), StoredDecision()
+    decisions, decision = DecisionLog(), Decision()
 
     benchmark(lambda: decisions.add("team", "box", decision, ""))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sandberth.inspection.podexplanation import PodExplanation
     from sandberth.inspection.snapshot import ClusterSnapshot
     from sandberth.kube.api.client import Client
-    from sandberth.kube.resources.sandbox import StoredDecision
+    from sandberth.kube.resources.sandbox import Decision
 
 _CANDIDATES = (
     Column("  NODE"),
@@ -151,7 +151,7 @@ def _print_conditions(answer: "Explanation") -> None:
             typer.echo(printable(f"    {condition.message}"))
 
 
-def _print_record(record: "StoredDecision | None", *, waits: bool, has_attempts: bool = True) -> None:
+def _print_record(record: "Decision | None", *, waits: bool, has_attempts: bool = True) -> None:
     if record is None or record.decided_at is None:
         typer.echo(
             "No decision is recorded"

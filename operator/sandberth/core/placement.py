@@ -33,7 +33,7 @@ class Parameters:
     projected_usage: bool = False
 
 
-class Candidate(NamedTuple):
+class ScoredNode(NamedTuple):
     """Records how one node scored in a decision. The lowest score wins, and `accounted_cpu` is in millicores."""
 
     node: Node
@@ -43,7 +43,7 @@ class Candidate(NamedTuple):
     report_age_seconds: float | None
 
 
-class Decision(NamedTuple):
+class NodeChoice(NamedTuple):
     """Records which node was chosen, if any, and why.
 
     `candidates` holds up to ten of the compared nodes, best first. `rejected` counts, by reason, the nodes that were
@@ -51,8 +51,8 @@ class Decision(NamedTuple):
     preferred node, and is None if it has none.
     """
 
-    chosen: Candidate | None
-    candidates: tuple[Candidate, ...] = ()
+    chosen: ScoredNode | None
+    candidates: tuple[ScoredNode, ...] = ()
     compared: int = 0
     rejected: Mapping[Rejection, int] = MappingProxyType({})
     fallback: bool = False
@@ -69,7 +69,7 @@ def place(
     parameters: Parameters,
     rng: Random,
     now_s: float,
-) -> Decision:
+) -> NodeChoice:
     """Choose a node and reserve its capacity. There is no await, so no other decision can run in between."""
     decision = choose(fleet, requirements, excluded=excluded, parameters=parameters, rng=rng, now_s=now_s)
     if decision.chosen is not None:
@@ -89,7 +89,7 @@ def choose(
     parameters: Parameters,
     rng: Random,
     now_s: float,
-) -> Decision:
+) -> NodeChoice:
     """Return the best of K eligible nodes; `excluded` holds UIDs of nodes that this Sandbox must not try now."""
     preferred: bool | None = None
     preferred_rejection: Rejection | None = None
@@ -98,7 +98,7 @@ def choose(
         if wanted is not None:
             candidates = _best([wanted], fleet, requirements, parameters, now_s)
             fallback = wanted.account.report_expired(now_s)
-            return Decision(candidates[0], candidates, 1, fallback=fallback, preferred=True)
+            return NodeChoice(candidates[0], candidates, 1, fallback=fallback, preferred=True)
         preferred = False
     rejected = {why: count for why, count in fleet.unschedulable.items() if count}
     # If all nodes are compared, the sampler makes no difference.
@@ -113,12 +113,12 @@ def choose(
             break
     compared = eligible or avoided[: parameters.sample_size]
     if not compared:
-        return Decision(None, rejected=rejected, preferred=preferred, preferred_rejection=preferred_rejection)
+        return NodeChoice(None, rejected=rejected, preferred=preferred, preferred_rejection=preferred_rejection)
     candidates = _best(compared, fleet, requirements, parameters, now_s)
     if sampler is Sampler.DECK and len(eligible) > 1:
         node_set.remember(candidates[1].node, len(eligible))
     fallback = candidates[0].node.node_set is fleet.fallback
-    return Decision(candidates[0], candidates, len(compared), rejected, fallback, preferred, preferred_rejection)
+    return NodeChoice(candidates[0], candidates, len(compared), rejected, fallback, preferred, preferred_rejection)
 
 
 def choose_among(
@@ -130,7 +130,7 @@ def choose_among(
     parameters: Parameters,
     rng: Random,
     now_s: float,
-) -> Decision:
+) -> NodeChoice:
     """Return the best of K usable nodes among those named. They have a warm Pod, so capacity is not checked."""
     fresh: list[Node] = []
     fallback: list[Node] = []
@@ -143,9 +143,9 @@ def choose_among(
             (fallback if node.account.report_expired(now_s) else fresh).append(node)
     compared = fresh or fallback[: parameters.sample_size]
     if not compared:
-        return Decision(None)
+        return NodeChoice(None)
     candidates = _best(compared, fleet, requirements, parameters, now_s)
-    return Decision(candidates[0], candidates, len(compared), fallback=not fresh)
+    return NodeChoice(candidates[0], candidates, len(compared), fallback=not fresh)
 
 
 def admits(node: Node, requirements: Requirements) -> bool:
@@ -205,7 +205,7 @@ def evaluate_all(
     *,
     parameters: Parameters,
     now_s: float,
-) -> tuple[tuple[Candidate, ...], dict[Rejection, list[Node]]]:
+) -> tuple[tuple[ScoredNode, ...], dict[Rejection, list[Node]]]:
     """Return all eligible nodes, and the others by rejection reason.
 
     The order is: nodes with a fresh report, fallback nodes, avoided nodes. Each group is sorted by score.
@@ -261,7 +261,7 @@ def _best(
     now_s: float,
     *,
     most: int = MAX_CANDIDATES,
-) -> tuple[Candidate, ...]:
+) -> tuple[ScoredNode, ...]:
     """Return the nodes with the lowest scores, best first.
 
     The order of `eligible` is random and the sort is stable, so the first of equal scores is a random one.
@@ -284,7 +284,7 @@ def _best(
         scored.append((load, accounted, node))
     scored.sort(key=itemgetter(0))
     return tuple(
-        Candidate(node, load, accounted, node.account.in_progress, node.account.report_age_seconds(now_s))
+        ScoredNode(node, load, accounted, node.account.in_progress, node.account.report_age_seconds(now_s))
         for load, accounted, node in scored[:most]
     )
 

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 from sandberth.control.cache.streams import cached_sandbox
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
-from sandberth.core.placement import Candidate, evaluate_all
+from sandberth.core.placement import ScoredNode, evaluate_all
 from sandberth.inspection.obstacles import Obstacle, obstacles
 from sandberth.inspection.snapshot import ClusterSnapshot
 from sandberth.inspection.warmstarts import Starts, claim, victims, why_no_pool
@@ -36,7 +36,7 @@ class Now:
 
     requirements: Requirements | None
     refusal: str
-    candidates: tuple[Candidate, ...] = ()
+    candidates: tuple[ScoredNode, ...] = ()
     obstacles: tuple[Obstacle, ...] = ()
     by_scheduler: tuple[str, ...] = ()
     starts: Starts = field(default_factory=Starts)

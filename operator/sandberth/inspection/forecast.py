@@ -13,7 +13,7 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.ledger import PodAllocation
-from sandberth.core.placement import Decision, Parameters, place
+from sandberth.core.placement import NodeChoice, Parameters, place
 from sandberth.core.resources import Requests
 
 _PREFIX = "what-if."
@@ -32,7 +32,7 @@ class Forecast:
     fit: int
     at_once: int
     by_node: Mapping[str, int]
-    stopped: Decision | None
+    stopped: NodeChoice | None
 
 
 def forecast(

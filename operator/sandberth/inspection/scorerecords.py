@@ -17,7 +17,7 @@ from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.operatorpod import selector_of, setting_of
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.resources.objects import moment, utc
-from sandberth.kube.resources.sandbox import StoredDecision
+from sandberth.kube.resources.sandbox import Decision
 
 # Takes a URL path and returns the HTTP status and body from the extender of a local cluster.
 LocalGet = Callable[[str], tuple[int, str]]
@@ -29,7 +29,7 @@ _STARTED = re.compile(r"^process_start_time_seconds (\S+)$", re.MULTILINE)
 class Record(BaseModel):
     """The response to GET /decisions/POD_UID."""
 
-    decision: StoredDecision
+    decision: Decision
     message: str
 
 

@@ -13,7 +13,7 @@ from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
 from sandberth.core.constraints import Rejection
-from sandberth.core.placement import Decision
+from sandberth.core.placement import NodeChoice
 from sandberth.core.views import View
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.paths import resource_of
@@ -155,7 +155,7 @@ async def test_imbalance_metric_excludes_cordoned_nodes(operator: Operator) -> N
 
 
 async def test_placement_metrics_count_outcomes_and_rejected_nodes(operator: Operator) -> None:
-    operator.state.metrics.decided(View.METRICS, Decision(None, rejected={Rejection.CPU: 3}))
+    operator.state.metrics.decided(View.METRICS, NodeChoice(None, rejected={Rejection.CPU: 3}))
 
     text = scrape(operator)
     assert value_of(text, "sandberth_placements_total", view="metrics", outcome="none") == 1

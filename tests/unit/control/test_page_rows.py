@@ -16,7 +16,7 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
-from sandberth.kube.resources.sandbox import StoredCandidate, StoredDecision
+from sandberth.kube.resources.sandbox import Candidate, Decision
 from tests.builders import (
     GIB,
     NOW_S,
@@ -178,20 +178,20 @@ def test_decision_log_is_bounded_and_returns_the_newest_first() -> None:
     decisions = DecisionLog(length=2)
 
     for name in ("one", "two", "three"):
-        decisions.add("team", name, StoredDecision(), "")
+        decisions.add("team", name, Decision(), "")
 
     assert [(entry.number, entry.name) for entry in decisions.newest_first()] == [(3, "three"), (2, "two")]
 
 
 def test_dashboard_decision_includes_candidates_and_rejection_counts() -> None:
     decisions = DecisionLog()
-    decision = StoredDecision(
+    decision = Decision(
         attempt=1,
         node="node-a",
         score=0.25,
         view="reconciled",
         sampled=2,
-        candidates=(StoredCandidate(node="node-a", score=0.25, accounted="8", in_progress=1, report_age_seconds=4),),
+        candidates=(Candidate(node="node-a", score=0.25, accounted="8", in_progress=1, report_age_seconds=4),),
         rejected={str(Rejection.CORDONED): 2},
         decided_at=datetime(2026, 11, 30, 12, 0, tzinfo=UTC),
     )

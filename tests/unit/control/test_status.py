@@ -10,11 +10,11 @@ from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
 from sandberth.core.constraints import Rejection
-from sandberth.core.placement import Decision, Parameters, choose
+from sandberth.core.placement import NodeChoice, Parameters, choose
 from sandberth.core.sampling import Sampler
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.kube.resources.sandbox import SandboxStatus, StoredDecision
+from sandberth.kube.resources.sandbox import Decision, SandboxStatus
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
 
@@ -160,14 +160,14 @@ def test_waiting_container_sets_the_reason_of_the_ready_condition(waits_for: str
 
 
 def test_placement_record_is_kept_only_for_its_own_attempt() -> None:
-    record = StoredDecision(attempt=1, node="node-1", score=0.25)
+    record = Decision(attempt=1, node="node-1", score=0.25)
     status = followed(a_running_pod(), record=record)
 
     assert status.placement == record
     assert followed(a_running_pod(), status).placement == record
-    assert followed(a_running_pod(), status, attempt=2).placement == StoredDecision(attempt=2, node="node-1")
+    assert followed(a_running_pod(), status, attempt=2).placement == Decision(attempt=2, node="node-1")
     moved = followed(a_running_pod(node_name="node-2"), status)
-    assert moved.placement == StoredDecision(attempt=1, node="node-2")
+    assert moved.placement == Decision(attempt=1, node="node-2")
 
 
 def test_placed_message_is_kept_after_a_lifetime_change() -> None:
@@ -213,7 +213,7 @@ def test_placement_record_names_the_sampler_and_counts_the_compared_nodes(sample
 
 
 def test_no_node_message_lists_the_most_frequent_rejection_first() -> None:
-    decision = Decision(None, rejected={Rejection.CORDONED: 1, Rejection.NODE_NOT_READY: 4})
+    decision = NodeChoice(None, rejected={Rejection.CORDONED: 1, Rejection.NODE_NOT_READY: 4})
 
     message = no_node_message(decision, 5, some_requirements())
 
@@ -223,7 +223,7 @@ def test_no_node_message_lists_the_most_frequent_rejection_first() -> None:
 
 
 def test_no_node_message_names_a_preferred_node_that_does_not_exist() -> None:
-    decision = Decision(None, rejected={Rejection.CORDONED: 1}, preferred=False)
+    decision = NodeChoice(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
     assert "the preferred node nowhere does not exist" in no_node_message(
         decision, 1, some_requirements(preferred_node="nowhere")
@@ -246,7 +246,7 @@ def test_final_status_keeps_the_placement() -> None:
 
     assert (status.phase, status.node_name, status.pod_ip) == (Phase.FAILED, "node-1", "10.0.0.1")
     assert status.finished_at == datetime(2026, 1, 2, 3, 5, tzinfo=UTC)
-    assert status.placement == StoredDecision(attempt=1, node="node-1")
+    assert status.placement == Decision(attempt=1, node="node-1")
     assert reason(status, SandboxCondition.FINISHED) == "Failed"
     assert reason(status, SandboxCondition.READY) == ReadyReason.FINISHED
     assert reason(status, SandboxCondition.PLACED) == PlacedReason.PLACED
@@ -259,7 +259,7 @@ def test_final_status_records_the_last_attempt_even_if_its_start_was_never_writt
         earlier, Phase.FAILED, "Failed", "", stamp=Stamp(1, LATER), pod=a_failed_pod(node_name="node-2"), attempt=3
     )
 
-    assert status.placement == StoredDecision(attempt=3, node="node-2")
+    assert status.placement == Decision(attempt=3, node="node-2")
 
 
 def test_sandbox_that_finishes_without_a_pod_uses_the_current_time() -> None:

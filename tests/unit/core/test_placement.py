@@ -10,7 +10,7 @@ from sandberth.core.constraints import Constraints, Rejection, Requirement, Term
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.node import NodeFacts, Taint
-from sandberth.core.placement import Decision, Parameters, choose, place, score
+from sandberth.core.placement import NodeChoice, Parameters, choose, place, score
 from sandberth.core.resources import Requests
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
@@ -45,7 +45,7 @@ def decide(
     excluded: frozenset[str] = frozenset(),
     seed: int = 0,
     now_s: float = NOW_S,
-) -> Decision:
+) -> NodeChoice:
     return choose(
         fleet,
         requirements or some_requirements(),
@@ -56,7 +56,7 @@ def decide(
     )
 
 
-def chosen_name(decision: Decision) -> str | None:
+def chosen_name(decision: NodeChoice) -> str | None:
     return None if decision.chosen is None else decision.chosen.node.facts.name
 
 

@@ -16,7 +16,7 @@ from sandberth.kube.podbuilding.template import (
 from sandberth.kube.resources.nodecapacity import NodeCapacity
 from sandberth.kube.resources.objects import MAX_MESSAGE_LENGTH, Condition, describe
 from sandberth.kube.resources.reportlines import format_line, parse_line
-from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec, SandboxStatus, StoredDecision
+from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxSpec, SandboxStatus
 
 MOMENT = datetime(2030, 1, 2, 3, 4, 5, 678, tzinfo=UTC)
 
@@ -124,7 +124,7 @@ def test_sandbox_status_survives_a_round_trip_through_the_api_format() -> None:
         pod_ip="10.0.0.1",
         started_at=MOMENT,
         conditions=(Condition(type="Ready", status="True", reason="PodReady", last_transition_time=MOMENT),),
-        placement=StoredDecision(attempt=1, node="node-1", score=0.25, rejected={"Cordoned": 2}, decided_at=MOMENT),
+        placement=Decision(attempt=1, node="node-1", score=0.25, rejected={"Cordoned": 2}, decided_at=MOMENT),
     )
 
     written = status.to_api()

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import NodeCapacity
-from sandberth.kube.resources.sandbox import DecisionFlags, Sandbox, StoredCandidate, StoredDecision
+from sandberth.kube.resources.sandbox import Candidate, Decision, DecisionFlags, Sandbox
 from sandberth.kube.resources.sandboxpool import SandboxPool
 
 Schema = Mapping[str, Any]
@@ -179,11 +179,7 @@ def test_every_field_is_described_for_kubectl_explain(crd_name: str) -> None:
 
 def test_placement_description_in_the_crd_mentions_every_decision_field() -> None:
     text = crd_schema("sandboxes.sandberth.dev")["properties"]["status"]["properties"]["placement"]["description"]
-    fields = {
-        field.alias
-        for model in (StoredDecision, DecisionFlags, StoredCandidate)
-        for field in model.model_fields.values()
-    }
+    fields = {field.alias for model in (Decision, DecisionFlags, Candidate) for field in model.model_fields.values()}
 
     assert fields - set(re.findall(r"\w+", text)) == set()
 

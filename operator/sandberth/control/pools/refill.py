@@ -15,7 +15,7 @@ from sandberth.core.constraints import ARCHITECTURE_LABEL, Rejection
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
-from sandberth.core.placement import Decision, place
+from sandberth.core.placement import NodeChoice, place
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import pause_after
 from sandberth.kube.names import PlacedReason, PoolReason, RunAs
@@ -139,7 +139,7 @@ class Refill:
         )
         return Attempts(state.now_s(), Attempt(slot, pool.attempt_id(slot), node.facts.name, body))
 
-    def _no_node(self, template: Template, decision: Decision) -> Problem:
+    def _no_node(self, template: Template, decision: NodeChoice) -> Problem:
         if self._preemption.kept:
             return _GIVING_WAY
         message = no_node_message(decision, len(self._state.fleet.nodes), template.requirements)

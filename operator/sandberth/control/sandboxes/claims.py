@@ -26,7 +26,7 @@ from sandberth.kube.names import MissReason, PlacedReason
 from sandberth.kube.podbuilding.launcher import ProgramError
 from sandberth.kube.podbuilding.warmpod import claim_patch, resync_patch
 from sandberth.kube.resources.pods import PodFacts, convert_pod
-from sandberth.kube.resources.sandbox import StoredDecision
+from sandberth.kube.resources.sandbox import Decision
 
 LOG = logging.getLogger(__name__)
 _RESYNC_AFTER_SECONDS = 0.3
@@ -43,7 +43,7 @@ class Claims:
 
     async def start(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> bool:
         """Claim a warm Pod. Return False if the Sandbox may start cold now, True if it was queued for its next step."""
-        claim, placement = work.memory.claim, work.status.placement or StoredDecision()
+        claim, placement = work.memory.claim, work.status.placement or Decision()
         if (placement.cold_attempt or 0) > placement.attempt:
             return False
         if claim.hit is not None and claim.hit_version == work.seen.resource_version:

@@ -15,7 +15,7 @@ from sandberth.control.scheduling.explanation import decision_record, no_node_me
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.scheduler import schedule
 from sandberth.core.fit import Requirements
-from sandberth.core.placement import Decision
+from sandberth.core.placement import NodeChoice
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
 from sandberth.kube.podbuilding.template import scheduler_features
@@ -94,7 +94,7 @@ class Placer:
         return False
 
     async def _wait_for_node(
-        self, work: Work, decision: Decision, requirements: Requirements, excluded: frozenset[str]
+        self, work: Work, decision: NodeChoice, requirements: Requirements, excluded: frozenset[str]
     ) -> None:
         """Queue a Sandbox that no node can take, and write why."""
         exclusions, is_new = work.memory.excluded, work.uid not in self._waits.for_node
@@ -112,7 +112,7 @@ class Placer:
             self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
         await self._writer.write_waiting(work, reason, message, record=record, requirements=requirements)
 
-    def _open_on_best_node(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Decision:
+    def _open_on_best_node(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> NodeChoice:
         """Choose a node. If there is one, reserve its capacity and open the attempt."""
         sandbox, number = work.sandbox, work.next_attempt
         decision, record = schedule(self._state, sandbox, number, requirements, excluded)

@@ -10,7 +10,7 @@ from sandberth.core.resources import Resources
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import moment, next_condition
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
-from sandberth.kube.resources.sandbox import NominalSize, SandboxStatus, StoredDecision
+from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxStatus
 
 # containerd found these containers dead after a node restart, or the kubelet did not find them. Nobody saw their exit,
 # so their exit code is not real.
@@ -75,7 +75,7 @@ def waiting_status(
     message: str,
     *,
     stamp: Stamp,
-    record: StoredDecision | None = None,
+    record: Decision | None = None,
     requirements: Requirements | None = None,
 ) -> SandboxStatus:
     """Return the status of a Sandbox without a node: Pending, with the reason."""
@@ -101,7 +101,7 @@ def suspended_status(status: SandboxStatus, pod: PodFacts | None, *, attempt: in
     """Return the status of a suspended Sandbox. It ends all attempts up to `attempt`."""
     placement = status.placement
     if attempt > (0 if placement is None else placement.attempt):
-        placement = StoredDecision(attempt=attempt)
+        placement = Decision(attempt=attempt)
     if placement is not None and status.pod_name:
         placement = placement.model_copy(update={"suspended_pod": status.pod_name})
     update = {**_WITHOUT_POD, "observed_generation": stamp.generation, "placement": placement}
@@ -129,7 +129,7 @@ def pod_status(
     node_ready: bool,
     taken_by: str | None,
     placed_message: str,
-    record: StoredDecision | None,
+    record: Decision | None,
 ) -> SandboxStatus:
     """Return the status of a Sandbox whose Pod lives: Starting, Running or Terminating."""
     phase = Phase.RUNNING if pod.phase in {"Running", "Unknown"} else Phase.STARTING
@@ -165,12 +165,12 @@ def pod_status(
     return with_condition(status, SandboxCondition.READY, value, reason, message, stamp=stamp)
 
 
-def _placement_of(status: SandboxStatus, pod: PodFacts, attempt: int, record: StoredDecision | None) -> StoredDecision:
+def _placement_of(status: SandboxStatus, pod: PodFacts, attempt: int, record: Decision | None) -> Decision:
     placement = record or status.placement
     if placement is not None and placement.attempt == attempt and placement.node == (pod.node_name or None):
         return placement
     # This process did not create the Pod, so the decision is unknown.
-    return StoredDecision(attempt=attempt, node=pod.node_name or None)
+    return Decision(attempt=attempt, node=pod.node_name or None)
 
 
 def finished_status(
@@ -182,7 +182,7 @@ def finished_status(
     stamp: Stamp,
     pod: PodFacts | None = None,
     attempt: int = 0,
-    record: StoredDecision | None = None,
+    record: Decision | None = None,
 ) -> SandboxStatus:
     """Return the final status: Succeeded or Failed, with the reason. The placement is kept.
 

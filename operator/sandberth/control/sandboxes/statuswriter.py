@@ -21,7 +21,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, utc
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.kube.resources.sandbox import SandboxStatus, StoredDecision
+from sandberth.kube.resources.sandbox import Decision, SandboxStatus
 
 _PENDING_REWRITE_SECONDS = 10.0
 
@@ -52,7 +52,7 @@ class StatusWriter:
         reason: PlacedReason,
         message: str,
         *,
-        record: StoredDecision | None = None,
+        record: Decision | None = None,
         requirements: Requirements | None = None,
     ) -> None:
         """Write that a Sandbox has no node: at once for a new reason, rate-limited for a new message."""
@@ -85,7 +85,7 @@ class StatusWriter:
         """Store that an attempt ended, so that the next one may start after any restart."""
         placement = work.status.placement
         if placement is None or placement.attempt < number:
-            placement = StoredDecision(attempt=number)
+            placement = Decision(attempt=number)
         status = statuses.waiting_status(work.status, reason, message, stamp=work.stamp, record=placement)
         await self.write(work, status if has_run else status.model_copy(update={"started_at": None}))
         self._state.metrics.attempts_ended.labels(reason.value).inc()

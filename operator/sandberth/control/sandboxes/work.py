@@ -9,7 +9,7 @@ from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.kube.resources.sandbox import Sandbox, SandboxStatus, StoredDecision
+from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxStatus
 
 _MOST_ATTEMPTS = 1_000_000  # A larger number in a label is trusted only if the status confirms it.
 
@@ -72,7 +72,7 @@ class Work:
         number = int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
         return number if 1 <= number <= max(_MOST_ATTEMPTS, self.stored_attempt + 1) else 1
 
-    def record_of(self, pod: PodFacts) -> tuple[StoredDecision | None, str]:
+    def record_of(self, pod: PodFacts) -> tuple[Decision | None, str]:
         """Return the decision for a Pod and the message for Placed, which is "" if there is nothing new."""
         record, decision, message = self.memory.attempts.record, None, ""
         if record is not None and record.number == self.number_of(pod):

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from sandberth.kube.resources.sandbox import StoredDecision
+from sandberth.kube.resources.sandbox import Decision
 
 _OVERDUE_TRIES = 3
 _OVERDUE_SECONDS = 0.75
@@ -42,13 +42,13 @@ class Record:
     message: str
 
     @classmethod
-    def encode(cls, number: int, decision: StoredDecision, message: str) -> Self:
+    def encode(cls, number: int, decision: Decision, message: str) -> Self:
         """Return the record of one attempt."""
         return cls(number, decision.model_dump_json(by_alias=True, exclude_none=True).encode(), message)
 
-    def decision(self) -> StoredDecision:
+    def decision(self) -> Decision:
         """Return the decision."""
-        return StoredDecision.model_validate_json(self.content)
+        return Decision.model_validate_json(self.content)
 
 
 @dataclass(slots=True)

@@ -5,19 +5,19 @@ from datetime import datetime
 
 from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements
-from sandberth.core.placement import Decision, Parameters
+from sandberth.core.placement import NodeChoice, Parameters
 from sandberth.core.quantity import format_cpu
-from sandberth.kube.resources.sandbox import MAX_CANDIDATES, DecisionFlags, StoredCandidate, StoredDecision
+from sandberth.kube.resources.sandbox import MAX_CANDIDATES, Candidate, Decision, DecisionFlags
 
 
-def decision_record(decision: Decision, attempt: int, parameters: Parameters, now: datetime) -> StoredDecision:
+def decision_record(decision: NodeChoice, attempt: int, parameters: Parameters, now: datetime) -> Decision:
     """Convert a decision to `status.placement`."""
     chosen = decision.chosen
     k = "all" if parameters.sample_size is None else str(parameters.sample_size)
     overcommit = parameters.overcommit_percent
     if chosen is not None:
         overcommit = chosen.node.overcommit_percent(overcommit)
-    return StoredDecision(
+    return Decision(
         attempt=attempt,
         node=chosen.node.facts.name if chosen else None,
         score=round(chosen.score, 6) if chosen else None,
@@ -27,7 +27,7 @@ def decision_record(decision: Decision, attempt: int, parameters: Parameters, no
         ),
         sampled=decision.compared,
         candidates=tuple(
-            StoredCandidate(
+            Candidate(
                 node=candidate.node.facts.name,
                 score=round(candidate.score, 6),
                 accounted=format_cpu(candidate.accounted_cpu),
@@ -44,7 +44,7 @@ def decision_record(decision: Decision, attempt: int, parameters: Parameters, no
 
 
 def placed_message(
-    decision: Decision,
+    decision: NodeChoice,
     parameters: Parameters,
     requirements: Requirements,
     ignored: Sequence[str],
@@ -77,7 +77,7 @@ def placed_message(
     return "; ".join(parts)
 
 
-def no_node_message(decision: Decision, node_count: int, requirements: Requirements) -> str:
+def no_node_message(decision: NodeChoice, node_count: int, requirements: Requirements) -> str:
     """Return why no node could take a Sandbox, by counts."""
     if node_count == 0:
         return "the cluster has no nodes"

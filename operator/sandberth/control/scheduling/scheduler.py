@@ -7,7 +7,7 @@ from sandberth.control.scheduling.attempt import Record
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.fit import Requirements
-from sandberth.core.placement import Decision, place
+from sandberth.core.placement import NodeChoice, place
 from sandberth.kube.podbuilding.template import ignored_preferences, scheduler_features
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.sandbox import Sandbox
@@ -17,7 +17,7 @@ LOG = logging.getLogger(__name__)
 
 def schedule(
     state: State, sandbox: Sandbox, number: int, requirements: Requirements, excluded: frozenset[str]
-) -> tuple[Decision, Record | None]:
+) -> tuple[NodeChoice, Record | None]:
     """Decide on attempt `number`, avoiding the nodes with the `excluded` UIDs. The record is None if no node fits."""
     parameters, namespace = state.flags.parameters, sandbox.namespace
     with state.metrics.placement_seconds.time():

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool
 from sandberth.core.fit import Requirements
-from sandberth.core.placement import Decision, admits, choose_among
+from sandberth.core.placement import NodeChoice, admits, choose_among
 from sandberth.kube.names import MissReason
 from sandberth.kube.podbuilding.launcher import ProgramError
 from sandberth.kube.podbuilding.matching import Shape, main_container_path, shape_of, unsupported_field
@@ -22,7 +22,7 @@ class Hit:
 
     cached: CachedPool
     pod: PodFacts
-    decision: Decision
+    decision: NodeChoice
 
 
 @dataclass(frozen=True, slots=True)

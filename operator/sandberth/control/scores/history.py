@@ -11,9 +11,9 @@ import orjson
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fit import Requirements
-from sandberth.core.placement import Decision, Parameters
+from sandberth.core.placement import NodeChoice, Parameters
 from sandberth.kube.resources.objects import utc
-from sandberth.kube.resources.sandbox import StoredDecision
+from sandberth.kube.resources.sandbox import Decision
 
 _KEPT = 10_000
 
@@ -23,12 +23,12 @@ class Scored(NamedTuple):
 
     namespace: str
     name: str
-    decision: Decision
+    decision: NodeChoice
     requirements: Requirements
     parameters: Parameters
     wall_s: float
 
-    def described(self) -> tuple[StoredDecision, str]:
+    def described(self) -> tuple[Decision, str]:
         """Return the numbers and the message."""
         record = decision_record(self.decision, 1, self.parameters, utc(self.wall_s))
         return record, placed_message(self.decision, self.parameters, self.requirements, ())

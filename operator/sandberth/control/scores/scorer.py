@@ -16,7 +16,7 @@ from sandberth.core.constraints import Constraints
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
-from sandberth.core.placement import Decision, Parameters, choose_among
+from sandberth.core.placement import NodeChoice, Parameters, choose_among
 from sandberth.core.resources import Resources
 from sandberth.core.sampling import Sampler
 from sandberth.core.views import View
@@ -81,7 +81,7 @@ class Scorer:
 
     def _choose(
         self, preferred: list[str], offered: list[str], requirements: Requirements, parameters: Parameters
-    ) -> Decision:
+    ) -> NodeChoice:
         """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
 
         A node that it overrules stays empty, and would be recommended again and again.

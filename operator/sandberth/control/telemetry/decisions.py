@@ -3,7 +3,7 @@
 from collections import deque
 from typing import NamedTuple
 
-from sandberth.kube.resources.sandbox import StoredDecision
+from sandberth.kube.resources.sandbox import Decision
 
 LENGTH = 40
 
@@ -14,7 +14,7 @@ class Entry(NamedTuple):
     number: int
     namespace: str
     name: str
-    decision: StoredDecision
+    decision: Decision
     message: str
 
 
@@ -25,7 +25,7 @@ class DecisionLog:
         self._entries: deque[Entry] = deque(maxlen=length)
         self._number = 0
 
-    def add(self, namespace: str, name: str, decision: StoredDecision, message: str) -> None:
+    def add(self, namespace: str, name: str, decision: Decision, message: str) -> None:
         """Add a decision, dropping the oldest if the log is full."""
         self._number += 1
         self._entries.append(Entry(self._number, namespace, name, decision, message))

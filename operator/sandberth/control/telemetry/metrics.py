@@ -17,7 +17,7 @@ from prometheus_client import (
 
 from sandberth import __version__
 from sandberth.core.constraints import Rejection
-from sandberth.core.placement import Decision
+from sandberth.core.placement import NodeChoice
 from sandberth.core.views import View
 from sandberth.kube.api.paths import resource_of
 from sandberth.kube.api.retries import Failure, Outcome
@@ -212,7 +212,7 @@ class Metrics:
             "sandberth_lease_errors", "Reads and writes of the Lease that failed.", registry=registry
         )
 
-    def decided(self, view: View, decision: Decision) -> None:
+    def decided(self, view: View, decision: NodeChoice) -> None:
         """Count one decision."""
         placed = FALLBACK if decision.fallback else PLACED
         outcome = NO_NODE if decision.chosen is None else placed

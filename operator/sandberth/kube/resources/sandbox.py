@@ -233,7 +233,7 @@ class DecisionFlags(ApiModel):
     sampler: str
 
 
-class StoredCandidate(ApiModel):
+class Candidate(ApiModel):
     """One node that was compared, with the numbers that its score was made of."""
 
     node: str
@@ -243,7 +243,7 @@ class StoredCandidate(ApiModel):
     report_age_seconds: int | None = Field(None, ge=0)
 
 
-class StoredDecision(ApiModel):
+class Decision(ApiModel):
     """The last placement decision, also one that found no node (`node` is None)."""
 
     attempt: int = Field(0, ge=0)  # The n in the attempt ID `<uid>.<n>`, or 0 before the first attempt.
@@ -252,7 +252,7 @@ class StoredDecision(ApiModel):
     view: Literal["metrics", "in-progress", "optimistic", "reconciled"] | None = None
     flags: DecisionFlags | None = None
     sampled: int = Field(0, ge=0)
-    candidates: tuple[StoredCandidate, ...] = Field((), max_length=MAX_CANDIDATES)
+    candidates: tuple[Candidate, ...] = Field((), max_length=MAX_CANDIDATES)
     rejected: dict[str, int] = Field(default_factory=dict)
     decided_at: Timestamp | None = None
     pool: str | None = None  # The SandboxPool that the warm Pod came from, if one was used.
@@ -261,10 +261,10 @@ class StoredDecision(ApiModel):
     suspended_pod: str | None = None  # The name of the Pod that must be gone before the Sandbox can resume.
 
 
-def _readable(value: object, read: ValidatorFunctionWrapHandler) -> StoredDecision | None:
+def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:
     """Return the decision, or None if invalid. The API server does not validate this field."""
     try:
-        decision: StoredDecision | None = read(value)
+        decision: Decision | None = read(value)
     except ValidationError:
         return None
     return decision
@@ -283,7 +283,7 @@ class SandboxStatus(ApiModel):
     finished_at: Timestamp | None = None
     restarts: int = Field(0, ge=0)
     resources: NominalSize | None = None
-    placement: Annotated[StoredDecision | None, WrapValidator(_readable)] = None
+    placement: Annotated[Decision | None, WrapValidator(_readable)] = None
 
     def condition(self, condition_type: str) -> Condition | None:
         """Return the condition of that type, None if it was never written."""
