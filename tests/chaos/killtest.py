@@ -76,7 +76,7 @@ def strike(kill: Kill, victim: Replica) -> None:
         return
     kill.at, kill.victim, kill.pid = time.monotonic(), victim, victim.pid
     victim.signal(signal.SIGKILL)
-    victim.ready = False  # Mark it now, because a second leader may finish the burst before the next readiness probe.
+    victim.ready = False  # A second leader may finish the burst before a probe finds the victim not ready.
 
 
 def trap(kill: Kill, victim: Replica) -> Rule:

@@ -150,7 +150,7 @@ def test_bench_reports_api_server_write_counts_that_match_the_write_budget(
     assert 1 <= by["PUT sandboxes/status"] <= 2.2 + (slow_creates(operator) - slow) / COUNT
     # The kubelet sends these patches. Terminating Pods of other tests can add a few.
     assert by["PATCH pods/status"] == pytest.approx(1, abs=0.2)
-    assert "POST sandboxes" not in by  # The benchmark leaves its own creates out of the count.
+    assert "POST sandboxes" not in by  # The request counts leave out the benchmark's own creates.
 
 
 def test_bench_runs_at_a_poisson_rate_with_lifetimes_and_latency_probes(

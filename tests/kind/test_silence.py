@@ -114,7 +114,7 @@ def test_node_with_a_paused_reporter_has_its_usage_ignored_then_becomes_a_last_r
     fresh = place(bed, namespace)
     signal_processes(bed, reporter_on(bed, worker), "STOP")
     try:
-        # Usage counts for three intervals. The report's age is taken from the operator's recorded decision.
+        # Reported usage is valid for three intervals. The recorded decision tells the report's age.
         silent = place_when_the_age_is(bed, namespace, worker, 3 * INTERVAL_SECONDS + 1, 10 * INTERVAL_SECONDS - 1)
         paused_at = report_of(bed, worker).version
         bed.wait(lambda: condition(bed, worker, "Fresh") == ("False", "Stale"), "a stale report", 120)

@@ -29,7 +29,7 @@ class Knowledge:
         )  # (attempt, node) of which a Pod was seen to end, and is known to have
         self.lists: dict[str, dict[str, Resources]] = {}  # Node UID -> the last complete list
         self.overruled: set[tuple[str, str]] = set()  # (Node UID, attempt): listed here, and held on another node since
-        self.newest: dict[str, tuple[tuple[int, int, int], Report]] = {}  # Node UID -> the newest report taken
+        self.newest: dict[str, tuple[tuple[int, int, int], Report]] = {}  # Node UID -> the newest accepted report
         self.histories: set[str] = set()  # Reports of these NodeCapacity UIDs were accepted.
 
     # --- nodes ---

@@ -115,7 +115,7 @@ class World:
         self.log: list[tuple[PodFacts, bool]] = []  # every change in order; True for a deletion
         self.kubelet_reports = kubelet_reports
         self.mail: list[Letter] = []
-        self.node_news: list[tuple[str, str | None]] = []  # (name, UID or None if gone), in order
+        self.node_news: list[tuple[str, str | None]] = []  # Node events: (name, UID or None if deleted)
         self.machines: dict[str, Machine] = {}
         for index in range(machine_count):
             name = f"node-{index}"

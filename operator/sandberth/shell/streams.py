@@ -74,7 +74,7 @@ async def _send_sizes(process: AsyncProcess) -> None:
 
 @contextmanager
 def _raw_input() -> Iterator[None]:
-    import termios  # noqa: PLC0415 - Windows lacks both modules, and `usable_tty` keeps it from coming here
+    import termios  # noqa: PLC0415 - Windows lacks termios and tty, and never calls this function.
     import tty  # noqa: PLC0415
 
     settings = termios.tcgetattr(STDIN)

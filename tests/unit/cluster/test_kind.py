@@ -454,9 +454,7 @@ def firewalls(cache, tmp_path, monkeypatch):
         ("other", {"closed": True}, {"host", "node"}),
     ],
 )
-def test_only_a_non_test_cluster_with_official_nodes_has_no_firewall_even_after_a_restart(
-    firewalls, name, options, expected
-):
+def test_kind_nodes_get_a_firewall_if_they_are_self_built_or_used_for_tests(firewalls, name, options, expected):
     assert firewalls(name, **options) == expected
     assert firewalls(name) == expected
 

@@ -222,7 +222,7 @@ def test_no_node_message_lists_the_most_frequent_rejection_first() -> None:
     assert no_node_message(decision, 0, some_requirements()) == "the cluster has no nodes"
 
 
-def test_no_node_message_names_a_preferred_node_that_does_not_exist() -> None:
+def test_waiting_message_says_that_the_preferred_node_does_not_exist() -> None:
     decision = NodeChoice(None, rejected={Rejection.CORDONED: 1}, preferred=False)
 
     assert "the preferred node nowhere does not exist" in no_node_message(

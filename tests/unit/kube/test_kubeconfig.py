@@ -406,7 +406,7 @@ def test_a_kubeconfig_can_come_from_a_pipe(tmp_path, monkeypatch):
     assert subprocess.check_output([sys.executable, "-c", code], input=a_kubeconfig(tmp_path).read_bytes()) == b"team\n"
 
 
-async def test_a_command_says_why_an_http_server_got_no_credentials(tmp_path):
+async def test_cli_error_explains_that_credentials_are_not_sent_without_tls(tmp_path):
     async with scripted_server() as server:
         server.answer(status(401, "Unauthorized"), status=401)
         file = a_kubeconfig(tmp_path, cluster={"server": server.url}, user={"token": "secret"})

@@ -100,7 +100,7 @@ def test_simulation_without_an_exit_watch_overcounts_more() -> None:
     assert unseen.tally.overcount_max > seen.tally.overcount_max
 
 
-def test_reconciled_accounting_balances_better_than_metrics_if_all_reports_are_lost() -> None:
+def test_id_reconciliation_balances_better_than_no_accounting_if_all_reports_are_lost() -> None:
     settings = replace(CHURN, report_loss=1.0)
 
     assert run(settings, View.METRICS).evenness.cv_allocated > 2 * run(settings).evenness.cv_allocated

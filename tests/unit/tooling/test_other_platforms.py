@@ -156,7 +156,7 @@ def test_a_download_skips_named_pipes_if_the_system_has_none(options, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["..\\outside", "C:outside", "file:stream", ".. ", "file.", "NUL", "com1.txt"])
-def test_a_download_on_windows_rejects_names_that_mean_another_file(tmp_path, monkeypatch, name):
+def test_download_on_windows_rejects_device_names_and_backslash_paths(tmp_path, monkeypatch, name):
     monkeypatch.setattr(archives, "ON_WINDOWS", True)
     folder = tarfile.TarInfo(".")
     folder.type = tarfile.DIRTYPE

@@ -52,7 +52,7 @@ class WaitingSandboxes(Protocol):
 @dataclass(slots=True)
 class _Unschedulable:
     pod: PodFacts
-    demand: Demand | None = None  # The demand is unknown until the Pod has been read.
+    demand: Demand | None = None  # What the Pod needs is unknown until it has been read.
     has_room_since_s: float = inf
     ignored_until_s: float = 0.0
 

@@ -12,7 +12,8 @@ from sandberth.kube.resources.sandbox import Sandbox
 
 MAX_FAILED_STARTS = 3
 _REJECTED = "Pod was rejected: "  # The kubelet's message begins like this if it does not admit a Pod.
-_FAULTS_OF_THE_POD = frozenset({"AppArmor", "SysctlForbidden"})  # Other nodes would reject such a Pod too.
+# A Pod that a kubelet rejects for one of these reasons would be rejected on every node.
+_FAULTS_OF_THE_POD = frozenset({"AppArmor", "SysctlForbidden"})
 # A Pod has one of these reasons if its node or the control plane ended it, through no fault of the program.
 _LOSSES = frozenset({"Evicted", "NodeLost", "NodeShutdown", "Preempting", "Shutdown", "Terminated"})
 _STATUS_DELAY_SECONDS = 0.05
