@@ -254,6 +254,7 @@ def test_replacing_the_flags_configmap_with_one_key_changes_only_that_flag(
         # Commands and operators of earlier releases read only this ConfigMap.
         restored = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
         assert read_configmap(restored).flags.by_key() == expected
+        assert names.FLAGS_STATUS_CONFIGMAP in restored["metadata"]["annotations"]["kubernetes.io/description"]
     finally:
         metadata = {key: before["metadata"].get(key) for key in ("labels", "annotations")}
         objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": metadata}, names.NAMESPACE)

@@ -15,6 +15,11 @@ from sandberth.kube.api.installedflags import read_optional_configmap
 from sandberth.kube.api.retries import pause_after
 
 LOG = logging.getLogger(__name__)
+# A ConfigMap that lost its installed values has lost its help text too.
+_EXPLANATION = {
+    "kubernetes.io/description": "installed-flags applies only to keys that are not set under data. "
+    f"The values in force are in the ConfigMap {names.FLAGS_STATUS_CONFIGMAP}."
+}
 
 
 async def publish_flags(state: State, source: FlagSource) -> None:
@@ -45,7 +50,8 @@ async def _publish(state: State, source: FlagSource) -> bool:
         return False
     flags = source.configmap
     if flags is not None and source.installed_lines and INSTALLED_ANNOTATION not in annotations_of(flags):
-        source.observe(await state.api.patch_configmap(flags, {INSTALLED_ANNOTATION: source.installed_lines}))
+        annotations = {INSTALLED_ANNOTATION: source.installed_lines, **_EXPLANATION}
+        source.observe(await state.api.patch_configmap(flags, annotations))
     values, published = state.flags.by_key(), status.get("data") or {}
     version = "" if source.configmap is None else source.configmap["metadata"]["resourceVersion"]
     if published != values or annotations_of(status).get(names.OBSERVED_VERSION_ANNOTATION) != version:
