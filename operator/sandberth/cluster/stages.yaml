@@ -158,7 +158,22 @@ spec:
     matchExpressions:
     - {key: .metadata.deletionTimestamp, operator: Exists}
     - {key: .metadata.finalizers, operator: DoesNotExist}
+    - {key: '.metadata.deletionGracePeriodSeconds | tostring', operator: NotIn, values: ["0"]}
   delay:
     durationMilliseconds: 50
     durationFrom: {expressionFrom: '.metadata.annotations["kwok.sandberth.test/terminate-after"]'}
+  next: {delete: true}
+---
+# The API server itself removes a Pod without a grace period, unless that request is interrupted. kwok deletes by name,
+# so with a short delay it could delete the Pod's replacement before it sees that the Pod is gone.
+apiVersion: kwok.x-k8s.io/v1alpha1
+kind: Stage
+metadata: {name: pod-delete-left-over}
+spec:
+  resourceRef: {apiGroup: v1, kind: Pod}
+  selector:
+    matchExpressions:
+    - {key: .metadata.finalizers, operator: DoesNotExist}
+    - {key: '.metadata.deletionGracePeriodSeconds | tostring', operator: In, values: ["0"]}
+  delay: {durationMilliseconds: 5000}
   next: {delete: true}
