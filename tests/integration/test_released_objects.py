@@ -66,7 +66,8 @@ class UpgradeCluster:
 
     def versions(self):
         """Return the version of every object that an operator may write to."""
-        kept = [body for kind in ("SandboxPool", "Sandbox", "Pod") for body in self.objects.list(kind)]
+        kinds = ("SandboxPool", "Sandbox", "Pod", "NetworkPolicy")
+        kept = [body for kind in kinds for body in self.objects.list(kind)]
         kept.append(self.objects.get("NodeCapacity", released.NODE))
         return {body["metadata"]["uid"]: body["metadata"]["resourceVersion"] for body in kept}
 
@@ -93,16 +94,31 @@ def assert_sandboxes_managed(sandboxes):
         sandboxes.is_gone(name)
 
 
+def assert_warm_pod_is_claimed(claims):
+    (warm,) = claims.objects.list("Pod", claims.namespace, label_selector=names.WARM_LABEL)
+    claims.apply("later", claims.sandbox("claimed")["spec"])
+    assert settled_pod(claims, "later")["metadata"]["uid"] == warm["metadata"]["uid"]
+    used = claims.status("claimed")["podName"]
+    claims.delete("claimed")
+    claims.is_gone(used)
+
+
+def networks_still_work(objects):
+    """Check that a closed warm Pod can be claimed, and that a lost Pod's replacement is closed and runs as root."""
+    for namespace, network in released.CLOSED.items():
+        sandboxes = Sandboxes(objects, namespace)
+        assert_warm_pod_is_claimed(sandboxes)
+        lost = sandboxes.pod("cold")["metadata"]["uid"]
+        sandboxes.delete_pod("cold")
+        pod = sandboxes.has_new_pod(lost, "cold")
+        assert pod["metadata"]["labels"][names.NETWORK_LABEL] == network
+        assert pod["spec"]["containers"][0]["securityContext"]["runAsUser"] == 0
+
+
 def pools_and_suspension_still_work(sandboxes):
     """Check that a stored warm Pod can be claimed, a claimed Pod is deleted with its Sandbox, and resuming works."""
     for namespace in released.POOLS:
-        claims = Sandboxes(sandboxes.objects, namespace)
-        (warm,) = sandboxes.objects.list("Pod", namespace, label_selector=names.WARM_LABEL)
-        claims.apply("later", claims.sandbox("claimed")["spec"])
-        assert settled_pod(claims, "later")["metadata"]["uid"] == warm["metadata"]["uid"]
-        used = claims.status("claimed")["podName"]
-        claims.delete("claimed")
-        claims.is_gone(used)
+        assert_warm_pod_is_claimed(Sandboxes(sandboxes.objects, namespace))
     sandboxes.patch("suspended", spec={"suspended": False})
     sandboxes.has_phase("Running", "suspended")
     sandboxes.patch("kept-alive", spec={"lifetime": {"shutdownTime": "2000-01-01T00:00:00Z"}})
@@ -129,6 +145,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
         assert_sandboxes_managed(sandboxes)
         if released.stored(folder, "sandboxpools"):
             pools_and_suspension_still_work(sandboxes)
+        if released.stored(folder, "networkpolicies"):
+            networks_still_work(upgrade_cluster.objects)
     finally:
         program.kill()
 

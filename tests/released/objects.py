@@ -31,6 +31,9 @@ HOME = "released"
 OPERATORS_HOME = "sandberth-system"
 # POOLS maps each test namespace to the start mode (`spec.start`) of its SandboxPool.
 POOLS = {"at-once": "AtOnce", "on-claim": "OnClaim"}
+# CLOSED maps each test namespace to the network of its Sandboxes and its pool.
+CLOSED = {"isolated": "Isolated", "internet": "Internet"}
+ALLOWS_INTERNET = {"sandberth.dev/allow-internet": "true"}
 PHASES = ("pending", "starting", "running", "succeeded", "failed", "terminating")
 FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-sample-size": "5"}
 ENVIRONMENT = [{"name": "A", "value": "b"}]
@@ -56,7 +59,8 @@ def cluster_of_two_nodes():
 
 def a_home(objects, name):
     """Create a namespace, and return the helper for its Sandboxes."""
-    objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+    labels = ALLOWS_INTERNET if CLOSED.get(name) == "Internet" else {}
+    objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
     wait_for(lambda: objects.get("ServiceAccount", "default", name), what="the default service account")
     return Sandboxes(objects, name)
 
@@ -96,13 +100,28 @@ def add_pools_and_suspension(cluster, objects):
         client.create(name="kept-alive", image="busybox", keep_alive=3600, node_selector=selector, **size)
     sandboxes.has_phase("Running", "kept-alive")
     for namespace, start in POOLS.items():
-        sandboxes, spec = a_home(objects, namespace), SMALL | {"command": ["run"], "placement": on(NODE)}
-        pool = Pool(objects, namespace, spec, ready=1, start=start).full()
-        sandboxes.apply("claimed", spec)
-        settled_pod(sandboxes, "claimed")
-        pool.shows(reason="Full", ready=1, used=1, hits=1)
-        wait_for(lambda namespace=namespace: names.RESYNC_ANNOTATION not in str(objects.list("Pod", namespace)))
+        _add_pool(a_home(objects, namespace), {}, start=start)
     node_is_seen_as(objects, sandboxes=6, inProgress=0)
+
+
+def add_networks(objects):
+    """Add for each closed network a cold Sandbox and a pool, all with `runAs: AlwaysRoot`."""
+    for namespace, network in CLOSED.items():
+        sandboxes, fields = a_home(objects, namespace), {"network": network, "runAs": "AlwaysRoot"}
+        sandboxes.apply("cold", placement=on(NODE), annotations={names.REQUIRES_NETWORK_ANNOTATION: "true"}, **fields)
+        sandboxes.has_phase("Running", "cold")
+        _add_pool(sandboxes, fields, start="OnClaim")
+    node_is_seen_as(objects, sandboxes=10, inProgress=0)
+
+
+def _add_pool(sandboxes, fields, *, start):
+    objects, namespace = sandboxes.objects, sandboxes.namespace
+    spec = SMALL | {"command": ["run"], "placement": on(NODE)} | fields
+    pool = Pool(objects, namespace, spec, ready=1, start=start).full()
+    sandboxes.apply("claimed", spec)
+    settled_pod(sandboxes, "claimed")
+    pool.shows(reason="Full", ready=1, used=1, hits=1)
+    wait_for(lambda: names.RESYNC_ANNOTATION not in str(objects.list("Pod", namespace)))
 
 
 def node_is_seen_as(objects, **view):
@@ -123,12 +142,14 @@ def record(folder):
             wait_for(lambda: _capacity(objects, "report").get("sequence"), what="a report")
             fill(a_home(objects, HOME))
             add_pools_and_suspension(cluster, objects)
+            add_networks(objects)
             reporter.process.send_signal(signal.SIGUSR1)
             node_is_seen_as(objects, unconfirmed=0)
         finally:
             reporter.kill()
             operator.kill()
         stored = {
+            "networkpolicies": objects.list("NetworkPolicy"),
             "sandboxpools": objects.list("SandboxPool"),
             "sandboxes": objects.list("Sandbox"),
             "pods": objects.list("Pod"),
@@ -157,7 +178,7 @@ def stored(folder, kind):
 
 def restore(folder, objects):
     """Create the objects recorded in a folder, replacing their UIDs. Return the helper for the Sandboxes in HOME."""
-    kinds = ("sandboxpools", "sandboxes", "pods", "nodecapacities", "leases")
+    kinds = ("networkpolicies", "sandboxpools", "sandboxes", "pods", "nodecapacities", "leases")
     bodies = [body for kind in kinds for body in stored(folder, kind)]
     for namespace in {body["metadata"].get("namespace") for body in bodies} - {None, OPERATORS_HOME}:
         a_home(objects, namespace)

@@ -7,6 +7,7 @@ import ast
 import inspect
 import textwrap
 from enum import Enum
+from pathlib import Path
 from types import FunctionType, NoneType, UnionType
 from typing import Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
@@ -24,6 +25,7 @@ STATUS_CLASSES = (
     sandbox.Candidate,
 )
 PROTOCOLS = ("__enter__", "__aenter__", "__iter__", "__aiter__")
+ADAPTERS = {"frameworks/deepagents.py": "SandberthBackend", "frameworks/inspect_ai/provider.py": "SandberthEnvironment"}
 
 
 def python_lines():
@@ -40,6 +42,28 @@ def python_lines():
             yield from _class_lines(offered)
     for offered in STATUS_CLASSES:
         yield from _class_lines(offered)
+
+
+def adapter_lines():
+    """Yield the lines of the framework adapters. Their source is parsed, because .venv has no frameworks."""
+    for file, name in ADAPTERS.items():
+        module = ast.parse((Path(client.__file__).parents[1] / file).read_text())
+        (adapter,) = (each for each in module.body if isinstance(each, ast.ClassDef) and each.name == name)
+        line = f"python sandberth.{file.removesuffix('.py').replace('/', '.')}.{name}"
+        yield line, {"bases": list(map(ast.unparse, adapter.bases))}
+        # The last definition of a name wins, which drops overloads.
+        methods = {each.name: each for each in adapter.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+        for method in methods.values():
+            # Only Inspect creates its environments, so their constructor is not public.
+            if not method.name.startswith("_") or (name, method.name) == ("SandberthBackend", "__init__"):
+                yield from _parsed_lines(f"{line}.{method.name}", method.args)
+
+
+def _parsed_lines(line, arguments):
+    yield line, {"positional": [each.arg for each in arguments.args[1:]]}
+    defaults = [None] * (len(arguments.args) - len(arguments.defaults)) + arguments.defaults + arguments.kw_defaults
+    for each, default in [*zip(arguments.args + arguments.kwonlyargs, defaults, strict=True)][1:]:
+        yield f"{line}({each.arg})", {} if default is None else {"default": ast.unparse(default)}
 
 
 def _class_lines(offered):

@@ -11,6 +11,7 @@ With PYTHONPATH=FOLDER/operator, the command describes the checkout in FOLDER.
 import asyncio
 import json
 import re
+import tomllib
 from collections import Counter
 from enum import Enum
 from pathlib import Path
@@ -38,7 +39,7 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.reporter.probes import exposition
 from tests.released.outputs import output_lines
-from tests.released.python_client import python_lines
+from tests.released.python_client import adapter_lines, python_lines
 from tests.released.schemas import schema_lines
 
 RECORDED = Path(__file__).with_name("surface.txt")
@@ -53,15 +54,20 @@ STATUS_VALUES = {
     "condition of a NodeCapacity": names.NodeCapacityCondition,
     "reason of Fresh": names.FreshReason,
     "reason of Schedulable": names.SchedulableReason,
+    "reason of a SandboxPool": names.PoolReason,
+    "reason of a cold start": names.MissReason,
     "why a node is passed over": Rejection,
-    "reason of an Event": (names.INVALID_FLAG, ZOMBIES),
+    "reason of an Event": (names.INVALID_FLAG, names.LOW_OVERCOMMIT, ZOMBIES),
 }
 FLAG_VALUES = (
     *("true", "false", "1", "0", "yes", "no", "on", "off", "TRUE", " 1 ", "+1"),
     *("3", "50", "400", "10000", "1000000", "all", "uniform", "deck"),
 )
 OPTION_TYPES = {int: "integer", float: "number", Path: "path"}
-READ_VARIABLE = re.compile(r'(?:environ(?:\.get\(|\[)|getenv\()"(\w+)"|"(\w+)" in os\.environ')
+READ_VARIABLE = re.compile(
+    r'(?:environ(?:\.get\(|\[)|getenv\()"(\w+)"|"(\w+)" in os\.environ|"(SANDBERTH_INSPECT_\w+)"'
+)
+MAKE_TARGET = re.compile(r"^([a-z-]+):.*## ", re.MULTILINE)
 
 
 def surface():
@@ -74,9 +80,12 @@ def surface():
         *((f"environment {name}", {}) for name in environment()),
         *flag_lines(),
         *metric_lines(),
-        *((f"name {value}", {}) for value in {value for name, value in vars(names).items() if name.isupper()}),
+        *((f"name {value}", {}) for value in public_names()),
+        *((f"make {target}", {}) for target in MAKE_TARGET.findall((PRODUCT / "Makefile").read_text())),
+        *package_lines(),
         *((f"{what}: {value!s}", {}) for what, values in STATUS_VALUES.items() for value in values),
         *python_lines(),
+        *adapter_lines(),
         *output_lines(),
     ]
     twice = [line for line, times in Counter(line for line, _ in lines).items() if times > 1]
@@ -91,6 +100,17 @@ def plain(value):
     if isinstance(value, list | tuple):
         return [plain(each) for each in value]
     return str(value) if isinstance(value, Path) else value
+
+
+def public_names():
+    """Return the labels, annotations and object names in `sandberth.kube.names`."""
+    return {value for name, value in vars(names).items() if name.isupper() and isinstance(value, str | int)}
+
+
+def package_lines():
+    project = tomllib.loads((PRODUCT / "pyproject.toml").read_text())["project"]
+    groups = {"extra": project["optional-dependencies"], "script": project["scripts"], **project["entry-points"]}
+    return ((f"package {group} {name}", {}) for group, members in groups.items() for name in members)
 
 
 def crd_lines():

@@ -8,9 +8,7 @@ from tests.unit.control.test_metrics import documented
 
 # CORRECTIONS maps each intended change to a released interface, as the compatibility test prints it, to its reason.
 # An entry is allowed only for a changed default, or for a change that the test cannot classify as safe or breaking.
-CORRECTIONS = {
-    'chart.image.tag: default was "dev", is ""': "A chart must install the image of its own version.",
-}
+CORRECTIONS = {}
 
 
 @pytest.fixture(scope="module")
