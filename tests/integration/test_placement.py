@@ -103,6 +103,17 @@ def test_sandboxes_spread_evenly_when_placement_compares_all_nodes(node_group: N
     assert node_group.nodes_of() == Counter(dict.fromkeys(node_group.nodes, 4))
 
 
+def test_sandboxes_without_requests_spread_evenly(node_group: NodeGroup, flags: Flags) -> None:
+    flags(best_of_k_sample_size="all")
+    nodes = node_group.add_nodes(3)
+
+    for number in range(12):
+        node_group.apply(f"box-{number}", a_template_spec(containers=[{"name": "main", "image": "busybox"}]))
+
+    node_group.running(*(f"box-{number}" for number in range(12)))
+    assert node_group.nodes_of() == dict.fromkeys(nodes, 4)
+
+
 def test_placed_condition_says_so_if_the_chosen_node_has_no_fresh_report(node_group: NodeGroup) -> None:
     (node,) = node_group.add_nodes(1)
 

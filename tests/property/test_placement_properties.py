@@ -127,7 +127,7 @@ def naive_score(node: Node, requirements: Requirements, parameters: Parameters) 
     assert report.used is not None
     held = 0 if parameters.view is View.RECONCILED else report.allocated.cpu_millicores
     return score(
-        requirements.nominal.cpu_millicores,
+        max(100, requirements.nominal.cpu_millicores),
         held,
         report.used.cpu_millicores,
         node.facts.allocatable.cpu_millicores,

@@ -19,6 +19,8 @@ from sandberth.core.views import View, view_sum
 MAX_TOMBSTONES = 4096
 LISTINGS_THAT_MAKE_A_ZOMBIE = 3
 NOTHING_ALLOCATABLE = Allocatable()
+# The score counts a sandbox with at least this much CPU, as kube-scheduler does, so that each makes its node fuller.
+LEAST_SCORED_CPU = 100
 
 
 class AllocationState(Enum):
@@ -118,6 +120,10 @@ class Account:
     warm: int = 0  # Warm Pods count in `warm`, and not in `sandboxes` or `starting`.
     warm_cpu: int = 0
     warm_at_report_cpu: int = 0
+    # What small sandboxes lack to `LEAST_SCORED_CPU`, and the warm Pods' part of that. Only the score counts it.
+    padding_cpu: int = 0
+    warm_padding_cpu: int = 0
+    padding_at_report_cpu: tuple[int, int] = (0, 0)
     starting: int = 0
     in_progress: int = 0  # `in_progress` counts the unanswered requests to create a Pod.
     # This counter grows whenever capacity may have been freed on the node. Sandboxes that the node rejected then retry.
@@ -190,9 +196,14 @@ class Account:
         added = max(0, self.in_progress_memory + self.delta_memory)
         return self.allocatable.memory_bytes - self.report.used.memory_bytes - added
 
-    def idle_cpu(self, view: View) -> int:
-        """Return the CPU that warm Pods hold on the node. Warm Pods are idle, so it does not count as load."""
-        return self.warm_at_report_cpu if view is View.METRICS else self.warm_cpu
+    def scored_cpu(self, view: View, now_s: float, *, with_warm: bool) -> int:
+        """Return the CPU that the score counts as load. Warm Pods are idle, so they count only `with_warm`."""
+        if view is View.METRICS:
+            warm, (padding, warm_padding) = self.warm_at_report_cpu, self.padding_at_report_cpu
+        else:
+            warm, padding, warm_padding = self.warm_cpu, self.padding_cpu, self.warm_padding_cpu
+        accounted = self.accounted_cpu(view, now_s)
+        return accounted + padding if with_warm else max(0, accounted - warm) + padding - warm_padding
 
     @property
     def held(self) -> Resources:
@@ -290,6 +301,7 @@ class Account:
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
         """Record how much CPU was allocated when the node took its last report."""
         self.accounted_at_report_cpu, self.warm_at_report_cpu = cpu_millicores, self.warm_cpu
+        self.padding_at_report_cpu = self.padding_cpu, self.warm_padding_cpu
 
     def settle(self, allocation: Allocation) -> None:
         """Count an allocation as created instead of in progress, unless its Pod is already deleted."""
@@ -350,8 +362,11 @@ class Account:
             if not taken:
                 del self.host_ports[protocol, port]
         if allocation.attempt_id is not None:
+            padding = sign * max(0, LEAST_SCORED_CPU - allocation.nominal.cpu_millicores)
+            self.padding_cpu += padding
             if allocation.warm:
                 self.warm += sign
+                self.warm_padding_cpu += padding
                 self.warm_cpu += sign * allocation.nominal.cpu_millicores
             else:
                 self.sandboxes += sign

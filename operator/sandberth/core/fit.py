@@ -6,6 +6,7 @@ effective requests of all Pods. Neither sum depends on the accounting mode, so n
 
 from dataclasses import dataclass, field
 
+from sandberth.core.account import LEAST_SCORED_CPU
 from sandberth.core.constraints import Constraints, Rejection
 from sandberth.core.fleet import Node
 from sandberth.core.resources import Requests, Resources
@@ -28,9 +29,14 @@ class Requirements:
     preferred_node: str | None = None
     warm: bool = False  # `warm` is True if the Pod is created for a pool and not for a Sandbox.
     priority_class: str = ""
-    # Equality and hash ignore this field, so that Sandboxes which differ only in their images share one waiting queue.
-    # An image never decides whether a Sandbox fits.
+    # Equality and hash ignore these fields, so that Sandboxes which differ only in them share one waiting queue.
     images: tuple[str, ...] = field(default=(), compare=False)
+    namespace: str = field(default="", compare=False)
+
+    @property
+    def scored_cpu(self) -> int:
+        """The CPU, in millicores, that the Sandbox adds to a node's score."""
+        return max(self.nominal.cpu_millicores, LEAST_SCORED_CPU)
 
     def requests_at(self, overcommit_percent: int) -> Requests:
         """Return the effective requests on a node with this overcommit ratio."""

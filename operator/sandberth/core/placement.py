@@ -227,10 +227,10 @@ def _prefer_image(
     now_s: float,
 ) -> NodeChoice:
     """Return the best of K nodes that have or pull the image, unless it has much more load than the chosen node."""
-    first, cpu = choice.chosen, requirements.nominal.cpu_millicores
+    first, cpu = choice.chosen, requirements.scored_cpu
     # Preferring nodes that have the image is safe only if each placement adds to the node's counted load. Otherwise one
-    # such node would get every Sandbox. So skip it if accounting is off or the Sandbox's CPU size is zero.
-    if first is None or not parameters.image_locality or parameters.view is View.METRICS or not cpu:
+    # such node would get every Sandbox. So skip it if accounting is off.
+    if first is None or not parameters.image_locality or parameters.view is View.METRICS:
         return choice
     for search in searches(fleet.images, requirements.images, first.node.facts.name, now_s):
         tier = tier_of(first.node, requirements, parameters, now_s)
@@ -307,12 +307,10 @@ def _best(
     scored: list[tuple[float, int, Node]] = []
     for node in eligible:
         account = node.account
-        accounted = account.accounted_cpu(parameters.view, now_s)
         # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
-        if not requirements.warm:
-            accounted = max(0, accounted - account.idle_cpu(parameters.view))
+        accounted = account.scored_cpu(parameters.view, now_s, with_warm=requirements.warm)
         load = score(
-            requirements.nominal.cpu_millicores,
+            requirements.scored_cpu,
             accounted,
             account.projected_cpu(now_s, usage_fraction),
             account.allocatable.cpu_millicores,

@@ -477,3 +477,40 @@ def test_each_placement_counts_the_capacity_reserved_by_earlier_placements(sampl
         place(fleet, f"box-{number}.1", some_requirements(), parameters=parameters, rng=Random(number), now_s=NOW_S)
 
     assert [len(account.allocations) for account in fleet.ledger.accounts()] == [3, 3]
+
+
+@pytest.mark.parametrize("cpu_millicores", [0, 1])
+@pytest.mark.parametrize("warm", [False, True])
+@pytest.mark.parametrize("view", [View.OPTIMISTIC, View.RECONCILED])
+def test_burst_of_sandboxes_with_almost_no_cpu_evens_out_a_difference_between_nodes(view, warm, cpu_millicores):
+    fleet = a_fleet(a_node("busy"), a_node("idle"))
+    fleet.accept_report(a_report("uid-of-busy", 2, allocated=a_size(1_000, 0)), NOW_S)
+    hold(fleet, "busy", pod_uid="other", nominal=a_size(1_000, 0))
+    tiny = replace(some_requirements(cpu_millicores, 0), warm=warm)
+    options = {"parameters": Parameters(view=view), "rng": Random(1), "now_s": NOW_S}
+
+    chosen = Counter(place(fleet, f"s.{number}", tiny, **options).chosen.node.facts.name for number in range(50))
+
+    assert chosen == {"busy": 20, "idle": 30}
+
+
+def test_least_size_of_the_score_does_not_limit_how_many_small_sandboxes_fit():
+    fleet = a_fleet(a_node(allocatable=an_allocatable(100)))
+    options = {"parameters": Parameters(view=View.OPTIMISTIC), "rng": Random(1), "now_s": NOW_S}
+
+    placed = [place(fleet, f"s.{number}", some_requirements(1, 0), **options).chosen for number in range(101)]
+
+    assert sum(each is not None for each in placed) == 100
+
+
+@pytest.mark.parametrize("view", View)
+def test_small_sandboxes_count_in_the_score_after_a_report_but_small_warm_pods_do_not(view):
+    fleet = a_fleet()
+    for name in ("sandbox", "warm"):
+        fleet.ledger.pod_observed(a_pod(f"{name}.1", pod_uid=name, nominal=a_size(0, 0)))
+    fleet.ledger.set_warm("warm.1", warm=True)
+    fleet.accept_report(a_report(sequence=2, sandboxes=dict.fromkeys(("sandbox.1", "warm.1"), a_size(0, 0))), NOW_S)
+
+    choice = choose(fleet, some_requirements(), parameters=Parameters(view=view), rng=Random(1), now_s=NOW_S)
+
+    assert choice.chosen.accounted_cpu == 100
