@@ -33,7 +33,7 @@ class FakeApi:
         self.objects: dict[str, Object] = {}
         self.refusals: list[Exception | None] = []
         self.calls: list[tuple[str, Object]] = []
-        self.creates = Limiter(48)
+        self.creates, self.deletes = Limiter(48), Limiter(24)
         self._version = 100
 
     def next_version(self) -> str:
@@ -61,8 +61,16 @@ class FakeApi:
             raise refusal
         return copy.deepcopy(pod), ()
 
-    async def delete_pod(self, namespace: str, name: str, uid: str, resource_version: int | None = None) -> bool:
-        self.calls.append(("delete", {"uid": uid, "resourceVersion": resource_version}))
+    async def try_pod(self, body):
+        self.calls.append(("dry run", copy.deepcopy(body)))
+        if self.refusals and (refusal := self.refusals.pop(0)) is not None:
+            raise refusal
+        return body
+
+    async def delete_pod(self, namespace, name, uid, resource_version=None, *, at_once=False):
+        self.calls.append(
+            ("delete at once" if at_once else "delete", {"uid": uid, "resourceVersion": resource_version})
+        )
         found = self.objects.get(pod_path(namespace, name))
         if found is None or found["metadata"]["uid"] != uid:
             return False

@@ -33,7 +33,7 @@ _BLOCKING_RETRY_SECONDS = 60.0
 class Api:
     """Sends the operator's requests. Methods raise ApiError and Unreachable; writes also raise NotLeading.
 
-    `creates` and `deletes` are concurrency limits. Callers that send many requests must acquire them.
+    `creates` and `deletes` are the concurrency limits of the Sandbox work queue. The responses adjust them.
     """
 
     def __init__(self, client: Client, metrics: Metrics, sandboxes_at_once: int = 96) -> None:
@@ -52,32 +52,33 @@ class Api:
                 return None
             raise
 
-    async def list_evictions(self, namespace: str) -> dict[str, str]:
-        """Return the message of each Event that reports an eviction in a namespace, by the Pod's UID."""
+    async def list_pod_events(self, namespace: str, reason: str) -> dict[str, str]:
+        """Return the messages of the kubelets' Events with this reason in a namespace, by the Pod's UID."""
         path = path_of("", "v1", "events", namespace=namespace)
-        events = await list_objects(self.client, path, {"fieldSelector": "reason=Evicted,source=kubelet"})
+        events = await list_objects(self.client, path, {"fieldSelector": f"reason={reason},source=kubelet"})
         return {event["involvedObject"].get("uid", ""): event.get("message", "") for event in events}
 
     async def create_pod(self, body: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
         """Create a Pod; return it with the server's warnings. An unknown field is rejected, not dropped."""
-        path = pod_path(body["metadata"]["namespace"])
         warnings: list[str] = []
-        request = self._send_owned(body, lambda pod: self._post(path, pod, {"fieldValidation": "Strict"}, warnings))
-        return await self._write("create", "pods", request, self.creates), tuple(warnings)
+        request = self._send_owned(body, lambda pod: self._post_pod(pod, {}, warnings))
+        return await self._write("create", "pods", request), tuple(warnings)
 
     async def try_pod(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a Pod as a dry run, and return it as it would be stored."""
-        path, params = pod_path(body["metadata"]["namespace"]), {"dryRun": "All", "fieldValidation": "Strict"}
-        return await self._send_owned(body, lambda pod: self.client.post(path, pod, params))
+        return await self._send_owned(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
 
-    async def delete_pod(self, namespace: str, name: str, uid: str, resource_version: int | None = None) -> bool:
+    async def delete_pod(
+        self, namespace: str, name: str, uid: str, resource_version: int | None = None, *, at_once: bool = False
+    ) -> bool:
         """Delete the Pod with this UID (and version). Return False if it is gone, changed or replaced."""
-        return await self._delete("pods", pod_path(namespace, name), uid, resource_version, self.deletes)
+        request = self._delete("pods", pod_path(namespace, name), uid, resource_version, at_once=at_once)
+        return await _paced(request, self.deletes, namespace)
 
     async def delete_warm_pod(self, pod: PodFacts, *, at_once: bool = False) -> bool:
         """Delete a warm Pod unless it has changed, for example by a claim. `at_once` skips the grace period."""
-        path, grace_seconds = pod_path(pod.namespace, pod.name), 0 if at_once else None
-        return await self._delete("pods", path, pod.uid, pod.resource_version, grace_seconds=grace_seconds)
+        path = pod_path(pod.namespace, pod.name)
+        return await self._delete("pods", path, pod.uid, pod.resource_version, at_once=at_once)
 
     async def patch_pod(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
         """Send a merge patch for a Pod. A UID and a version in it are preconditions."""
@@ -180,11 +181,14 @@ class Api:
         body = {"metadata": {"resourceVersion": str(resource_version)}, **patch}
         return await self._write("patch", resource, self._patch(path, body))
 
-    async def _post(
-        self, path: str, body: dict[str, Any], params: Params | None = None, warnings: list[str] | None = None
-    ) -> dict[str, Any]:
-        answer = await self.client.request("POST", path, params=params, body=body, warnings=warnings)
-        return whole_object(answer, "POST", path)
+    async def _post_pod(self, pod: dict[str, Any], params: Params, warnings: list[str] | None = None) -> dict[str, Any]:
+        namespace = pod["metadata"]["namespace"]
+        path, params = pod_path(namespace), {**params, "fieldValidation": "Strict"}
+        request = self.client.request("POST", path, params=params, body=pod, warnings=warnings)
+        return whole_object(await _paced(request, self.creates, namespace), "POST", path)
+
+    async def _post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        return whole_object(await self.client.post(path, body), "POST", path)
 
     async def _patch(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         return whole_object(await self.client.patch(path, body), "PATCH", path)
@@ -193,36 +197,36 @@ class Api:
         return whole_object(await self.client.put(path, body, {"fieldValidation": "Ignore"}), "PUT", path)
 
     async def _delete(
-        self,
-        resource: str,
-        path: str,
-        uid: str,
-        resource_version: int | None = None,
-        limiter: Limiter | None = None,
-        *,
-        grace_seconds: int | None = None,
+        self, resource: str, path: str, uid: str, resource_version: int | None = None, *, at_once: bool = False
     ) -> bool:
+        grace_seconds = 0 if at_once else None
         request = self.client.delete(path, uid=uid, resource_version=resource_version, grace_seconds=grace_seconds)
         try:
-            await self._write("delete", resource, request, limiter)
+            await self._write("delete", resource, request)
         except ApiError as error:
             if error.is_absence or error.conflict:
                 return False
             raise
         return True
 
-    async def _write(self, verb: str, resource: str, request: Awaitable[R], limiter: Limiter | None = None) -> R:
-        began = time.monotonic()
-        is_busy = False
+    async def _write(self, verb: str, resource: str, request: Awaitable[R]) -> R:
         try:
             return await request
         except SandberthError as error:
-            # AlreadyExists is not a sign that the API server is overloaded.
-            exists = isinstance(error, ApiError) and error.already_exists
-            is_busy = not exists and failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
             reason = error.kind if isinstance(error, ApiError) else "Unreachable"
             self._metrics.api_errors.labels(verb, resource, reason).inc()
             raise
-        finally:
-            if limiter is not None:
-                limiter.adjust(time.monotonic() - began, busy=is_busy)
+
+
+async def _paced(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:
+    """Await a request, and adjust a limiter to how it went."""
+    began = time.monotonic()
+    is_busy = webhook_failed = False
+    try:
+        return await request
+    except SandberthError as error:
+        webhook_failed = isinstance(error, ApiError) and error.webhook_failed
+        is_busy = not webhook_failed and failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
+        raise
+    finally:
+        limiter.adjust(namespace, time.monotonic() - began, busy=is_busy, webhook_failed=webhook_failed)

@@ -13,6 +13,7 @@ import time
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
+from sandberth.control.queue.limiter import HANGING_FACTOR
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.logfilter import RepeatFilter
 from sandberth.control.telemetry.metrics import Metrics
@@ -24,6 +25,8 @@ from sandberth.kube.api.kubeconfig import cluster_access
 
 LOG = logging.getLogger(__name__)
 _GRACE_SECONDS = 1.0
+# The API server gives up on a write after 34 s. Only its answer says that a webhook hung and nothing was stored.
+_REQUEST_SECONDS = 36.0
 _LEASE_CONNECTIONS = 2
 # API server connections for requests other than Pod creates and deletes: watches, lists, node statuses and Events.
 _OTHER_CONNECTIONS = 16
@@ -84,7 +87,8 @@ async def _run(settings: Settings) -> int:
     async with (
         Client(
             access,
-            connections=settings.concurrency + _OTHER_CONNECTIONS,
+            connections=HANGING_FACTOR * settings.concurrency + _OTHER_CONNECTIONS,
+            timeout_seconds=_REQUEST_SECONDS,
             before_write=leadership.check,
             answered=metrics.count_response,
         ) as client,

@@ -4,7 +4,6 @@ import copy
 
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.pools.controller import PoolController
-from sandberth.control.queue.limiter import Limiter
 from sandberth.kube.api.paths import pod_path, pool_path
 from tests.unit.fake_api import Harness
 
@@ -46,7 +45,6 @@ class PoolHarness(Harness):
     def __init__(self, fleet=None):
         super().__init__(fleet)
         self.waiting, self.deleted = Waiting(), []
-        self.api.deletes = Limiter(24)
         self.api.delete_warm_pod, self.api.patch_pool_status = self._delete_warm_pod, self._patch_pool_status
         self.state.streams.pools.subscribe(self.state.warm.apply_pool)
         self.controller = PoolController(self.state, EventHandlers(self.state), self.waiting)

@@ -20,9 +20,10 @@ class EvictionHarness(Harness):
     def __init__(self):
         super().__init__()
         self.evictions, self.error, self.lists = {}, None, 0
-        self.api.list_evictions = self.list_evictions
+        self.api.list_pod_events = self.list_pod_events
 
-    async def list_evictions(self, _namespace):
+    async def list_pod_events(self, _namespace, reason):
+        assert reason == "Evicted"
         self.lists += 1
         self.now_s += 1
         if self.error is not None:

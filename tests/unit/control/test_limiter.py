@@ -1,8 +1,5 @@
 """Tests the limit on concurrent requests, which falls when the server is busy and rises when it is fast."""
 
-import asyncio
-from contextlib import suppress
-
 import pytest
 
 from sandberth.control.queue.limiter import Limiter
@@ -20,92 +17,85 @@ def clock() -> Clock:
     return Clock()
 
 
-async def hold_slot(limiter: Limiter, entered: list[int], number: int, leave: asyncio.Event) -> None:
-    async with limiter:
-        entered.append(number)
-        await leave.wait()
+def begin(limiter, tenant, count):
+    for _ in range(count):
+        limiter.begin(tenant)
 
 
-async def test_concurrency_limiter_admits_requests_in_order_up_to_its_limit() -> None:
-    limiter, entered, leave = Limiter(2), list[int](), asyncio.Event()
-    tasks = [asyncio.create_task(hold_slot(limiter, entered, number, leave)) for number in range(5)]
-    await asyncio.sleep(0.1)
-    assert entered == [0, 1]
-    assert limiter.asked_for == 5
-
-    leave.set()
-    await asyncio.gather(*tasks)
-
-    assert entered == [0, 1, 2, 3, 4]
-    assert limiter.in_flight == 0
-
-
-async def test_concurrency_limiter_passes_the_slot_of_a_cancelled_waiter_to_the_next() -> None:
-    limiter, entered, leave = Limiter(1), list[int](), asyncio.Event()
-    first, second, third = (asyncio.create_task(hold_slot(limiter, entered, number, leave)) for number in range(3))
-    await asyncio.sleep(0)
-    leave.set()
-    await first  # When the first task ends, the limiter grants the freed slot to the second task.
-    second.cancel()
-    with suppress(asyncio.CancelledError):
-        await second
-    await asyncio.wait_for(third, 30)
-
-    assert entered[0] == 0
-    assert entered[-1] == 2
-    assert limiter.in_flight == 0
-
-
-def test_concurrency_limiter_halves_its_limit_only_once_if_many_responses_signal_overload_together(
-    clock: Clock,
-) -> None:
+def test_concurrency_limiter_halves_its_limit_only_once_if_many_responses_signal_overload_together(clock):
     limiter = Limiter(64, clock=clock)
 
-    for _ in range(64):
-        limiter.adjust(0.1, busy=True)
+    for number in range(64):
+        limiter.adjust(f"team-{number}", 0.1, busy=True)
     assert limiter.limit == 32
     clock.now += 1
-    limiter.adjust(0.1, busy=True)
+    limiter.adjust("team", 0.1, busy=True)
 
     assert limiter.limit == 16
 
 
-def test_concurrency_limiter_lowers_its_limit_on_slow_responses_down_to_the_minimum(clock: Clock) -> None:
-    limiter = Limiter(64, least=2, clock=clock)
+def test_busy_server_lowers_the_limit_of_all_tenants(clock):
+    limiter = Limiter(8, clock=clock)
+    limiter.adjust("one", 0.1, busy=True)
 
-    limiter.adjust(1.5)
+    begin(limiter, "other", 4)
+
+    assert not limiter.has_room()
+
+
+def test_slow_responses_lower_only_their_own_tenants_limit_down_to_the_minimum(clock):
+    limiter = Limiter(64, least=2, clock=clock)
+    begin(limiter, "slow", 2)
+
+    limiter.adjust("slow", 1.5)
     assert limiter.limit == pytest.approx(51.2)
     for _ in range(100):
         clock.now += 1
-        limiter.adjust(5.0)
+        limiter.adjust("slow", 5.0)
 
     assert limiter.limit == 2
+    begin(limiter, "other", 63)
+    assert (limiter.admits("slow"), limiter.admits("other"), limiter.has_room()) == (False, True, True)
 
 
-async def test_concurrency_limiter_raises_its_limit_on_fast_responses_up_to_the_maximum(clock: Clock) -> None:
+def test_concurrency_limiter_raises_its_limit_on_fast_responses_up_to_the_maximum(clock):
     limiter = Limiter(8, clock=clock)
-    limiter.adjust(0.1, busy=True)
+    limiter.begin("team")
+    limiter.adjust("team", 0.1, busy=True)
     assert limiter.limit == 4
 
     for _ in range(4):
-        limiter.adjust(0.01)
+        limiter.adjust("team", 0.01)
     assert 4.8 < limiter.limit <= 5
     for _ in range(1000):
-        limiter.adjust(0.01)
+        limiter.adjust("team", 0.01)
 
     assert limiter.limit == 8
 
 
-async def test_concurrency_limiter_admits_waiting_requests_when_its_limit_rises(clock: Clock) -> None:
-    limiter, entered, leave = Limiter(2, least=1, clock=clock), list[int](), asyncio.Event()
-    limiter.adjust(0.1, busy=True)
-    tasks = [asyncio.create_task(hold_slot(limiter, entered, number, leave)) for number in range(2)]
-    await asyncio.sleep(0.1)
-    assert entered == [0]
+def test_work_that_hangs_leaves_its_slots_to_other_tenants_up_to_three_times_the_limit(clock):
+    limiter, has_room = Limiter(4, clock=clock), []
 
-    limiter.adjust(0.01)
-    await asyncio.sleep(0.1)
+    for tenant in "abc":
+        begin(limiter, tenant, 4)
+        assert not limiter.has_room()
+        assert not limiter.is_blocked(tenant)
+        clock.now += 1
+        assert limiter.is_blocked(tenant)
+        has_room.append(limiter.has_room())
 
-    assert entered == [0, 1]
-    leave.set()
-    await asyncio.gather(*tasks)
+    assert has_room == [True, True, False]
+
+
+@pytest.mark.parametrize("until", ["a request succeeds", "time passes"])
+def test_tenant_whose_webhook_fails_is_blocked_for_a_while_and_lowers_no_other_limit(clock, until):
+    limiter = Limiter(8, clock=clock)
+
+    limiter.adjust("team", 10, webhook_failed=True)
+
+    assert (limiter.is_blocked("team"), limiter.is_blocked("other"), limiter.limit) == (True, False, 8)
+    if until == "time passes":
+        clock.now += 120
+    else:
+        limiter.adjust("team", 0.01)
+    assert not limiter.is_blocked("team")

@@ -9,7 +9,7 @@ import pytest
 
 from sandberth.control.queue import workqueue as queues
 from sandberth.control.queue.limiter import Limiter
-from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
+from sandberth.control.queue.workqueue import WorkQueue
 
 
 class Gate:
@@ -34,7 +34,7 @@ class Gate:
 @asynccontextmanager
 async def running(work: Callable[[str], Awaitable[None]], workers: int = 4) -> AsyncIterator[WorkQueue[str]]:
     queue: WorkQueue[str] = WorkQueue(work)
-    task = asyncio.create_task(queue.run({"": WorkerPool(workers)}))
+    task = asyncio.create_task(queue.run({"": Limiter(workers)}))
     try:
         yield queue
     finally:
@@ -62,7 +62,7 @@ async def test_work_queue_handler_that_never_awaits_does_not_starve_the_event_lo
     queue: WorkQueue[str] = WorkQueue(work)
     for number in range(1_000):
         queue.add(str(number))
-    task = asyncio.create_task(queue.run({"": WorkerPool(4)}))
+    task = asyncio.create_task(queue.run({"": Limiter(4)}))
     for _ in range(10):
         await asyncio.sleep(0)
 
@@ -175,7 +175,7 @@ async def test_work_queue_is_idle_only_when_no_key_is_queued_or_being_processed(
 async def test_closed_work_queue_finishes_running_work_and_starts_no_more() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
-    task = asyncio.create_task(queue.run({"": WorkerPool(3)}))
+    task = asyncio.create_task(queue.run({"": Limiter(3)}))
     queue.add("under way")
     await gate.started.get()
 
@@ -190,7 +190,7 @@ async def test_closed_work_queue_finishes_running_work_and_starts_no_more() -> N
 async def test_one_tenants_backlog_in_the_work_queue_does_not_delay_other_tenants_or_other_kinds_of_work() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate, lambda key: (key.partition("/")[0], key.split("/")[1]))
-    task = asyncio.create_task(queue.run({"create": WorkerPool(1), "delete": WorkerPool(1)}))
+    task = asyncio.create_task(queue.run({"create": Limiter(1), "delete": Limiter(1)}))
     for number in range(1000):
         queue.add(f"create/big/{number}")
     queue.add("create/small/0")
@@ -209,10 +209,10 @@ async def test_one_tenants_backlog_in_the_work_queue_does_not_delay_other_tenant
         await task
 
 
-async def test_work_queue_with_eight_workers_and_a_concurrency_limit_of_two_processes_two_keys_at_once() -> None:
+async def test_work_queue_with_a_concurrency_limit_of_two_processes_two_keys_at_once() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
-    task = asyncio.create_task(queue.run({"": WorkerPool(8, Limiter(2))}))
+    task = asyncio.create_task(queue.run({"": Limiter(2)}))
     for number in range(8):
         queue.add(str(number))
     for _ in range(2):
@@ -229,18 +229,45 @@ async def test_work_queue_with_eight_workers_and_a_concurrency_limit_of_two_proc
         await task
 
 
+async def test_tenant_whose_work_hangs_in_every_slot_does_not_stop_another_tenant():
+    gate = Gate()
+    queue = WorkQueue(gate, lambda key: ("", key.partition("/")[0]))
+    task = asyncio.create_task(queue.run({"": Limiter(2)}))
+    for number in range(5):
+        queue.add(f"hanging/{number}")
+    for _ in range(2):
+        await gate.started.get()
+
+    queue.add("other/0")
+
+    assert await asyncio.wait_for(gate.started.get(), 30) == "other/0"
+    task.cancel()
+
+
+def test_work_queue_accepts_a_second_timer_after_a_tiny_delay_under_uvloop():
+    async def add_twice():
+        queue = WorkQueue(Gate())
+        queue.add_after("a", 0.0001)
+        queue.add_after("a", 60)
+        async with asyncio.timeout(30):
+            while not len(queue):  # noqa: ASYNC110 - No event signals that a key is queued.
+                await asyncio.sleep(0)
+
+    pytest.importorskip("uvloop").run(add_twice())
+
+
 async def test_work_queue_that_is_closed_before_it_starts_processes_nothing() -> None:
     gate = Gate()
     queue: WorkQueue[str] = WorkQueue(gate)
     queue.add("a")
     queue.close()
 
-    await asyncio.wait_for(queue.run({"": WorkerPool(3), "other": WorkerPool(2)}), 30)
+    await asyncio.wait_for(queue.run({"": Limiter(3), "other": Limiter(2)}), 30)
 
     assert gate.done == []
 
 
-async def test_work_queue_moves_a_waiting_key_to_another_worker_pool_if_it_is_added_again_for_that_pool() -> None:
+async def test_work_queue_moves_a_waiting_key_to_another_lane_if_it_is_added_again_for_that_lane() -> None:
     gate = Gate()
     lane_of = {"a": "slow", "b": "slow"}
     queue: WorkQueue[str] = WorkQueue(gate, lambda key: (lane_of[key], ""))
@@ -248,7 +275,7 @@ async def test_work_queue_moves_a_waiting_key_to_another_worker_pool_if_it_is_ad
     queue.add("b")
     lane_of["b"] = "quick"
     queue.add("b")
-    task = asyncio.create_task(queue.run({"slow": WorkerPool(1), "quick": WorkerPool(1)}))
+    task = asyncio.create_task(queue.run({"slow": Limiter(1), "quick": Limiter(1)}))
     started = {await gate.started.get(), await gate.started.get()}
     for _ in range(4):
         gate.open.release()

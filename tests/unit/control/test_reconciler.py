@@ -566,13 +566,13 @@ async def test_separate_worker_groups_reconcile_sandboxes_that_are_new_or_starti
 ) -> None:
     uid, lanes = harness.apply(), []
 
-    lanes.append(harness.reconciler._pool_of(uid))
+    lanes.append(harness.reconciler._lane_of(uid))
     await harness.reconciler.reconcile(uid)
-    lanes.append(harness.reconciler._pool_of(uid))
+    lanes.append(harness.reconciler._lane_of(uid))
     harness.set_pod_status(phase="Running")
-    lanes.append(harness.reconciler._pool_of(uid))
+    lanes.append(harness.reconciler._lane_of(uid))
     harness.delete()
-    lanes.append(harness.reconciler._pool_of(uid))
+    lanes.append(harness.reconciler._lane_of(uid))
 
     assert lanes == [("creates", "team"), ("starts", "team"), ("statuses", "team"), ("deletes", "team")]
 

@@ -2,7 +2,6 @@
 
 from itertools import pairwise
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -10,7 +9,7 @@ from sandberth.control.queue.roundrobin import RoundRobinQueue
 
 
 def drained(line: RoundRobinQueue[str]) -> list[str]:
-    return [line.pop() for _ in range(len(line))]
+    return [line.pop(line.next_tenant(bool)) for _ in range(len(line))]
 
 
 def test_round_robin_queue_serves_a_new_tenant_before_the_backlog_of_another_tenant() -> None:
@@ -20,12 +19,17 @@ def test_round_robin_queue_serves_a_new_tenant_before_the_backlog_of_another_ten
     line.push("b0", "b")
     line.push("c0", "c")
 
-    assert [line.pop() for _ in range(4)] == ["a0", "b0", "c0", "a1"]
+    assert drained(line)[:4] == ["a0", "b0", "c0", "a1"]
 
 
-def test_pop_from_an_empty_round_robin_queue_raises_index_error() -> None:
-    with pytest.raises(IndexError):
-        RoundRobinQueue[str]().pop()
+def test_tenant_that_is_not_ready_is_passed_over_and_keeps_its_turn() -> None:
+    line: RoundRobinQueue[str] = RoundRobinQueue()
+    for key in ("a0", "b0", "b1"):
+        line.push(key, key[0])
+
+    assert line.pop(line.next_tenant("a".__ne__)) == "b0"
+    assert drained(line) == ["a0", "b1"]
+    assert line.next_tenant(bool) is None
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=60))

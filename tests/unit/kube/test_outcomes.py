@@ -58,3 +58,19 @@ def test_placed_condition_of_a_sandbox_says_why_the_api_server_rejected_its_pod(
     status: int, reason: str, message: str, placed: PlacedReason
 ) -> None:
     assert rejection_reason(ApiError(status, reason, message)) is placed
+
+
+@pytest.mark.parametrize(
+    ("status", "message"),
+    [
+        (500, 'Internal error occurred: failed calling webhook "a.example": context deadline exceeded'),
+        (
+            500,
+            'Internal error occurred: admission plugin "MutatingAdmissionWebhook" failed to complete mutation in 13s',
+        ),
+        (500, 'Internal error occurred: add operation does not apply: doc is missing path: "/spec/x/-"'),
+        (503, 'admission webhook "a.example" denied the request: later'),
+    ],
+)
+def test_create_that_admission_stops_is_refused_whatever_its_code(status, message):
+    assert outcome_of(ApiError(status, "InternalError", message)) is Outcome.REFUSED

@@ -18,7 +18,8 @@ import msgspec
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.kopfrunner import IDLE_SECONDS
-from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
+from sandberth.control.queue.limiter import Limiter
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
@@ -78,7 +79,7 @@ class NetworkController:
 
     async def run(self) -> None:
         """Reconcile namespaces until the queue is closed."""
-        await self.queue.run({"": WorkerPool(_WORKERS)})
+        await self.queue.run({"": Limiter(_WORKERS)})
 
     # --- reading, on every replica ---
 

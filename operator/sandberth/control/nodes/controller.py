@@ -11,7 +11,7 @@ from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers,
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.events import report_low_overcommit
 from sandberth.control.nodes.statuswriter import NodeStatusWriter
-from sandberth.control.queue.workqueue import WorkerPool
+from sandberth.control.queue.limiter import Limiter
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import NodeCapacity
 from sandberth.kube.resources.nodes import NodeObject
@@ -62,7 +62,7 @@ class NodeController:
         """Create NodeCapacities and write their statuses until the queue is closed."""
         async with asyncio.TaskGroup() as group:
             views = group.create_task(self._views.run(), name="views")
-            await self.capacities.queue.run({"": WorkerPool(_WORKERS)})
+            await self.capacities.queue.run({"": Limiter(_WORKERS)})
             views.cancel()
 
     def handle_node_change(self, change: NodeChange) -> None:

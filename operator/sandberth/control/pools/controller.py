@@ -16,7 +16,8 @@ from sandberth.control.pools.memory import PoolMemory, Problem
 from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
 from sandberth.control.pools.refill import Refill, Template
 from sandberth.control.pools.status import write_status
-from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
+from sandberth.control.queue.limiter import Limiter
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.scheduling.binder import Binder
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import template_shape, template_version
@@ -57,7 +58,7 @@ class PoolController:
         self._is_active = False
         self._memories: dict[str, PoolMemory] = {}
         self._templates: dict[str, _CheckedTemplate] = {}
-        self.queue: WorkQueue[str] = WorkQueue(self.reconcile)
+        self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self._ownerless: WorkQueue[str] = WorkQueue(self._delete_ownerless)
         self._preemption = Preemption(state, sandboxes)
         self._refill = Refill(state, Binder(state, sandboxes.retry_without_node), self._preemption)
@@ -96,9 +97,13 @@ class PoolController:
         """Reconcile pools and preempt warm Pods until the queue is closed."""
         async with asyncio.TaskGroup() as group:
             preemption = group.create_task(self._preemption.run(), name="preemption")
-            group.create_task(self._ownerless.run({"": WorkerPool(_WORKERS)}), name="ownerless")
-            await self.queue.run({"": WorkerPool(_WORKERS)})
+            group.create_task(self._ownerless.run({"": Limiter(_WORKERS)}), name="ownerless")
+            await self.queue.run({"": Limiter(_WORKERS)})
             preemption.cancel()
+
+    def _lane_of(self, uid: str) -> tuple[str, str]:
+        pool = self._state.streams.pools.get(uid)
+        return "", "" if pool is None else pool.metadata.namespace
 
     # --- events that queue a pool ---
 

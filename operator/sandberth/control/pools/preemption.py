@@ -101,6 +101,7 @@ class Preemption:
         self._quota_tries: dict[str, _QuotaTries] = {}
         self._victims: set[str] = set()  # The UIDs of the warm Pods that the last round of preemption chose to delete.
         self._deleted: set[str] = set()  # The UIDs of preempted Pods that are still in the cache.
+        self._deletes = asyncio.Semaphore(state.api.deletes.most)
         state.streams.pods.subscribe(self._handle_pod)
 
     def needs_quota(self, namespace: str) -> bool:
@@ -151,7 +152,7 @@ class Preemption:
 
     async def _delete(self, uid: str) -> None:
         """Delete a warm Pod without a grace period: nobody has used it, and many programs ignore SIGTERM."""
-        async with self._state.api.deletes:
+        async with self._deletes:
             pod = self._state.warm.pods.get(uid)
             if pod is not None and await self._state.api.delete_warm_pod(pod, at_once=True):
                 self._deleted.add(uid)

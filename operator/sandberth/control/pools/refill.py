@@ -20,7 +20,7 @@ from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.placement import NodeChoice, place
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.retries import pause_after
+from sandberth.kube.api.retries import Outcome, outcome_of, pause_after
 from sandberth.kube.names import Network, PlacedReason, PoolReason, RunAs
 from sandberth.kube.podbuilding import launcher
 from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
@@ -104,7 +104,7 @@ class Refill:
         is_low = len(inventory.ready) + len(inventory.starting) < inventory.wanted / _LOW_DIVISOR
         if not is_low and claims.is_burst(now_s):
             return 0
-        is_busy = self._state.api.creates.asked_for or claims.is_claiming(now_s)
+        is_busy = self._state.api.creates.in_flight or claims.is_claiming(now_s)
         return 1 if memory.backoff.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
 
     def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
@@ -199,7 +199,7 @@ class Refill:
     def _back_off(self, memory: PoolMemory, error: SandberthError) -> None:
         memory.backoff.rejections += 1
         memory.backoff.retry_at_s = self._state.now_s() + pause_after(error, memory.backoff.rejections, self._state.rng)
-        if isinstance(error, ApiError) and error.is_definite_refusal:
+        if isinstance(error, ApiError) and outcome_of(error) is Outcome.REFUSED:
             memory.backoff.problem = Problem(rejection_reason(error), error.message)
         else:
             memory.backoff.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))

@@ -1,7 +1,7 @@
 """Provides a FIFO queue that serves tenants (namespaces) round-robin."""
 
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
@@ -21,11 +21,12 @@ class RoundRobinQueue(Generic[K]):
         """Append a key to its tenant's queue."""
         self._parts.setdefault(tenant, deque()).append(key)
 
-    def pop(self) -> K:
-        """Remove and return the next tenant's oldest key. Raises IndexError if the queue is empty."""
-        if not self._parts:
-            raise IndexError("the queue is empty")
-        tenant = next(iter(self._parts))
+    def next_tenant(self, is_ready: Callable[[str], bool]) -> str | None:
+        """Return the tenant whose turn it is. One that is not ready is passed over, and keeps its place."""
+        return next(filter(is_ready, self._parts), None)
+
+    def pop(self, tenant: str) -> K:
+        """Remove and return a tenant's oldest key."""
         part = self._parts.pop(tenant)
         key = part.popleft()
         if part:

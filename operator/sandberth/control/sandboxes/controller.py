@@ -21,7 +21,8 @@ from sandberth.control.cache.accounting import nomination_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange, lost_its_owner
 from sandberth.control.cache.streams import NEW, CachedSandbox, lived_seconds
-from sandberth.control.queue.workqueue import WorkerPool, WorkQueue
+from sandberth.control.queue.limiter import Limiter
+from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import decisions
 from sandberth.control.sandboxes.claims import Claims
 from sandberth.control.sandboxes.creates import Creates
@@ -57,7 +58,7 @@ class SandboxController:
         self._state = state
         self._is_active = False
         self.memories = Memories(state.now_s)
-        self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._pool_of)
+        self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self.waits = waits = Waits(state, self.memories, self.queue)
         self._reader = reader = Reader(state)
         self._writer = writer = StatusWriter(state, reader, self.queue)
@@ -94,25 +95,25 @@ class SandboxController:
         self.queue.close()
 
     async def run(self) -> None:
-        """Work until cancelled. Creates, statuses and deletes have separate workers, so none blocks the others.
+        """Work until cancelled. Creates, statuses and deletes have separate lanes, so none blocks the others.
 
-        Creates get the most workers, because a busy API server serves each kind in proportion to its requests. Writes
+        Creates get the most slots, because a busy API server serves each kind in proportion to its requests. Writes
         of the phase Starting get the fewest, because they matter least and are soon outdated.
         """
         quarter, few = (max(1, self._state.settings.concurrency // part) for part in (4, 24))
         api = self._state.api
         await self.queue.run(
             {
-                _CREATES: WorkerPool(api.creates.most, api.creates),
-                _STATUSES: WorkerPool(quarter),
-                _CLAIMS: WorkerPool(few),
-                _STARTS: WorkerPool(few),
-                _DELETES: WorkerPool(api.deletes.most, api.deletes),
+                _CREATES: api.creates,
+                _STATUSES: Limiter(quarter),
+                _CLAIMS: Limiter(few),
+                _STARTS: Limiter(few),
+                _DELETES: api.deletes,
             }
         )
 
-    def _pool_of(self, uid: str) -> tuple[str, str]:
-        """Return the worker pool for a Sandbox's likely next step, and its namespace."""
+    def _lane_of(self, uid: str) -> tuple[str, str]:
+        """Return the lane for a Sandbox's likely next step, and its namespace."""
         seen, pod = self._state.streams.sandboxes.get(uid), self._state.pod_of(uid)
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace

@@ -81,7 +81,7 @@ class Evictions:
     async def _refresh(self, namespace: str, listing: _Listing) -> None:
         began_s, pause, listing.next_s = self._state.now_s(), 0.0, inf
         try:
-            listing.messages, listing.began_s = await self._state.api.list_evictions(namespace), began_s
+            listing.messages, listing.began_s = await self._state.api.list_pod_events(namespace, "Evicted"), began_s
             self._has_warned = False
         except (ApiError, Unreachable) as error:
             if not self._has_warned:

@@ -74,12 +74,14 @@ async def check_admission(state: State, hit: Hit, sandbox: Sandbox, requirements
     async with cached.admission_lock:
         admitted = cached.admitted.get(hit.digest)
         if admitted is None or admitted.checked_s < asked_s:
-            admitted = _admitted(await dry_run(state, sandbox, build), state.now_s())
+            result = await dry_run(state, sandbox, build)
+            admitted = _admitted(result, state.now_s())
+            is_temporary = admitted.is_over_quota or (result.error is not None and result.error.webhook_failed)
             recent = {key: each for key, each in cached.admitted.items() if asked_s - each.checked_s < RECHECK_SECONDS}
             cached.admitted = recent | {hit.digest: admitted}
             for pod in tuple(state.warm.by_pool.get(cached.pool.uid, {}).values()):
                 is_unused = pod.warm is not None and pod.warm.digest == hit.digest and not state.warm.is_held(pod.uid)
-                if is_unused and not admitted.is_over_quota and _problem(admitted, pod.warm):
+                if is_unused and not is_temporary and _problem(admitted, pod.warm):
                     state.warm.discard(pod.uid)
     return _problem(admitted, hit.pod.warm)
 

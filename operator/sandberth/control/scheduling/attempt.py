@@ -80,7 +80,7 @@ class Attempts:
     last_number: int = 0
     # The operator times the Pod's age itself, because creationTimestamp comes from another clock, the API server's.
     pod_age: PodTimer = field(default_factory=PodTimer)
-    # How many Pod create requests the whole operator had in flight or queued when this Pod was created.
+    # How many Pod create requests the whole operator had in flight when this Pod was created.
     concurrent_creates: int = 0
 
     def count(self, number: int) -> None:

@@ -113,7 +113,7 @@ class Binder:
     def _record_pod(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
         pods, ledger = self._state.streams.pods, self._state.ledger
         attempts.attempt = None
-        attempts.concurrent_creates = self._state.api.creates.asked_for
+        attempts.concurrent_creates = self._state.api.creates.in_flight
         attempts.count(attempt.number)
         if pod.terminal:
             ledger.release(attempt.attempt_id)

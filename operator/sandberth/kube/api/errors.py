@@ -8,6 +8,7 @@ Callers decide about retries by `status.reason`. They use the HTTP code only if 
 can deny with any code and a proxy can respond for the server.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -36,6 +37,8 @@ _TRANSIENT = frozenset(
 )
 _TRANSIENT_CODES = frozenset({401, 408, 409, 425, 429})
 _TEXT_LIMIT = 500
+# The API server's words for a webhook that cannot be called, does not finish, or returns a patch that does not fit.
+_WEBHOOK_FAILURE = re.compile("failed calling webhook|admission plugin .* failed to complete|operation does not apply")
 
 
 class ApiError(SandberthError):
@@ -121,9 +124,15 @@ class ApiError(SandberthError):
         return self.reason in {"Expired", "Gone"} or (self.status == 410 and not self.reason)
 
     @property
+    def webhook_failed(self) -> bool:
+        """Whether admission gave no verdict. It comes before storage, so the request was not executed."""
+        return self.status >= 500 and _WEBHOOK_FAILURE.search(self.message) is not None
+
+    @property
     def is_definite_refusal(self) -> bool:
         """Whether the request was not executed and would be rejected again."""
-        if self.reason in _REFUSALS:
+        # A webhook can deny with any reason and code.
+        if self.reason in _REFUSALS or (self.message.startswith("admission webhook") and not self.conflict):
             return True
         if self.reason in _TRANSIENT:
             return False

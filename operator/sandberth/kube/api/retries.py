@@ -4,11 +4,12 @@
 |---|---|---|---|
 | refused | 400, 403, 404, 413, 422, other 4xx: quota, policy, RBAC, schema | no | report in status, free capacity |
 | moved on | 409 Conflict: the object changed or was replaced | no | read and decide again |
-| busy | 401, 408, 429, 5xx, unresponsive webhooks | maybe | repeat the request, honouring Retry-After |
+| busy | 401, 408, 429, 5xx | maybe | repeat the request, honouring Retry-After |
 | unanswered | none, incomplete, or not an object | maybe | repeat the request |
 
 A rejected request is retried when its cause changes, and after long delays. Repeating is safe because a create carries
 a name, a delete a UID, and a status write a version. 409 AlreadyExists is not a failure: a read shows the Pod's owner.
+A create that a webhook fails with a 5xx is rejected too, because admission comes before storage.
 Delays double with each consecutive failure of an object, with jitter, so failures do not raise the request rate.
 """
 
@@ -106,4 +107,5 @@ def outcome_of(error: SandberthError) -> Outcome:
     """Return whether a failed create means that the object exists, was not created, or may have been created."""
     if isinstance(error, ApiError) and error.already_exists:
         return Outcome.EXISTS
-    return Outcome.REFUSED if failure_of(error) is Failure.REFUSED else Outcome.UNKNOWN
+    is_refused = isinstance(error, ApiError) and (error.is_definite_refusal or error.webhook_failed)
+    return Outcome.REFUSED if is_refused else Outcome.UNKNOWN
