@@ -134,6 +134,17 @@ spec:
                   inProgress: {description: Sandboxes whose Pod create has no response yet., type: integer, format: int32, minimum: 0, default: 0}
                   unconfirmed: {description: Sandboxes created but not in the last report., type: integer, format: int32, minimum: 0, default: 0}
                   sandboxes: {description: Sandboxes on the node., type: integer, format: int32, minimum: 0, default: 0}
+                  failingStarts:
+                    description: Present while Pods that start on other nodes fail to start on this one.
+                    type: object
+                    required: [namespaces, cause]
+                    properties:
+                      namespaces:
+                        description: Whose Pods have failed. One namespace closes the node to itself, two close it to all.
+                        type: array
+                        maxItems: 2
+                        items: {type: string, maxLength: 63}
+                      cause: {description: The last failure., type: string, maxLength: 1024}
               conditions:
                 description: Fresh and Schedulable, each with a stable reason. Written by the operator alone.
                 type: array

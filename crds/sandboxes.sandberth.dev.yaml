@@ -388,5 +388,6 @@ spec:
                   accounted CPU, inProgress, reportAgeSeconds): the best ten of them at most. rejected: how many nodes were
                   not eligible, by reason. decidedAt: when. pool, podUID: the SandboxPool and the Pod of a warm start.
                   coldAttempt: a coming attempt that found no warm Pod. suspendedPod: the Pod that must be gone before a resume.
+                  firstVersion: the resourceVersion that orders waiting Sandboxes which were created in the same second.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true  # validating each field costs a sixth of a status write

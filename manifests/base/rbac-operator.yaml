@@ -44,7 +44,7 @@ rules:
 - {apiGroups: [""], resources: [resourcequotas], verbs: [get]}
 # Events go to their object's namespace: long waits, lost Pods, invalid flags
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-# only an Event shows that a Pod was evicted for its disk use, if its program then exits with 0
+# only an Event shows that a node cannot set up a Pod, or that a Pod which exited with 0 was evicted for its disk use
 - {apiGroups: [""], resources: [events], verbs: [list]}
 # a claimed volume that exists already ties its Sandbox to the nodes that can mount it
 - {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumes], verbs: [get]}

@@ -131,17 +131,17 @@ def test_sandbox_stays_running_when_a_sidecar_crashes_and_its_status_names_the_s
     [
         ("ErrImagePull", "ImagePullFailed"),
         ("ImagePullBackOff", "ImagePullFailed"),
-        ("InvalidImageName", "ImagePullFailed"),
         ("ErrImageNeverPull", "ImagePullFailed"),
         ("CrashLoopBackOff", "CrashLoopBackOff"),
         ("CreateContainerConfigError", "Starting"),
         ("CreateContainerError", "Starting"),
     ],
 )
-def test_sandbox_reports_why_its_container_cannot_start_and_fails_at_the_start_deadline(
+def test_sandbox_without_another_node_reports_why_it_cannot_start_and_fails_at_the_start_deadline(
     sandboxes: Sandboxes, history: History, waits_for: str, reason: str
 ) -> None:
-    sandboxes.apply(spec=a_template(MAIN), annotations={"kwok.sandberth.test/pending": "true"})
+    only = {"nodeSelector": {"kubernetes.io/hostname": "node-0"}}
+    sandboxes.apply(spec=a_template(MAIN), annotations={"kwok.sandberth.test/pending": "true"}, placement=only)
     sandboxes.has_phase("Starting")
 
     set_pod_status(sandboxes, "Pending", waiting(waits_for, "in the kubelet's words"))

@@ -7,6 +7,7 @@ import random
 import signal
 import time
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from threading import Thread
 
@@ -15,6 +16,7 @@ import pytest
 from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, operator_program, wait_for
+from tests.integration.node_group import node_group_in
 from tests.integration.relay import relayed
 from tests.integration.sandboxes import Sandboxes, attempt_of, wait_until_views_match_pods
 from tests.integration.test_restart import apply_burst
@@ -28,6 +30,7 @@ LONG_LEASE_SECONDS = 60  # This Lease is so long that a quick takeover proves th
 # A burst can stall the API server for seconds, so tests with a burst need a longer Lease to keep their leader.
 BURST_LEASE_SECONDS = 15
 BURST = 100
+ONE_POD = {"hard": {"pods": "1"}}
 BUSY_SECONDS = 20.0  # BUSY_SECONDS is added to each time limit to allow for a busy machine.
 
 
@@ -186,6 +189,31 @@ def test_standby_takes_over_from_a_killed_leader_when_the_lease_expires(
 
     seconds = takeover_seconds(replicas, sandboxes, leader, "SIGKILL", began)
     assert LEASE_SECONDS / 2 < seconds < LEASE_SECONDS + 5 + BUSY_SECONDS
+
+
+@pytest.mark.parametrize("limit", ["node", "quota"])
+def test_waiting_sandboxes_keep_their_order_under_a_new_leader(
+    replicas: Replicas, cluster: LocalCluster, objects: Objects, sandboxes: Sandboxes, limit: str
+) -> None:
+    leader, namespace = replicas.leader(), sandboxes.namespace
+    order = [f"box-{number}" for number in range(5, 0, -1)]  # A list has the youngest first.
+    with node_group_in(cluster, objects, namespace, replicas.other(leader)) as node_group:
+        node_group.add_node(memory="1Gi" if limit == "node" else "16Gi")
+        if limit == "quota":
+            metadata = {"name": "one", "namespace": namespace}
+            objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": ONE_POD})
+            wait_for(lambda: objects.get("ResourceQuota", "one", namespace).get("status"), what="the quota counts")
+        node_group.apply(order[0])
+        node_group.running(order[0])
+        for name in order[1:]:
+            node_group.apply(name)
+        wait_for(lambda: node_group.phases() == {"Running": 1, "Pending": 4}, what="the others wait")
+
+        leader.stop()
+
+        for running, following in pairwise(order):
+            node_group.delete(running)
+            node_group.running(following, seconds=LEASE_SECONDS + BUSY_SECONDS)
 
 
 def test_leader_cut_off_from_the_api_server_exits_before_the_standby_takes_over(

@@ -102,7 +102,7 @@ class SimulatedOperator:
             metrics=_NullMetrics(),
             streams=SimpleNamespace(pods=self.pods),
             ledger=self.ledger,
-            fleet=SimpleNamespace(images=Images()),
+            fleet=SimpleNamespace(images=Images(), by_name=lambda _: None),
             pods_of=self.pods_of,
             warm=WarmPods(self.ledger),
             suppress_requeue=lambda _: nullcontext(),

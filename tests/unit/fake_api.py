@@ -101,8 +101,9 @@ class Harness:
         api: Any = self.api
         self.now_s = 1000.0
         self.state = State(Settings(), api, Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
-        self.reconciler = SandboxController(self.state, EventHandlers(self.state))
-        self.state.streams.pods.subscribe(EventHandlers(self.state).apply_pod)
+        self.handlers = EventHandlers(self.state)
+        self.reconciler = SandboxController(self.state, self.handlers)
+        self.state.streams.pods.subscribe(self.handlers.apply_pod)
         self._pauses: dict[str, float] = {}
         self._record_timer_delays(self.reconciler.queue)
         self.woken: list[str] = []

@@ -48,6 +48,7 @@ LOG = logging.getLogger(__name__)
 _SILENCE_LIMIT_SECONDS = 300.0
 _MISSED_LIMIT = 3
 _EVENTS_SECONDS = 1.0
+_HEALTH_SECONDS = 0.5
 _CLOCK_CHECK_SECONDS = 1.0
 _KOPF_STEADY_SECONDS = 60.0
 _LONGEST_KOPF_PAUSE_SECONDS = 2.0
@@ -200,6 +201,7 @@ class Operator:
         self._work = [group.create_task(each.run(), name=type(each).__name__) for each in self._controllers]
         group.create_task(publish_flags(self.state, self.flags), name="flags")
         group.create_task(self._send_events(), name="events")
+        group.create_task(self._review_health(), name="health")
         group.create_task(self._watch_the_clock(clock_offset_s), name="clock")
 
     async def _run_kopf(self) -> None:
@@ -245,6 +247,11 @@ class Operator:
                 LOG.warning("The clock jumped by %+.0f s.", step)
                 offset_s += step
                 self._enqueue_everything()
+
+    async def _review_health(self) -> None:
+        while True:
+            self._handlers.review_health()
+            await asyncio.sleep(_HEALTH_SECONDS)
 
     async def _send_events(self) -> None:
         """Send due Events once a second, in a separate task so that failures delay nothing else."""

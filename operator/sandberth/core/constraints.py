@@ -40,6 +40,7 @@ class Rejection(StrEnum):
     STARTING = "TooManyStarting"
     MAX_SANDBOXES = "TooManySandboxes"
     KEPT = "KeptForAnotherSandbox"
+    STARTS_FAILING = "StartsFailing"
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,8 @@ def rejection(
     """Return why `node` cannot take `requirements` now, or None if it is eligible."""
     if node.unschedulable_reason is not None:
         return node.unschedulable_reason
+    if node.health.is_closed_to(requirements.namespace):
+        return Rejection.STARTS_FAILING
     if excluded and node.facts.uid in excluded:
         return Rejection.EXCLUDED
     constraints = requirements.constraints
@@ -44,6 +46,14 @@ def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rej
 def admits(node: Node, requirements: Requirements) -> bool:
     """Return whether a node is schedulable and meets the constraints, whatever capacity it has left."""
     return node.unschedulable_reason is None and requirements.constraints.rejection(node.facts) is None
+
+
+def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters) -> bool:
+    """Return whether a Sandbox would fit a node if all Sandboxes and warm Pods there ended. Other Pods may stay."""
+    if not admits(node, requirements):
+        return False
+    staying = (each for each in node.account.allocations.values() if each.attempt_id is None)
+    return rejection(node.with_only(staying), requirements, excluded, parameters) is None
 
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters) -> bool:

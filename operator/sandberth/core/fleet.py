@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 
 from sandberth.core.account import Account, Allocation
 from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
+from sandberth.core.health import Health, StartHistory
 from sandberth.core.images import Images
 from sandberth.core.ledger import Ledger
 from sandberth.core.node import NodeFacts, NodeSettings
@@ -27,6 +28,7 @@ class Node:
 
     facts: NodeFacts
     account: Account
+    health: Health
     settings: NodeSettings = _NO_SETTINGS
     fact_changes: int = 0
     node_set: "NodeSet[Node] | None" = None
@@ -58,6 +60,7 @@ class Fleet:
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
         self.images = Images()
+        self.starts = StartHistory()
         self.nodes: dict[str, Node] = {}  # The cluster's nodes, by Node UID.
         self.fresh: NodeSet[Node] = NodeSet()
         self.fallback: NodeSet[Node] = NodeSet()
@@ -81,7 +84,7 @@ class Fleet:
         if node is None:
             if (previous := self._by_name.get(facts.name)) is not None:
                 self.forget_node(previous.facts.uid)
-            node = Node(facts, self.ledger.node_appeared(facts.uid, facts.name))
+            node = Node(facts, self.ledger.node_appeared(facts.uid, facts.name), Health(facts.uid))
             self.nodes[facts.uid] = self._by_name[facts.name] = node
         elif node.facts == facts:
             return False

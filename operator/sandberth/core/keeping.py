@@ -2,9 +2,9 @@
 
 Two rules decide whether a Sandbox may take the node that was chosen for it:
 
-1. A waiting Sandbox of higher priority that fits the node goes first.
-2. A Sandbox that has waited for 20 s keeps the first node on which it would be overtaken, provided that it fits there
-   once other Sandboxes have ended. Later Sandboxes may then use only the room that it does not need.
+1. A waiting Sandbox that is ahead of it and fits the node goes first.
+2. One that is ahead and has waited for 20 s keeps the first node on which it would be overtaken, provided that it fits
+   there once other Sandboxes have ended. Later Sandboxes may then use only the room that it does not need.
 
 If nothing ends on a kept node, its room would be wasted. The node is then released, and is not kept again for the same
 Sandbox until something ends there. Each release doubles the patience, so long-lived Sandboxes are outlasted in the end.
@@ -12,10 +12,10 @@ Sandbox until something ends there. Each release doubles the patience, so long-l
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sandberth.core.account import Allocation
-from sandberth.core.eligibility import admits, rejection
+from sandberth.core.eligibility import can_ever_fit, rejection
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.parameters import Parameters
@@ -27,18 +27,16 @@ NODES_FOR_EACH_KEPT = 20
 
 
 class Waiter(NamedTuple):
-    """Describes a Sandbox that needs a node. `excluded` holds the UIDs of the nodes that it must not try now."""
+    """Describes a Sandbox that needs a node.
+
+    `excluded` holds the UIDs of the nodes that it must not try now. The lowest `position` gets room first.
+    """
 
     uid: str
     requirements: Requirements
     excluded: frozenset[str]
-    priority: float
+    position: tuple[Any, ...]
     since_s: float
-
-    @property
-    def position(self) -> tuple[float, float]:
-        """Return the key that sorts Sandboxes in the order in which they get room: by priority, then by arrival."""
-        return -self.priority, self.since_s
 
 
 @dataclass(slots=True)
@@ -67,6 +65,10 @@ class KeptRoom:
         """Return the UID of the kept node for each Sandbox that has one, by the Sandbox's UID."""
         return {uid: keeping.node_uid for uid, keeping in self._by_uid.items() if keeping.node_uid is not None}
 
+    def has_node(self, uid: str) -> bool:
+        """Return whether a node is kept for this Sandbox."""
+        return uid in self._by_uid and self._by_uid[uid].node_uid is not None
+
     def review(self, waiters: Sequence[Waiter], parameters: Parameters, now_s: float) -> None:
         """Release the nodes of Sandboxes that no longer wait or can no longer fit, and nodes where nothing ends."""
         by_uid = {waiter.uid: waiter for waiter in waiters}
@@ -91,7 +93,7 @@ class KeptRoom:
         for waiter in waiters:
             if waiter.position >= asker.position:
                 break
-            if waiter.priority > asker.priority and _fits(node, waiter, parameters):
+            if _fits(node, waiter, parameters):
                 return True
             if (
                 now_s - waiter.since_s >= KEEP_AFTER_SECONDS
@@ -123,11 +125,7 @@ def _fits(node: Node, waiter: Waiter, parameters: Parameters) -> bool:
 
 
 def _can_ever_fit(node: Node, waiter: Waiter, parameters: Parameters) -> bool:
-    """Return whether a Sandbox would fit a node if all Sandboxes and warm Pods there ended. Other Pods may stay."""
-    if not admits(node, waiter.requirements):
-        return False
-    staying = (each for each in node.account.allocations.values() if each.attempt_id is None)
-    return _fits(node.with_only(staying), waiter, parameters)
+    return can_ever_fit(node, waiter.requirements, waiter.excluded, parameters)
 
 
 def _with_waiter(node: Node, waiter: Waiter, parameters: Parameters) -> Node:

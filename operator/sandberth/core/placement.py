@@ -101,6 +101,7 @@ def place(
             fleet.ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests)
             if requirements.warm:
                 fleet.ledger.set_warm(attempt_id, warm=True)
+            node.health.count_placement(requirements.namespace, now_s)
             presence = fleet.images.expect_pull(node.facts.name, requirements.images, now_s)
             return choice._replace(presence=presence)
         kept.add(node.facts.uid)

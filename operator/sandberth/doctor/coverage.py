@@ -7,6 +7,7 @@ from datetime import datetime
 from sandberth.doctor.finding import Finding, counted, error, ok, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.doctor.objects import skipped
+from sandberth.kube.names import SchedulableReason
 
 _CHECK = "nodes"
 _OUTDATED_INTERVALS = 10
@@ -32,6 +33,7 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
         *_left_over(capacities, uids),
         *_unreported(owned, uids),
         *_outdated(list(owned.values()), now),
+        *_failing(list(owned.values())),
         *_unschedulable(list(owned.values())),
     ]
     yield from findings
@@ -129,6 +131,17 @@ def _outdated(capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
             f"the newest report of any node is {min(ages):.0f} intervals old, by the clock of this machine, and no "
             "operator has reported that",
             "see the findings about operator and reporter",
+        )
+
+
+def _failing(capacities: Sequence[Object]) -> Iterator[Finding]:
+    conditions = {each["metadata"]["name"]: condition_of(each, "Schedulable") for each in capacities}
+    names = sorted(name for name, each in conditions.items() if each.get("reason") == SchedulableReason.STARTS_FAILING)
+    if names:
+        yield warning(
+            _CHECK,
+            f"starts fail on {some(names)}; {names[0]}: {conditions[names[0]].get('message')}",
+            "check the node's container runtime, network plugin and disk; it is used again once a Pod starts there",
         )
 
 

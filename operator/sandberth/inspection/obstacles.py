@@ -216,5 +216,6 @@ _REMEDIES: Mapping[Rejection, str] = {
     Rejection.HOST_PORT: "the Pod that has the port must end, or ask for another port",
     Rejection.STARTING: "wait for those Sandboxes to start, or raise maxStarting of the NodeCapacity {node}",
     Rejection.MAX_SANDBOXES: "a Sandbox there must end, or raise maxSandboxes of the NodeCapacity {node}",
+    Rejection.STARTS_FAILING: "repair the node; kubectl describe nodecapacity {node} shows the last failure",
     Rejection.KEPT: "wait for the Sandbox that is ahead of this one, or set a higher priorityClassName",
 }

@@ -14,7 +14,7 @@ _PLACED: Mapping[str, str] = {
     PlacedReason.INTERNET_NOT_ALLOWED: "it waits until an administrator enables the network Internet in its namespace",
     PlacedReason.NETWORK_POLICY_MISSING: "it waits for the NetworkPolicies that close it, even if a node has room",
     PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has its name; it waits until that Pod is gone",
-    PlacedReason.NODES_REFUSED: "the kubelets of the nodes that were tried rejected it; others are tried at once",
+    PlacedReason.NODES_REFUSED: "the nodes that were tried rejected it or could not start it; others are tried at once",
     PlacedReason.UNSCHEDULABLE: "kube-scheduler could not bind it to the nodes that were tried; others are tried",
     PlacedReason.POD_LOST: "its Pod is gone; a new one is created",
     PlacedReason.CREATE_UNANSWERED: "the API server has not responded to the Pod create; the same request is repeated",

@@ -150,6 +150,13 @@ class PlacedReason(StrEnum):
     SUSPENDED = "Suspended"
 
 
+# With these reasons a Sandbox has a place in the queue for nodes.
+WAITS_FOR_NODE: Final = frozenset(
+    {PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE}
+)
+QUEUED: Final = WAITS_FOR_NODE | {PlacedReason.QUOTA_EXCEEDED}
+
+
 class ReadyReason(StrEnum):
     """The reasons of the Ready condition, which say why a Sandbox is or is not usable."""
 
@@ -219,3 +226,4 @@ class SchedulableReason(StrEnum):
     TAINTED = "Tainted"
     FULL = "Full"
     DISABLED = "Disabled"
+    STARTS_FAILING = "StartsFailing"

@@ -29,7 +29,7 @@ class Waiting:
     def without_node(self):
         return self.demands
 
-    def keep_for_another(self, _uid, _requirements, _node):
+    def keep_from_pool(self, _requirements, _node):
         return self.needs_every_node
 
     def over_quota(self, _namespace, _since_s):

@@ -4,7 +4,10 @@ import json
 
 import pytest
 
+from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
+from sandberth.control.settings import Settings
+from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.images import Presence, full_name
 from tests.unit.control.pool_harness import POOL_UID, PoolHarness
 from tests.unit.fake_api import Harness
@@ -53,13 +56,35 @@ async def test_unbound_pod_of_a_sandbox_holds_capacity_on_its_nominated_node_unt
 
 async def test_image_locality_assumes_that_a_node_keeps_an_image_for_a_limited_time_after_the_pod_ends(harness):
     pods, images, image = harness.state.streams.pods, harness.state.fleet.images, full_name("busybox")
-    pods.observe(a_failed_pod(node_name="node-a", images=(image,)))
+    pods.observe(a_failed_pod(node_name="node-a", node_uid="", images=(image,)))
     harness.now_s += 1000
 
-    pods.observe(a_failed_pod(node_name="node-a", images=(image,), resource_version=8), deleted=True)
+    pods.observe(a_failed_pod(node_name="node-a", node_uid="", images=(image,), resource_version=8), deleted=True)
 
     assert images.presence("node-a", image, harness.now_s) is Presence.PRESENT
     assert images.presence("node-a", image, harness.now_s + 1000) is Presence.ABSENT
+
+
+@pytest.mark.parametrize("pod_goes", ["before the new Node comes", "afterwards", "never"])
+async def test_new_node_does_not_inherit_the_images_of_a_deleted_node_of_the_same_name(pod_goes):
+    state = State(Settings(), None, Metrics())
+    EventHandlers(state).connect()
+    image, streams = full_name("busybox"), state.streams
+    old, new = ({"metadata": {"name": "node-1", "uid": uid, "resourceVersion": uid}} for uid in "12")
+    pod = a_running_pod(node_uid="", images=(image,))
+    streams.observe_node(old)
+    streams.pods.observe(pod)
+    assert state.fleet.images.presence("node-1", image, state.now_s()) is Presence.PRESENT
+
+    streams.observe_node(old, deleted=True)
+    if pod_goes == "before the new Node comes":
+        streams.pods.observe(pod, deleted=True)
+    streams.observe_node(new)
+    if pod_goes == "afterwards":
+        streams.pods.observe(pod, deleted=True)
+
+    assert state.fleet.images.presence("node-1", image, state.now_s()) is Presence.ABSENT
+    assert not any(store.listener_errors for store in streams.stores.values())
 
 
 async def test_deleting_one_of_two_cached_pods_of_a_sandbox_leaves_the_other_pod_linked_to_the_sandbox(harness):

@@ -147,16 +147,16 @@ async def test_placing_a_sandbox_that_waited_for_quota_retries_the_next_waiting_
     harness: Harness,
 ) -> None:
     first, second = harness.apply("first"), harness.apply("second")
-    harness.api.refusals = [OVER_QUOTA] * 2
+    harness.api.refusals = [OVER_QUOTA]
     await harness.step(first)
     await harness.step(second)
 
     harness.reconciler.waits.for_quota.retry_after_recount("team")
     await harness.reconciler.reconcile(first)
-    assert harness.api.verbs().count("create") == 2, "Kubernetes still recounts the quota"
+    assert harness.api.verbs().count("create") == 1, "Kubernetes still recounts the quota"
     harness.now_s += 0.25
     await harness.step(second)
-    assert harness.api.verbs().count("create") == 2, "it is not its turn"
+    assert harness.api.verbs().count("create") == 1, "it is not its turn"
     await harness.step(first)
     await harness.step(second)
 
@@ -169,7 +169,7 @@ async def test_deleting_the_first_sandbox_that_waits_for_quota_triggers_a_retry_
     harness: Harness,
 ) -> None:
     first, second = harness.apply("first"), harness.apply("second")
-    harness.api.refusals = [OVER_QUOTA] * 2
+    harness.api.refusals = [OVER_QUOTA]
     await harness.step(first)
     await harness.step(second)
 
@@ -613,3 +613,29 @@ async def test_sandbox_is_handed_to_kube_scheduler_if_no_node_has_its_extended_r
     await harness.step(uid)
 
     assert (harness.status()["phase"], harness.status()["conditions"][0]["reason"]) == ("Pending", "PodLost")
+
+
+WEBHOOK_FAILS = ApiError(500, "InternalError", 'Internal error occurred: failed calling webhook "a.example": EOF')
+
+
+async def test_create_that_a_webhook_fails_frees_its_capacity_unless_an_earlier_try_made_the_pod(harness):
+    harness.api.refusals = [WEBHOOK_FAILS, LOST_RESPONSE, WEBHOOK_FAILS]
+
+    await harness.step(harness.apply("refused"))
+    await harness.step(harness.apply("created"), times=2)
+
+    assert placed_reason(harness, "refused") == PlacedReason.REFUSED_BY_POLICY
+    assert placed_reason(harness, "created") == PlacedReason.PLACED
+    assert [account.held_cpu for account in harness.state.ledger.accounts()] == [1000]
+
+
+async def test_namespace_whose_webhook_fails_reserves_nothing_until_a_dry_run_passes(harness):
+    harness.api.creates.adjust("team", 10, webhook_failed=True)
+    harness.api.refusals = [WEBHOOK_FAILS]
+
+    await harness.step(harness.apply())
+    assert (harness.api.verbs(), placed_reason(harness)) == (["dry run", "status"], PlacedReason.REFUSED_BY_POLICY)
+    harness.now_s += 2
+    await harness.step("uid-box")
+
+    assert harness.api.verbs()[2:4] == ["dry run", "create"]

@@ -166,3 +166,31 @@ async def test_scheduler_extender_endpoint_explains_why_a_request_is_invalid(clu
             assert words in await response.text()
     finally:
         await server.stop()
+
+
+def start(cluster, name, node, state, program="job"):
+    """Show a Pod that is bound to a node, and then its container in this state."""
+    spec = {"nodeName": node, "containers": [{"name": "main", "command": [program, name]}]}
+    cluster.show(a_pod(name, **spec))
+    cluster.show(a_pod(name, 11, status={"containerStatuses": [{"state": state}]}, **spec))
+    cluster.show(a_pod(name, 12, **spec), deleted=True)
+
+
+@pytest.mark.parametrize(("program", "nodes"), [("job", {"b"}), ("other", {"a", "b"})])
+def test_scheduler_extender_sends_the_next_pods_of_a_workload_elsewhere_after_a_failed_start(cluster, program, nodes):
+    start(cluster, "first", "a", {"terminated": {"reason": "StartError", "exitCode": 128}})
+
+    pods = (a_pod(f"pod-{number}", 20, containers=[{"name": "main", "command": [program]}]) for number in range(6))
+
+    assert {node for pod in pods for node in cluster.ask(pod)} == nodes
+
+
+def test_scheduler_extender_avoids_a_failing_node_unless_it_is_the_only_one(cluster):
+    for name in ("first", "second"):
+        start(cluster, name, "a", {"waiting": {"reason": "ErrImagePull"}})
+    start(cluster, "third", "b", {"running": {}})
+    spread = [{"whenUnsatisfiable": "ScheduleAnyway"}]
+
+    assert [cluster.ask(a_pod(f"pod-{number}", 20)) for number in range(3)] == [{"b": 10}] * 3
+    assert cluster.ask(a_pod("spread", 20, topologySpreadConstraints=spread), "abt") == {"b": 10, "t": 9}
+    assert cluster.ask(a_pod("pinned", 20), "a") == {"a": 10}

@@ -5,7 +5,12 @@ import asyncio
 import pytest
 
 from sandberth.control.queue import unschedulable
-from sandberth.control.queue.unschedulable import Waiting
+from sandberth.control.queue.unschedulable import Ticket, Waiting
+
+
+def ticket(uid, namespace="team"):
+    """Return a ticket whose age follows from its UID."""
+    return Ticket(0.0, 0, uid, namespace)
 
 
 @pytest.fixture
@@ -22,7 +27,7 @@ def test_operator_retries_only_the_first_of_several_waiting_sandboxes_with_equal
     waiting: Waiting, retried: list[str]
 ) -> None:
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
-        waiting.add(uid, group)
+        waiting.add(ticket(uid), group)
 
     waiting.wake()
 
@@ -33,9 +38,9 @@ def test_next_waiting_sandbox_with_the_same_requirements_is_retried_when_the_fir
     waiting: Waiting, retried: list[str]
 ) -> None:
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
-        waiting.add(uid, group)
+        waiting.add(ticket(uid), group)
 
-    waiting.remove_placed("a")
+    waiting.remove_placed(ticket("a"))
 
     assert set(retried) == {"b"}
     assert "a" not in waiting
@@ -46,9 +51,9 @@ def test_placing_a_waiting_sandbox_triggers_a_retry_of_the_oldest_one_with_the_s
     waiting: Waiting, retried: list[str]
 ) -> None:
     for uid in "abc":
-        waiting.add(uid, "small")
+        waiting.add(ticket(uid), "small")
 
-    waiting.remove_placed("b")
+    waiting.remove_placed(ticket("b"))
 
     assert retried == ["a"]
 
@@ -56,22 +61,22 @@ def test_placing_a_waiting_sandbox_triggers_a_retry_of_the_oldest_one_with_the_s
 def test_waiting_sandbox_keeps_its_position_if_it_is_added_to_its_queue_again(
     waiting: Waiting, retried: list[str]
 ) -> None:
-    waiting.add("a", "small")
-    waiting.add("b", "small")
+    waiting.add(ticket("a"), "small")
+    waiting.add(ticket("b"), "small")
 
-    waiting.add("a", "small")
+    waiting.add(ticket("a"), "small")
     waiting.wake()
 
     assert retried == ["a"]
 
 
-def test_waiting_sandbox_whose_requirements_change_moves_to_the_back_of_its_new_queue(
+def test_waiting_sandbox_whose_requirements_change_queues_behind_older_ones_in_its_new_queue(
     waiting: Waiting, retried: list[str]
 ) -> None:
-    waiting.add("a", "large")
-    waiting.add("b", "small")
+    waiting.add(ticket("a"), "large")
+    waiting.add(ticket("b"), "small")
 
-    waiting.add("b", "large")
+    waiting.add(ticket("b"), "large")
     waiting.wake()
 
     assert retried == ["a"]
@@ -81,8 +86,8 @@ def test_waiting_sandbox_whose_requirements_change_moves_to_the_back_of_its_new_
 def test_second_sandbox_in_a_waiting_queue_is_retried_when_the_first_is_removed(
     waiting: Waiting, retried: list[str]
 ) -> None:
-    waiting.add("a", "small")
-    waiting.add("b", "small")
+    waiting.add(ticket("a"), "small")
+    waiting.add(ticket("b"), "small")
     waiting.wake()
 
     waiting.remove("a")  # Sandbox "a" is deleted after it was queued for a placement retry, but before the retry runs.
@@ -93,8 +98,8 @@ def test_second_sandbox_in_a_waiting_queue_is_retried_when_the_first_is_removed(
 def test_no_sandbox_is_retried_when_one_leaves_from_the_back_of_a_waiting_queue(
     waiting: Waiting, retried: list[str]
 ) -> None:
-    waiting.add("a", "small")
-    waiting.add("b", "small")
+    waiting.add(ticket("a"), "small")
+    waiting.add(ticket("b"), "small")
 
     waiting.remove("b")
     waiting.remove("never seen")
@@ -104,19 +109,20 @@ def test_no_sandbox_is_retried_when_one_leaves_from_the_back_of_a_waiting_queue(
 
 def test_removing_all_waiting_sandboxes_leaves_no_empty_queues_behind(waiting: Waiting) -> None:
     for number in range(100):
-        waiting.add(str(number), number % 7)
+        waiting.add(ticket(str(number)), number % 7)
     for number in range(100):
         waiting.remove(str(number))
 
     assert len(waiting) == 0
     assert not waiting._groups
+    assert not waiting._turns
 
 
 async def test_next_retry_of_waiting_sandboxes_is_delayed_after_a_batch_of_thousands_of_retries() -> None:
     retried: asyncio.Queue[str] = asyncio.Queue()
     waiting = Waiting(retried.put_nowait)
     for number in range(6_000):
-        waiting.add(str(number), number)
+        waiting.add(ticket(str(number)), number)
 
     waiting.wake_soon()
     for _ in range(6_000):
@@ -132,7 +138,7 @@ async def test_next_retry_of_waiting_sandboxes_is_delayed_after_a_batch_of_thous
 async def test_waiting_sandbox_is_retried_only_once_after_many_simultaneous_capacity_changes() -> None:
     retried: asyncio.Queue[str] = asyncio.Queue()
     waiting = Waiting(retried.put_nowait)
-    waiting.add("a", "small")
+    waiting.add(ticket("a"), "small")
 
     for _ in range(100):
         waiting.wake_soon()
@@ -144,10 +150,10 @@ async def test_waiting_sandbox_is_retried_only_once_after_many_simultaneous_capa
     assert (at_once, first, second, retried.qsize()) == (0, "a", "a", 0)
 
 
-def test_waiting_sandboxes_are_retried_in_order_of_priority_and_then_of_arrival(retried):
-    waiting = Waiting(retried.append, priority_of=len)
+def test_waiting_sandboxes_are_retried_in_order_of_priority_and_then_of_age(retried):
+    waiting = Waiting(retried.append, precedence=lambda _, group: -len(group))
     for uid, group in (("first", "a"), ("second", "b"), ("urgent", "cc")):
-        waiting.add(uid, group)
+        waiting.add(ticket(uid), group)
 
     waiting.wake()
 
@@ -161,11 +167,11 @@ async def test_sandbox_blocked_by_room_reserved_for_another_is_retried_on_a_time
     monkeypatch.setattr(unschedulable, "_RECHECK_SECONDS", 0.0 if cause == "time passes" else 3600.0)
     retried = asyncio.Queue()
     waiting = Waiting(retried.put_nowait)
-    waiting.add("blocked", "small")
-    waiting.add("big", "large")
+    waiting.add(ticket("a-blocked"), "small")
+    waiting.add(ticket("big"), "large")
 
     waiting.recheck_later()
     if cause == "the first Sandbox leaves":
         waiting.remove("big")
 
-    assert await asyncio.wait_for(retried.get(), 20) == "blocked"
+    assert await asyncio.wait_for(retried.get(), 20) == "a-blocked"

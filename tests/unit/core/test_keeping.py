@@ -29,14 +29,15 @@ class FullCluster:
 
     def wait(self, uid, memory_gib, *, waited_seconds=20, priority=0, **fields):
         requirements = some_requirements(1_000, memory_gib * GIB, **fields)
-        self.waiters.append(Waiter(uid, requirements, frozenset(), priority, self.now_s - waited_seconds))
+        since_s = self.now_s - waited_seconds
+        self.waiters.append(Waiter(uid, requirements, frozenset(), (-priority, since_s), since_s))
         return self.waiters[-1]
 
     def start(self, memory_gib, priority=0):
         """Try to place a new Sandbox, and return the choice."""
         uid = f"s{self.rng.random()}"
         requirements = some_requirements(1_000, memory_gib * GIB)
-        return self.place(Waiter(uid, requirements, frozenset(), priority, self.now_s))
+        return self.place(Waiter(uid, requirements, frozenset(), (-priority, self.now_s), self.now_s))
 
     def place(self, asker):
         def keep(node):
@@ -56,8 +57,10 @@ class FullCluster:
         self.fleet.ledger.pod_ended(uid, uid, self.running.pop(uid))
 
 
-@pytest.mark.parametrize(("priority", "goes_first"), [(999, False), (1000, True), (1001, True)])
-def test_freed_room_is_withheld_from_a_new_sandbox_if_a_waiting_one_has_higher_priority(priority, goes_first):
+@pytest.mark.parametrize(("priority", "goes_first"), [(999, False), (1000, False), (1001, True)])
+def test_freed_room_is_withheld_from_a_new_sandbox_unless_its_priority_is_higher_than_a_waiting_ones(
+    priority, goes_first
+):
     cluster = FullCluster()
     cluster.wait("urgent", 16, waited_seconds=1, priority=1000)
     cluster.end_oldest()

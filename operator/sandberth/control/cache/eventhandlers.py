@@ -12,12 +12,14 @@ from sandberth.control.cache.accounting import allocation_of, image_use_of, nomi
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.core.fleet import Node as FleetNode
+from sandberth.core.health import Start
 from sandberth.core.node import NodeSettings
-from sandberth.kube.resources.nodecapacity import NodeCapacity, StoredReport
+from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
 from sandberth.kube.resources.pods import PodFacts, decode_pod
 
 LOG = logging.getLogger(__name__)
+_LONGEST_CAUSE = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +69,9 @@ class EventHandlers:
         self._subscribers: list[Subscriber] = []
         # The last rejected report of each node, with its NodeCapacity's UID. Watch events that repeat it are skipped.
         self._rejected: dict[str, tuple[str, StoredReport]] = {}
+        # The UIDs of Pods whose Node was deleted. They say nothing about a new Node of the same name.
+        self._stranded: set[str] = set()
+        self._judges_health = False
 
     def connect(self) -> None:
         """Subscribe to the caches of watched objects. Call this before anything else subscribes to those caches."""
@@ -87,6 +92,16 @@ class EventHandlers:
         for subscriber in self._subscribers:
             subscriber.handle_flags_change()
 
+    def review_health(self) -> None:
+        """Notify the subscribers of the nodes whose health has changed. The leader calls this regularly.
+
+        From the first call on, this process judges health itself. Until then it follows the NodeCapacities.
+        """
+        self._judges_health, fleet = True, self._state.fleet
+        for uid in fleet.starts.review(self._state.now_s()) & fleet.nodes.keys():
+            for subscriber in self._subscribers:
+                subscriber.handle_node_change(NodeChange(fleet.nodes[uid], is_new=False, readiness_changed=False))
+
     # --- Nodes and NodeCapacities ---
 
     def apply_node(self, old: NodeObject | None, new: NodeObject | None) -> None:
@@ -94,6 +109,7 @@ class EventHandlers:
         fleet = self._state.fleet
         if new is None:
             if old is not None:
+                self._strand_pods_on(old.metadata.name)
                 fleet.forget_node(old.metadata.uid)
                 self._rejected.pop(old.metadata.uid, None)
                 for subscriber in self._subscribers:
@@ -124,10 +140,25 @@ class EventHandlers:
         settings_changed, last = fleet.set_settings(node.facts.uid, settings), node.account.report
         if status.report is not None:
             self._process_report(capacity, status.report, node)
+        if not self._judges_health:
+            self._follow_health(node, None if status.view is None else status.view.failing_starts)
         has_new_report = node.account.report is not last
         view_is_due = status.view is None or (has_new_report and last is None)
         for subscriber in self._subscribers:
             subscriber.handle_capacity_change(CapacityChange(node, settings_changed, view_is_due, has_new_report))
+
+    def _follow_health(self, node: FleetNode, failing: FailingStarts | None) -> None:
+        starts = self._state.fleet.starts
+        if failing is not None:
+            starts.set_failing(node.health, failing.namespaces, failing.cause, self._state.now_s())
+        elif node.health.is_failing:
+            starts.set_healthy(node.health)
+
+    def _strand_pods_on(self, node_name: str) -> None:
+        for pod in self._state.streams.pods:
+            if pod.bound and pod.node_name == node_name and pod.uid not in self._stranded:
+                self._apply_images(pod, None)
+                self._stranded.add(pod.uid)
 
     def _process_report(self, capacity: NodeCapacity, report: StoredReport, node: FleetNode) -> None:
         uid, last = node.facts.uid, node.account.report
@@ -202,7 +233,7 @@ class EventHandlers:
             ledger.pod_ended(old.uid, None, old.node_name)
         if pod.nominated_node or (old is not None and old.nominated_node):
             self._apply_nomination(old, new)
-        self._apply_images(old, new)
+        self._apply_evidence(old, new, pod)
         ledger.pods_passed(self._state.streams.pods.resource_version)
         self._state.warm.apply_pod(old, new)
 
@@ -211,6 +242,26 @@ class EventHandlers:
             self._state.ledger.pod_observed(nomination)
         elif (nomination := nomination_of(old)) is not None:
             self._state.ledger.pod_ended(nomination.pod_uid, None, nomination.node_name)
+
+    def _apply_evidence(self, old: PodFacts | None, new: PodFacts | None, pod: PodFacts) -> None:
+        """Record what a Pod shows about its node: which images it has, and whether it can start Pods."""
+        node = self._state.fleet.by_name(pod.node_name)
+        if old is None and node is not None and pod.node_uid not in {"", node.facts.uid}:
+            self._stranded.add(pod.uid)
+        if pod.uid in self._stranded:
+            if new is None:
+                self._stranded.remove(pod.uid)
+            return
+        self._apply_images(old, new)
+        # Only a change counts, because the first list also shows what happened long ago. A Pod on the host's network
+        # proves little, because it starts without the network plugin.
+        if old is None or new is None or node is None or old.ran or new.deleting or not new.start_hash:
+            return
+        starts, start = self._state.fleet.starts, Start(new.uid, new.workload, new.namespace, new.created_at)
+        if new.start_failure and not old.start_failure:
+            starts.count_failure(node.health, start, new.start_failure[:_LONGEST_CAUSE], self._state.now_s())
+        elif new.surely_ran and not new.start_failure:
+            starts.count_start(node.health, start, self._state.now_s())
 
     def _apply_images(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if old is not None and old.terminal:

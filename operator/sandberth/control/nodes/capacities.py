@@ -10,6 +10,7 @@ from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection
 from sandberth.core.errors import SandberthError
 from sandberth.core.fleet import Node
+from sandberth.core.health import NAMESPACES_THAT_CLOSE_FOR_ALL, Health
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.report import Freshness
 from sandberth.core.views import View
@@ -18,7 +19,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.retries import failure_of, pause_after
 from sandberth.kube.names import FreshReason, NodeCapacityCondition, SchedulableReason
-from sandberth.kube.resources.nodecapacity import Amounts, NodeCapacityView
+from sandberth.kube.resources.nodecapacity import Amounts, FailingStarts, NodeCapacityView
 from sandberth.kube.resources.objects import next_condition
 
 LOG = logging.getLogger(__name__)
@@ -102,15 +103,19 @@ class Capacities:
                 node, self._state.flags.best_of_k_max_overcommit, now_s
             ),
         }
-        view = view_of(node.account, self._state.flags.view, now_s)
+        view = view_of(node, self._state.flags.view, now_s)
+        messages: dict[str, str] = {SchedulableReason.STARTS_FAILING: failing_message(node.health)}
         conditions = tuple(
-            next_condition(status.condition(kind), kind, value, reason, now)
+            next_condition(status.condition(kind), kind, value, reason, now, message=messages.get(reason, ""))
             for kind, (value, reason) in reasons.items()
         )
         if status.view == view and status.conditions == conditions:
             return False
         patch: dict[str, Any] = {
-            "status": {"view": view.to_api(), "conditions": [condition.to_api() for condition in conditions]}
+            "status": {
+                "view": {"failingStarts": None} | view.to_api(),
+                "conditions": [condition.to_api() for condition in conditions],
+            }
         }
         try:
             answer = await self._state.api.patch_capacity_status(node.facts.name, patch, int(capacity.resource_version))
@@ -122,15 +127,25 @@ class Capacities:
         return True
 
 
-def view_of(account: Account, view: View, now_s: float) -> NodeCapacityView:
+def view_of(node: Node, view: View, now_s: float) -> NodeCapacityView:
     """Return a node's `status.view`: the CPU and memory that placement counts, and the number of Sandboxes."""
+    account, health = node.account, node.health
     accounted = account.accounted(view, now_s)
+    failing = FailingStarts(namespaces=tuple(sorted(health.namespaces)), cause=health.cause)
     return NodeCapacityView(
         accounted=Amounts(cpu=format_cpu(accounted.cpu_millicores), memory=format_bytes(accounted.memory_bytes)),
         in_progress=account.in_progress,
         unconfirmed=account.unconfirmed(),
         sandboxes=account.sandboxes + len(account.reported_only),
+        failing_starts=failing if health.is_failing else None,
     )
+
+
+def failing_message(health: Health) -> str:
+    """Return why a node is failing, and who avoids it."""
+    is_for_all = len(health.namespaces) >= NAMESPACES_THAT_CLOSE_FOR_ALL
+    who = "all namespaces" if is_for_all else f"namespace {', '.join(health.namespaces)}"
+    return f"Pods that start elsewhere fail here, so it gets only an occasional try from {who}; last: {health.cause}"
 
 
 def fresh_reason(account: Account, now_s: float) -> tuple[bool, FreshReason]:
@@ -148,6 +163,8 @@ def schedulable_reason(node: Node, overcommit_percent: int, now_s: float) -> tup
     """Return whether the node takes Sandboxes without tolerations; a node without a fresh report still does."""
     if node.unschedulable_reason is not None:
         return False, _SCHEDULABLE[node.unschedulable_reason]
+    if node.health.is_failing:
+        return False, SchedulableReason.STARTS_FAILING
     if any(taint.effect != "PreferNoSchedule" for taint in node.facts.taints):
         return False, SchedulableReason.TAINTED
     if _is_full(node, node.overcommit_percent(overcommit_percent)):

@@ -11,6 +11,7 @@ from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers,
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.events import report_low_overcommit
 from sandberth.control.nodes.statuswriter import NodeStatusWriter
+from sandberth.control.nodes.stuckpods import StuckPods
 from sandberth.control.queue.limiter import Limiter
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import NodeCapacity
@@ -28,6 +29,7 @@ class NodeController:
         self._is_active = False
         self.capacities = Capacities(state)
         self._views = NodeStatusWriter(state, self.capacities, backlog)
+        self._stuck_pods = StuckPods(state)
         state.streams.capacities.subscribe(self._check_owner)
         state.streams.pods.subscribe(self._handle_pod)
         handlers.subscribe(self)
@@ -62,8 +64,10 @@ class NodeController:
         """Create NodeCapacities and write their statuses until the queue is closed."""
         async with asyncio.TaskGroup() as group:
             views = group.create_task(self._views.run(), name="views")
+            stuck_pods = group.create_task(self._stuck_pods.run(), name="stuck Pods")
             await self.capacities.queue.run({"": Limiter(_WORKERS)})
             views.cancel()
+            stuck_pods.cancel()
 
     def handle_node_change(self, change: NodeChange) -> None:
         """Update the node's status; give a new node its NodeCapacity."""

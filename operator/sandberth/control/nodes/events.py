@@ -1,6 +1,7 @@
-"""Events about nodes: orphaned sandboxes, and an overcommitment that looks like a mistake."""
+"""Events about nodes: orphaned sandboxes, failing starts, and an overcommitment that looks like a mistake."""
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.nodes.capacities import failing_message
 from sandberth.control.telemetry.events import About
 from sandberth.core.fleet import Node
 from sandberth.flags import low_overcommit
@@ -11,15 +12,23 @@ ZOMBIES = "Zombies"
 
 def report_orphans(state: State, node: Node) -> None:
     """Record an Event about a node's orphaned sandboxes. If rate-limited, a later call records it."""
-    count = node.account.zombies
-    if not count:
-        return
-    about, now_s = About("v1", "Node", "default", node.facts.name, node.facts.uid), state.now_s()
-    if state.events.allows(about, ZOMBIES, now_s):
+    if count := node.account.zombies:
         message = (
             f"still runs {count} sandboxes whose Pods are gone, as after a force-delete; only its report shows them"
         )
-        state.events.record(state.metrics, now_s, about, ZOMBIES, message)
+        _report(state, node, ZOMBIES, message)
+
+
+def report_failing_starts(state: State, node: Node) -> None:
+    """Record an Event about a failing node. If rate-limited, a later call records it."""
+    if node.health.is_failing:
+        _report(state, node, names.SchedulableReason.STARTS_FAILING.value, failing_message(node.health))
+
+
+def _report(state: State, node: Node, reason: str, message: str) -> None:
+    about, now_s = About("v1", "Node", "default", node.facts.name, node.facts.uid), state.now_s()
+    if state.events.allows(about, reason, now_s):
+        state.events.record(state.metrics, now_s, about, reason, message)
 
 
 def report_low_overcommit(state: State, node: Node) -> None:

@@ -13,6 +13,7 @@ from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
 from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SURGE_DIVISOR = 10
+_MOST_MOVES = 2
 
 
 @dataclass(slots=True)
@@ -24,7 +25,7 @@ class Inventory:
     starting: list[PodFacts] = field(default_factory=list)
     # Ready warm Pods that are too old, or were built from an earlier template of the pool.
     outdated: list[PodFacts] = field(default_factory=list)
-    # Warm Pods that have ended, or did not become ready before their start deadline.
+    # Warm Pods that have ended, did not become ready before their start deadline, or should try another node.
     failed: list[PodFacts] = field(default_factory=list)
     # Warm Pods to delete without counting them as failed, for example because their node is no longer usable.
     useless: list[PodFacts] = field(default_factory=list)
@@ -89,14 +90,28 @@ def take_inventory(
             inventory.failed.append(pod)
         else:
             inventory.starting.append(pod)
+    _take_stuck(inventory, memory)
     inventory.blocking = {pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)}
     return inventory
+
+
+def _take_stuck(inventory: Inventory, memory: PoolMemory) -> None:
+    """Count the Pods that their nodes cannot start as failed, unless the template seems to fail everywhere."""
+    if inventory.ready:
+        memory.moves = 0
+    stuck = {pod.uid: pod for pod in inventory.starting if pod.start_failure and not pod.ran}
+    if stuck and memory.moves < _MOST_MOVES:
+        memory.moves += 1
+        inventory.failed += stuck.values()
+        inventory.starting = [pod for pod in inventory.starting if pod.uid not in stuck]
 
 
 def problem_of(pod: PodFacts) -> str:
     """Return what keeps a Pod from being ready, or "" if it is starting normally."""
     if pod.reason or pod.unschedulable:
         return pod.unschedulable or f"{pod.reason}: {pod.message}"
+    if pod.start_failure:
+        return pod.start_failure
     if pod.waiting_reason not in ORDINARY_WAITS:
         return f"{pod.waiting_reason}: {pod.waiting_message}"
     if pod.terminal or pod.ended:

@@ -44,7 +44,7 @@ class PoolBackoff:
         if not failed:
             return
         self.pod_failure, self._pod_failed_s = f"Pod {failed[0].name}: {why}", now_s
-        rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound)]
+        rejected = [pod for pod in failed if not pod.ran and (pod.terminal or not pod.bound or pod.start_failure)]
         self._avoided_until_s |= {pod.node_uid: now_s + _AVOID_NODE_SECONDS for pod in rejected}
         blames_template = len(rejected) < len(failed) or len(self._avoided_until_s) > _FEW_NODES
         if blames_template and self.retry_at_s <= now_s:
@@ -72,6 +72,7 @@ class PoolMemory:
     deleted: dict[str, int] = field(default_factory=dict)
     # How many outdated warm Pods the pool has deleted to make room. The count restarts when the pool creates a Pod.
     deleted_blocking: int = 0
+    moves: int = 0  # How often stuck Pods were replaced since the pool last had a ready one.
     # After Pod Security has rejected a root Pod of the pool, the pool creates non-root Pods until this time.
     non_root_until_s: float = -inf
     launcher_checked_s: float = -inf
@@ -81,4 +82,4 @@ class PoolMemory:
     def start_over(self, generation: int) -> None:
         """End the backoff, because the spec has changed."""
         self.generation, self.backoff = generation, PoolBackoff()
-        self.deleted_blocking, self.non_root_until_s = 0, -inf
+        self.deleted_blocking, self.moves, self.non_root_until_s = 0, 0, -inf

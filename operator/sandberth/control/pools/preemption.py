@@ -53,7 +53,7 @@ class WaitingSandboxes(Protocol):
     def without_node(self) -> list[Demand]:
         """Return the requirements of the Sandboxes that wait for a node, in the order in which they get room."""
 
-    def keep_for_another(self, uid: str, requirements: Requirements, node: Node) -> bool:
+    def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
         """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether it was kept."""
 
     def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
@@ -110,7 +110,7 @@ class Preemption:
 
     def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
         """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether it was kept."""
-        return self._sandboxes.keep_for_another("", requirements, node)
+        return self._sandboxes.keep_from_pool(requirements, node)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if new is not None and not new.node_name and not new.deleting and _SHORTAGE.search(new.unschedulable or ""):

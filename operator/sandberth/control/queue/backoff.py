@@ -16,6 +16,7 @@ from sandberth.kube.resources.sandbox import SandboxSpec
 
 _LONGEST_EXCLUSION_SECONDS = 300.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0
+_FAILED_START_SECONDS = 60.0
 _LOSSES_FORGOTTEN_SECONDS = 600.0
 _NODES_BEFORE_BACKOFF = 3
 
@@ -101,7 +102,8 @@ class ExcludedNodes:
     """Tracks the nodes whose kubelet did not run a Sandbox's Pod, or to which kube-scheduler could not bind it."""
 
     last_message: str = ""
-    failed_starts: int = 0  # Counts the Pods that failed before they ran, through no fault of the node.
+    failed_starts: int = 0  # Counts the Pods that failed before they ran, although their node had room.
+    failed_nodes: tuple[str, ...] = ()  # The UIDs of the nodes that tried to start a Pod, and could not.
     retry_unbindable_at_s: float = 0.0
     _by_uid: dict[str, _Exclusion] = field(default_factory=dict)
     _counted_pod: str | None = None
@@ -128,6 +130,17 @@ class ExcludedNodes:
             blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
             self._by_uid[node.facts.uid] = _Exclusion(now_s + pause, now_s + blind_pause, node.changes)
 
+    def count_failed_start(self, pod_uid: str, node: Node | None, now_s: float) -> None:
+        """Exclude the node that could not start a Pod, and renew the exclusion of the earlier ones."""
+        if self._counted_pod == pod_uid:
+            return
+        self._counted_pod = pod_uid
+        self.failed_starts += 1
+        if node is not None:
+            self.failed_nodes += (node.facts.uid,)
+        until_s = now_s + _FAILED_START_SECONDS
+        self._by_uid |= {uid: _Exclusion(until_s, until_s) for uid in self.failed_nodes}
+
     def count_failed_binding(
         self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, fingerprint: int, first_pause: float
     ) -> bool:
@@ -144,7 +157,8 @@ class ExcludedNodes:
         return tries_since == 0
 
     def forget_counts(self) -> None:
-        """Reset the failure counts, because the Sandbox's Pod is running."""
+        """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""
+        self.failed_nodes = ()
         self.failed_starts = self._kubelet_rejections = self._failed_bindings = 0
 
     def refresh(self, nodes: Mapping[str, Node], now_s: float, spec: SandboxSpec) -> frozenset[str]:

@@ -1,56 +1,137 @@
-"""Queues the Sandboxes that exceed their namespace's quota.
+"""Queues the Sandboxes that exceed their namespace's quota, by priority and then by age.
 
-When quota may have been freed, the first Sandbox is retried. When it is admitted or removed, the next is retried.
+Only the API server knows whether a Pod fits a quota. So Sandboxes that ask for the same form a group, and only its
+first one tries. When quota may have been freed, all groups become due and try one after the other. A Sandbox must not
+overtake a group that is due, but may overtake one that has just been rejected, because it may be smaller.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from sandberth.control.queue.unschedulable import Ticket
 
 # Wait this long after a Pod ends, while Kubernetes recounts the quota's usage. A Pod created before the recount is
 # rejected, and one created during it can go uncounted, so that the namespace exceeds its quota.
 _RECOUNT_SECONDS = 0.25
+# A quota can be raised unnoticed, so a rejection is trusted only this long, times the number of groups.
+_TRUSTED_SECONDS = 0.5
+# If the end of a Pod has not helped a group, it holds nobody up for this long. It may wait for another resource.
+_IN_VAIN_SECONDS = 1.0
+
+
+class QuotaDemand(NamedTuple):
+    """Is equal for Pods that every quota treats alike."""
+
+    priority_class: str
+    digest: int
+
+
+@dataclass(slots=True, eq=False)
+class _Group:
+    demand: QuotaDemand
+    message: str
+    tickets: list[Ticket] = field(default_factory=list)
+    rejected_s: float = -inf
+    is_due: bool = True
+    recounted_s: float | None = None  # When the quota will reflect a Pod's end that no group has profited from yet.
+    in_vain_until_s: float = -inf
 
 
 class QuotaQueues:
-    """Keeps one queue for each namespace. `retry` takes a Sandbox's UID and a delay in seconds."""
+    """Keeps the groups of each namespace. `retry` takes a Sandbox's UID and a delay in seconds."""
 
-    def __init__(self, retry: Callable[[str, float], None]) -> None:
+    def __init__(
+        self, retry: Callable[[str, float], None], priority_of: Callable[[str], int], now_s: Callable[[], float]
+    ) -> None:
         self._retry = retry
-        # For each namespace, maps the UIDs of Sandboxes that a quota rejected to the rejection's message and time. The
-        # UIDs are in retry order.
-        self._queues: dict[str, dict[str, tuple[str, float]]] = {}
+        self._priority_of = priority_of
+        self._now_s = now_s
+        self._groups: dict[str, dict[QuotaDemand, _Group]] = {}
+        self._members: dict[str, tuple[Ticket, _Group]] = {}
 
     def __len__(self) -> int:
-        return sum(map(len, self._queues.values()))
+        return len(self._members)
+
+    def has_queue(self, namespace: str) -> bool:
+        """Return whether any Sandbox of a namespace waits for quota."""
+        return namespace in self._groups
 
     def messages(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
-        """Yield the Sandbox UID and the message of each quota rejection since `since_s`, newest first."""
-        queue = self._queues.get(namespace, {})
-        return ((uid, message) for uid, (message, at_s) in reversed(queue.items()) if at_s >= since_s)
+        """Yield the UID of each Sandbox whose group was rejected since `since_s`, with that message, in order."""
+        groups = (group for group in self._in_order(namespace) if group.rejected_s >= since_s)
+        return ((ticket.uid, group.message) for group in groups for ticket in group.tickets)
 
-    def add(self, namespace: str, uid: str, message: str, now_s: float) -> None:
-        """Queue a Sandbox that exceeds its quota last in its namespace, because smaller Sandboxes may still fit."""
-        queue = self._queues.setdefault(namespace, {})
-        queue.pop(uid, None)
-        queue[uid] = message, now_s
+    def hold_back(self, ticket: Ticket, demand: QuotaDemand) -> str | None:
+        """Queue a Sandbox if others must try first, and return the last rejection of those. Otherwise return None."""
+        groups, now_s = self._in_order(ticket.namespace), self._now_s()
+        position = -self._priority_of(demand.priority_class), ticket
+        ahead = [group for group in groups if self._position(group) < position]
+        own = next((group for group in ahead if group.demand == demand), None)
+        if (own is not None or ticket.uid in self._members) and not any(group.is_due for group in groups):
+            for group in ahead:
+                group.is_due = now_s - group.rejected_s > _TRUSTED_SECONDS * len(groups)
+        first = own or next((group for group in ahead if group.is_due and group.in_vain_until_s <= now_s), None)
+        if first is None:
+            return None
+        self.join(ticket, demand, first.message).is_due |= own is None
+        self._retry_next(ticket.namespace)
+        return first.message
+
+    def join(self, ticket: Ticket, demand: QuotaDemand, message: str) -> _Group:
+        """Give a Sandbox its place, without a try."""
+        if ticket.uid in self._members and self._members[ticket.uid][1].demand == demand:
+            return self._members[ticket.uid][1]
+        self.remove(ticket.uid)
+        group = self._groups.setdefault(ticket.namespace, {}).setdefault(demand, _Group(demand, message))
+        insort(group.tickets, ticket)
+        self._members[ticket.uid] = ticket, group
+        return group
+
+    def add_rejected(self, ticket: Ticket, demand: QuotaDemand, message: str) -> None:
+        """Queue a Sandbox that the quota has rejected, and let the next group try."""
+        group, now_s = self.join(ticket, demand, message), self._now_s()
+        group.message, group.rejected_s = message, now_s
+        if group.recounted_s is not None and group.recounted_s <= now_s:
+            group.recounted_s, group.in_vain_until_s = None, now_s + _IN_VAIN_SECONDS
+        group.is_due = group.recounted_s is not None
+        self._retry_next(ticket.namespace)
 
     def retry_after_recount(self, namespace: str) -> None:
-        """Retry the first Sandbox that waits for this namespace's quota, once Kubernetes had time to recount it."""
-        queue = self._queues.get(namespace)
-        if queue:
-            self._retry(next(iter(queue)), _RECOUNT_SECONDS)
+        """Let a namespace's groups try again after a Pod has ended, once Kubernetes had time to recount the quota."""
+        for group in self._groups.get(namespace, {}).values():
+            group.is_due, group.recounted_s = True, group.recounted_s or self._now_s() + _RECOUNT_SECONDS
+        self._retry_next(namespace)
 
-    def remove(self, namespace: str, uid: str) -> None:
-        """Remove a Sandbox that no longer waits for quota, and retry the first one that still does."""
-        queue = self._queues.get(namespace)
-        if queue is None or uid not in queue:
+    def remove(self, uid: str) -> None:
+        """Remove a Sandbox that no longer waits for quota. If it was first in its group, the next one may fit too."""
+        if uid not in self._members:
             return
-        del queue[uid]
-        if queue:
-            self._retry(next(iter(queue)), 0.0)
-        else:
-            del self._queues[namespace]
+        ticket, group = self._members.pop(uid)
+        index, groups = bisect_left(group.tickets, ticket), self._groups[ticket.namespace]
+        del group.tickets[index]
+        if not group.tickets:
+            del groups[group.demand]
+        if not groups:
+            del self._groups[ticket.namespace]
+        elif index == 0:
+            group.is_due, group.in_vain_until_s = True, -inf
+            for each in groups.values():
+                each.recounted_s = None
+            self._retry_next(ticket.namespace)
 
-    def forget(self, uid: str) -> None:
-        """Remove a deleted Sandbox whose namespace is not known."""
-        for namespace in [name for name, queue in self._queues.items() if uid in queue]:
-            self.remove(namespace, uid)
+    def _position(self, group: _Group) -> tuple[int, Ticket]:
+        return -self._priority_of(group.demand.priority_class), group.tickets[0]
+
+    def _in_order(self, namespace: str) -> list[_Group]:
+        return sorted(self._groups.get(namespace, {}).values(), key=self._position)
+
+    def _retry_next(self, namespace: str) -> None:
+        now_s = self._now_s()
+        for group in self._in_order(namespace):
+            if group.is_due:
+                self._retry(group.tickets[0].uid, max(0.0, (group.recounted_s or now_s) - now_s))
+                if group.in_vain_until_s <= now_s:
+                    return

@@ -1,13 +1,19 @@
-"""Queues Sandboxes without an eligible node, grouped by requirements. Each group is in order of arrival.
+"""Queues the Sandboxes without an eligible node, in the order in which they get room.
 
-When capacity is freed, only the first Sandbox of each group is retried, and the next one only if that succeeds. So a
-thousand identical Sandboxes cost one placement decision per change. Groups of higher priority are retried first.
+Priority comes first. At equal priority namespaces take turns, and inside a namespace the oldest Sandbox goes first.
+
+The Sandboxes are grouped by requirements. When capacity is freed, only the first of each group is retried, and the next
+one only if that succeeds. So a thousand identical Sandboxes cost one placement decision per change.
 """
 
 import asyncio
 import time
+from bisect import bisect_left, insort
+from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import Generic, TypeVar
+from itertools import count
+from math import inf
+from typing import Any, Generic, NamedTuple, TypeVar
 
 G = TypeVar("G", bound=Hashable)
 
@@ -18,89 +24,109 @@ _RECHECK_SECONDS = 5.0
 _TRIES_A_SECOND = 100
 
 
+class Ticket(NamedTuple):
+    """Identifies a Sandbox in a queue. Tickets sort by age, and are the same after a restart."""
+
+    created_s: float
+    first_version: int
+    uid: str
+    namespace: str
+
+
 class Waiting(Generic[G]):
-    """Holds the UIDs of Sandboxes that wait for a node, grouped by requirements. `enqueue` retries one Sandbox."""
+    """Holds the Sandboxes that wait for a node.
+
+    `enqueue` retries one, by its UID. `precedence` returns what orders them before turns and age do; lowest first.
+    """
 
     def __init__(
         self,
         enqueue: Callable[[str], None],
-        priority_of: Callable[[G], int] = lambda _: 0,
+        precedence: Callable[[Ticket, G], Any] = lambda _ticket, _group: 0,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._enqueue = enqueue
-        self._priority_of = priority_of
+        self._precedence = precedence
         self._now_s = now_s
-        # Waiting Sandboxes are grouped by requirements. Each group maps a Sandbox's UID to the start of its wait.
-        self._groups: dict[G, dict[str, float]] = {}
-        self._group_of: dict[str, G] = {}
+        self._groups: dict[G, dict[str, list[Ticket]]] = {}  # Each group has a sorted list for each namespace.
+        self._members: dict[str, tuple[Ticket, G, float]] = {}  # The last item is when the wait began.
+        # A namespace goes to the back when it begins to wait, and whenever one of its Sandboxes gets a node.
+        self._turns: dict[str, int] = {}
+        self._next_turn = count()
+        self._sizes: Counter[str] = Counter()
         # The UIDs of the waiting Sandboxes that were queued for a placement retry that has not finished yet.
         self._woken: set[str] = set()
+        self._held_back: set[G] = set()  # The groups that may have room once those ahead of them are placed.
         self._wake_is_due = False
         self._next_wake_s = 0.0
         # This timer retries the waiting Sandboxes while node capacity reserved for one Sandbox blocks another.
         self._recheck: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
-        return len(self._group_of)
+        return len(self._members)
 
     def __contains__(self, uid: object) -> bool:
-        return uid in self._group_of
+        return uid in self._members
 
     def size_of(self, group: G) -> int:
         """Return how many Sandboxes wait with these requirements."""
-        return len(self._groups[group])
+        return sum(map(len, self._groups[group].values()))
 
-    def firsts(self) -> list[tuple[str, G]]:
-        """Return the longest-waiting Sandbox for each set of requirements, sorted by priority and waiting time."""
-        firsts = [(next(iter(members)), group) for group, members in self._groups.items()]
-        return sorted(firsts, key=lambda first: (-self._priority_of(first[1]), self._groups[first[1]][first[0]]))
+    def position(self, ticket: Ticket, group: G) -> tuple[Any, ...]:
+        """Return the sort key of a Sandbox, whether it waits or has just arrived."""
+        return self._precedence(ticket, group), self._turns.get(ticket.namespace, inf), ticket
+
+    def firsts(self) -> list[tuple[Ticket, G]]:
+        """Return the first Sandbox of each group, in order."""
+        return sorted(((self._first(group), group) for group in self._groups), key=lambda each: self.position(*each))
 
     def since_s(self, uid: str) -> float:
         """Return when a Sandbox began to wait, which is now if it does not wait."""
-        return self._groups[self._group_of[uid]][uid] if uid in self._group_of else self._now_s()
+        return self._members[uid][2] if uid in self._members else self._now_s()
 
     def must_wait(self, uid: str, group: G) -> bool:
-        """Return whether a waiting Sandbox must not be placed now, because it could overtake an earlier one."""
-        if self._group_of.get(uid) != group or uid in self._woken:
+        """Return whether a Sandbox waits behind another with the same requirements, so that trying it is pointless."""
+        if uid not in self._members or self._members[uid][1] != group or uid in self._woken:
             return False
-        return self._wake_is_due or next(iter(self._groups[group])) != uid
+        return self._first(group).uid != uid
 
-    def add(self, uid: str, group: G) -> None:
-        """Queue a Sandbox behind those with the same requirements. If it is already there, it keeps its position."""
+    def add(self, ticket: Ticket, group: G, *, is_held_back: bool = False) -> None:
+        """Queue a Sandbox that has found no node. `is_held_back` means that others ahead of it need the room."""
+        uid, namespace, since_s = ticket.uid, ticket.namespace, self.since_s(ticket.uid)
+        was_woken = uid in self._woken
         self._woken.discard(uid)
-        if self._group_of.get(uid) == group:
+        if uid not in self._members or self._members[uid][1] != group:
+            self._sizes[namespace] += 1  # This comes first, so that a change of groups costs the namespace no turn.
+            self._turns.setdefault(namespace, next(self._next_turn))
+            self.remove(uid)
+            insort(self._groups.setdefault(group, {}).setdefault(namespace, []), ticket)
+            self._members[uid] = ticket, group, since_s
+        if is_held_back:
+            self._held_back.add(group)
+            if was_woken and self._first(group).uid != uid:
+                self._try_first(group)  # The turn has passed on since this Sandbox was woken.
+        elif was_woken:
+            self._held_back.discard(group)
+            self._try_next()
+
+    def remove(self, uid: str) -> None:
+        """Remove a Sandbox. If it was being retried or was first in its group, retry the one that is next."""
+        if uid not in self._members:
             return
-        since_s = self.since_s(uid)
-        self.remove(uid)
-        self._groups.setdefault(group, {})[uid] = since_s
-        self._group_of[uid] = group
+        ticket, group, _ = self._members[uid]
+        was_first = uid in self._woken or self._first(group) is ticket
+        self._drop(ticket, group)
+        if was_first:
+            self._pass_on(group)
 
-    def remove(self, uid: str) -> G | None:
-        """Remove a Sandbox. If it was waiting, return its group: the requirements that it was queued under.
-
-        If the Sandbox was first in its group, retry the next one, which may now fit.
-        """
-        self._woken.discard(uid)
-        group = self._group_of.pop(uid, None)
-        if group is None:
-            return None
-        members = self._groups[group]
-        was_first = next(iter(members)) == uid
-        del members[uid]
-        if was_first and self._recheck is not None:
-            # Node capacity may have been reserved for the removed Sandbox, so other waiting Sandboxes may fit now.
-            self.wake_soon()
-        if not members:
-            del self._groups[group]
-        elif was_first:
-            self._try_first(group)
-        return group
-
-    def remove_placed(self, uid: str) -> None:
-        """Remove a Sandbox that got a node, and retry the next waiting Sandbox with the same requirements."""
-        group = self.remove(uid)
-        if group is not None:
-            self._try_first(group)
+    def remove_placed(self, ticket: Ticket) -> None:
+        """End the turn of a namespace whose Sandbox got a node. If that Sandbox had waited, retry the next one."""
+        if ticket.namespace in self._turns:
+            self._turns[ticket.namespace] = next(self._next_turn)
+        if ticket.uid in self._members:
+            ticket, group, _ = self._members[ticket.uid]
+            self._drop(ticket, group)
+            self._pass_on(group)
 
     def wake_soon(self) -> None:
         """Schedule one retry of the waiting Sandboxes. The delay grows with the number of distinct requirements."""
@@ -121,14 +147,42 @@ class Waiting(Generic[G]):
         self.wake_soon()
 
     def wake(self) -> None:
-        """For each distinct set of requirements, retry the Sandbox that has waited longest."""
+        """Retry the first Sandbox of each group."""
         self._wake_is_due = False
         for _, group in self.firsts():
             self._try_first(group)
 
+    def _first(self, group: G) -> Ticket:
+        return min((line[0] for line in self._groups[group].values()), key=lambda each: self.position(each, group))
+
+    def _drop(self, ticket: Ticket, group: G) -> None:
+        self._woken.discard(ticket.uid)
+        del self._members[ticket.uid]
+        namespace, lines = ticket.namespace, self._groups[group]
+        del lines[namespace][bisect_left(lines[namespace], ticket)]
+        if not lines[namespace]:
+            del lines[namespace]
+        if not lines:
+            del self._groups[group]
+            self._held_back.discard(group)
+        self._sizes[namespace] -= 1
+        if not self._sizes[namespace]:
+            del self._sizes[namespace], self._turns[namespace]
+
+    def _pass_on(self, group: G) -> None:
+        """Offer the room that a Sandbox of this group has left to the next in order."""
+        if self._recheck is not None:
+            self.wake_soon()  # A node may have been kept for that Sandbox, so any other may fit now.
+        if group in self._groups:
+            self._held_back.add(group)
+        self._try_next()
+
+    def _try_next(self) -> None:
+        if self._held_back:
+            self._try_first(min(self._held_back, key=lambda group: self.position(self._first(group), group)))
+
     def _try_first(self, group: G) -> None:
-        members = self._groups.get(group)
-        if members:
-            first = next(iter(members))
-            self._woken.add(first)
-            self._enqueue(first)
+        self._held_back.discard(group)
+        uid = self._first(group).uid
+        self._woken.add(uid)
+        self._enqueue(uid)

@@ -12,6 +12,8 @@ The next reconcile of a Sandbox is triggered by:
 """
 
 import logging
+from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import kopf
@@ -33,6 +35,8 @@ from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.placing import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.results import Results
+from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
@@ -42,7 +46,7 @@ from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Una
 from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.names import Phase, PlacedReason
+from sandberth.kube.names import QUEUED, Phase, PlacedReason
 from sandberth.kube.resources.nodes import NodeObject
 from sandberth.kube.resources.objects import describe, utc
 from sandberth.kube.resources.pods import PodFacts
@@ -68,7 +72,8 @@ class SandboxController:
         self._placer = Placer(state, reader, writer, waits, self._claims)
         self._creates = Creates(state, self._binder, writer, waits)
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
-        self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state))
+        self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
+        self._results = Results(state)
         state.streams.sandboxes.subscribe(self._handle_sandbox)
         state.streams.pods.subscribe(self._handle_pod)
         state.networks.subscribe(self._handle_network_change)
@@ -87,7 +92,8 @@ class SandboxController:
     def resync(self) -> None:
         """Queue every Sandbox, also deleted ones that left a Pod, and from now on each one that changes."""
         self._is_active = True
-        for uid in (*(seen.uid for seen in self._state.streams.sandboxes), *self._state.pods_of):
+        oldest_first = sorted(self._state.streams.sandboxes, key=lambda seen: seen.resource_version)
+        for uid in (*(seen.uid for seen in oldest_first), *self._state.pods_of):
             self.queue.add(uid)
 
     def close(self) -> None:
@@ -102,6 +108,7 @@ class SandboxController:
         """
         quarter, few = (max(1, self._state.settings.concurrency // part) for part in (4, 24))
         api = self._state.api
+        await self.waits.restore(self._queued())
         await self.queue.run(
             {
                 _CREATES: api.creates,
@@ -111,6 +118,12 @@ class SandboxController:
                 _DELETES: api.deletes,
             }
         )
+
+    def _queued(self) -> Iterator[Work]:
+        for seen in self._state.streams.sandboxes:
+            if seen.waits_for in QUEUED and self._state.pod_of(seen.uid) is None:
+                with suppress(ValidationError):
+                    yield self._begin_work(seen)
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
         """Return the lane for a Sandbox's likely next step, and its namespace."""
@@ -168,10 +181,14 @@ class SandboxController:
 
         # 5. A finished Sandbox has its Pod deleted if that still runs, and is itself deleted after its TTL.
         if phase is not None and phase.is_terminal:
-            return await self._lifetime.clean_up(work, pod)
+            return await self._lifetime.clean_up(work, await self._settle_create(uid, work.memory.attempts, pod))
 
-        # 6. If a Pod create request got no response, the Pod may exist. Repeat the request before deciding more.
-        if pod is None and work.memory.attempts.attempt is not None:
+        # 6. If the program has been seen to end, that counts, whatever has become of its Pod. Otherwise a create
+        #    without a response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
+        if (ended := self._results.recall(work, pod)) is not None:
+            self._binder.adopt(work.memory.attempts, ended)
+            pod = ended
+        elif pod is None and work.memory.attempts.attempt is not None:
             return await self._repeat_create(work, work.memory.attempts.attempt)
 
         # 7. A suspended Sandbox has its Pod deleted, and still expires at its shutdown time. A resumed Sandbox
@@ -190,8 +207,8 @@ class SandboxController:
             return None
 
         # 10. The Sandbox has a Pod, so its status follows that Pod. An evicted Pod is treated like a missing one
-        #     (step 11). An unschedulable Pod is given up if placing the Sandbox again would do better, because a warm
-        #     Pod has become ready or warm Pods were deleted to make room on a node.
+        #     (step 11), and one that its node cannot start is given up. So is an unschedulable Pod if placing the
+        #     Sandbox again would do better, because a warm Pod has become ready or others were deleted to make room.
         if pod is not None:
             if not await self._placer.abandon_unschedulable(work, pod):
                 await self._pods.follow(work, pod)
@@ -212,6 +229,8 @@ class SandboxController:
 
     def _begin_work(self, seen: CachedSandbox) -> Work:
         sandbox, memory = seen.parse(), self.memories.ensure(seen.uid)
+        stored = sandbox.status.placement and sandbox.status.placement.first_version
+        memory.first_version = memory.first_version or stored or seen.resource_version
         if sandbox.status.started_at is not None:
             # An earlier leader may have counted this Sandbox's start in the metrics, so do not count it again.
             memory.pod.has_run = True
@@ -245,7 +264,7 @@ class SandboxController:
 
     async def _repeat_create(self, work: Work, attempt: Attempt) -> None:
         """Repeat a create whose outcome is unknown, respecting Retry-After."""
-        if work.postpone(attempt.not_before_s - work.now_s):
+        if await self._lifetime.expire_if_due(work, None) or work.postpone(attempt.not_before_s - work.now_s):
             return
         pod = await self._creates.send(work)
         if work.sandbox.spec.suspended and work.memory.attempts.attempt is None:
@@ -264,19 +283,24 @@ class SandboxController:
         if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
             await self._writer.write(work, terminating_status(work.status, work.stamp))
 
+    async def _settle_create(self, uid: str, attempts: Attempts, pod: PodFacts | None) -> PodFacts | None:
+        """Repeat the unanswered create of a Sandbox that needs no Pod any more, to learn what must be cleaned up."""
+        try:
+            if pod is not None and attempts.attempt is not None:
+                pod = await self._adopt_cached_pod(uid, attempts, pod)
+            return pod if attempts.attempt is None else await self._binder.send(uid, attempts)
+        except (Rejected, NameTaken):
+            return None
+        except Unanswered as error:
+            self.waits.retry_create(uid, attempts.attempt, error.error)
+            return None
+
     async def _clean_up_deleted(self, uid: str) -> None:
         """Complete any unanswered create request of a deleted Sandbox, and then delete its Pod by UID."""
         memory, pod = self.memories.get(uid), self._state.pod_of(uid)
-        if memory is not None and memory.attempts.attempt is not None:
-            try:
-                if pod is not None:
-                    pod = await self._adopt_cached_pod(uid, memory.attempts, pod)
-                if memory.attempts.attempt is not None:
-                    pod = await self._binder.send(uid, memory.attempts)
-            except (Rejected, NameTaken):
-                pod = None
-            except Unanswered as error:
-                self.waits.retry_create(uid, memory.attempts.attempt, error.error)
+        if memory is not None:
+            pod = await self._settle_create(uid, memory.attempts, pod)
+            if memory.attempts.attempt is not None:
                 return
         if pod is None:
             self.waits.forget(uid)
@@ -293,7 +317,7 @@ class SandboxController:
             return
         if old is None:
             # Creating the Sandbox's in-memory state starts the measurement of its start latency.
-            self.memories.ensure(seen.uid)
+            self.memories.ensure(seen.uid).first_version = seen.resource_version
         elif new is None and old.phase == Phase.RUNNING:
             lived = lived_seconds(old, self._state.wall_s())
             if lived is not None:
@@ -317,7 +341,7 @@ class SandboxController:
         ):
             self.queue.add(pod.owner_uid)
         if new is None and (namesake := self._state.streams.sandboxes.by_name(pod.namespace, pod.name)) is not None:
-            self.waits.shorten_backoff(namesake.uid, PlacedReason.POD_NAME_TAKEN)
+            self.waits.end_backoff(namesake.uid, PlacedReason.POD_NAME_TAKEN)
         if (new is None or new.terminal) and (old is None or not old.terminal):
             self._wake_waiting()
             self.waits.for_quota.retry_after_recount(pod.namespace)

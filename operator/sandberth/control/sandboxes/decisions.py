@@ -7,7 +7,7 @@ from typing import NamedTuple
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, RunAs
-from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 MAX_FAILED_STARTS = 3
@@ -45,10 +45,11 @@ class Ending(Enum):
     FAILED = auto()  # The Sandbox's program itself failed, so the Sandbox gets no new Pod.
     LOST = auto()  # The Pod was evicted, or its node shut down or restarted.
     NODE_REFUSED = auto()  # The kubelet did not admit the Pod.
+    START_FAILED = auto()  # The runtime could not start the program.
     NEVER_RAN = auto()  # The Pod failed before any container ran, but was neither lost nor rejected.
 
 
-def ending_of(pod: PodFacts) -> Ending:
+def ending_of(pod: PodFacts) -> Ending:  # noqa: PLR0911 - Each ending has its own return.
     """Return how a terminal Pod ended.
 
     A Pod that is being deleted counts as lost, because the kubelet marks it terminal before the object is removed.
@@ -60,8 +61,10 @@ def ending_of(pod: PodFacts) -> Ending:
         return Ending.LOST if pod.reason in _LOSSES or pod.disruption is not None else Ending.COMPLETED
     if pod.message.startswith(_REJECTED):
         return Ending.NEVER_RAN if pod.reason in _FAULTS_OF_THE_POD else Ending.NODE_REFUSED
-    if pod.reason in _LOSSES or pod.disruption is not None or pod.exit_reason in statuses.UNSEEN_EXITS:
+    if pod.reason in _LOSSES or pod.disruption is not None or pod.exit_reason in UNSEEN_EXITS:
         return Ending.LOST
+    if not pod.ran and pod.start_failure and pod.reason != "DeadlineExceeded":
+        return Ending.START_FAILED
     if not pod.ran and pod.exit_code is None and pod.reason != "DeadlineExceeded":
         return Ending.NEVER_RAN
     return Ending.FAILED
@@ -74,14 +77,20 @@ def after_terminal_pod(sandbox: Sandbox, pod: PodFacts, failed_starts: int) -> F
     if ending is Ending.COMPLETED:
         return Finish(Phase.SUCCEEDED, FinishedReason.COMPLETED, why)
     if ending is Ending.FAILED:
-        return _failure(why)
+        return failure(why)
     if ending is Ending.LOST and sandbox.spec.recovery == "Never":
-        return _failure(f"the Pod was lost on {pod.node_name}, and recovery is Never: {why}")
+        return failure(f"the Pod was lost on {pod.node_name}, and recovery is Never: {why}")
     if ending is Ending.LOST:
         return Retry(PlacedReason.POD_LOST, f"the Pod was lost on {pod.node_name}: {why}")
     if failed_starts >= MAX_FAILED_STARTS:
-        return _failure(f"{MAX_FAILED_STARTS} Pods failed before they ran; the last on {pod.node_name}: {why}")
+        return after_last_failed_start(pod, failed_starts)
     return Retry(PlacedReason.NODES_REFUSED, f"rejected by {pod.node_name}: {why}")
+
+
+def after_last_failed_start(pod: PodFacts, count: int) -> Finish:
+    """Return the final status of a Sandbox that gets no further Pod after `count` have failed before they ran."""
+    why = statuses.exit_message(pod)
+    return failure(f"{count} Pods failed before they ran; the last on {pod.node_name}: {why}" if count > 1 else why)
 
 
 def after_missing_pod(sandbox: Sandbox, taken_by: str | None) -> Finish | Retry:
@@ -90,7 +99,7 @@ def after_missing_pod(sandbox: Sandbox, taken_by: str | None) -> Finish | Retry:
     if node is None:
         return Retry(PlacedReason.POD_LOST, f"the Pod went before it was recorded{why}")
     if sandbox.spec.recovery == "Never":
-        return _failure(f"the Pod on {node} is gone, and recovery is Never{why}")
+        return failure(f"the Pod on {node} is gone, and recovery is Never{why}")
     return Retry(PlacedReason.POD_LOST, f"the Pod on {node} is gone{why}")
 
 
@@ -106,12 +115,15 @@ def after_start_deadline(sandbox: Sandbox, pod: PodFacts) -> Finish:
     message = f"the Pod did not run within {sandbox.spec.lifetime.start_deadline_seconds} s"
     if not pod.bound:
         message += ": kube-scheduler did not bind it"
-    if pod.waiting_reason:
+    if pod.start_failure and pod.lacks_network:
+        message += f": {pod.start_failure}"
+    elif pod.waiting_reason:
         message += f": {pod.waiting_reason} {pod.waiting_message}".rstrip()
     return Finish(Phase.FAILED, FinishedReason.START_DEADLINE_EXCEEDED, message)
 
 
-def _failure(message: str) -> Finish:
+def failure(message: str) -> Finish:
+    """Return the final status Failed."""
     return Finish(Phase.FAILED, FinishedReason.FAILED, message)
 
 
@@ -124,6 +136,17 @@ def seconds_until_shutdown(sandbox: Sandbox, wall_s: float) -> float:
 def expects_pod(work: Work) -> bool:
     """Return whether the Sandbox should have a Pod: one was created, and the status does not record its end."""
     return work.status.node_name is not None or work.memory.attempts.last_number > work.stored_attempt
+
+
+def is_given_up(work: Work, pod: PodFacts) -> bool:
+    """Return whether the status says that this Pod's node did not run it, so that the Sandbox needs another."""
+    return work.has_stored_end_of(pod) and work.seen.waits_for == PlacedReason.NODES_REFUSED
+
+
+def has_run_after_all(work: Work, pod: PodFacts) -> bool:
+    """Return whether a kubelet's own retry has started a Pod just as it was given up. Its attempt then goes on."""
+    is_rejected = pod.message.startswith(_REJECTED)  # A restarted kubelet can reject a Pod that has run.
+    return is_given_up(work, pod) and work.number_of(pod) == work.stored_attempt and pod.surely_ran and not is_rejected
 
 
 def is_suspending(work: Work, pod: PodFacts | None) -> bool:

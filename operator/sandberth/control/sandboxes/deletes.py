@@ -33,6 +33,18 @@ class Remover:
             await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
             self._note_sent(work.memory, pod)
 
+    async def remove_unstarted(self, work: Work, pod: PodFacts) -> None:
+        """Delete a Pod that its node could not start, unless it has changed since.
+
+        A node that cannot set up a Pod often cannot tear it down either, and the next Pod needs the name. So the object
+        is removed at once if the Events show, seconds after the delete, that the node still has not set it up.
+        """
+        node = self._state.fleet.by_name(pod.node_name)
+        if not pod.deleting:
+            await self.remove(work, pod, only_if_unchanged=True)
+        elif pod.lacks_network and pod.start_failure and node is not None and node.facts.ready:
+            await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version, at_once=True)
+
     async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
         """Delete the Pod of a deleted Sandbox, unless it was orphaned (`--cascade=orphan`) since it was seen."""
         if not pod.deleting and self._memories.ensure(uid).deleted_pod_uid != pod.uid:

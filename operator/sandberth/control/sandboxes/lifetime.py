@@ -7,6 +7,7 @@ from sandberth.control.sandboxes import decisions
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.results import without_sidecars
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
@@ -15,6 +16,8 @@ from sandberth.kube.resources.pods import PodFacts
 
 _MOST_CLOCK_SKEW_SECONDS = 86_400.0
 _RECHECK_SECONDS = 1.0
+# A Pod in which only sidecars still run stays this long, so that clients can read the exit code and the log.
+_READ_RESULT_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +68,11 @@ class Lifetime:
     async def clean_up(self, work: Work, pod: PodFacts | None) -> None:
         """Delete a finished Sandbox's running Pod, update observedGeneration, and delete the Sandbox after its TTL."""
         self._waits.stop_waiting(work)
-        if pod is not None and not pod.terminal:
-            await self._remover.remove(work, pod)
         ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, work.now_s - self._start_ttl(work)
+        if pod is not None and not pod.terminal:
+            has_only_sidecars = without_sidecars(work.sandbox.spec, pod).terminal
+            if not (has_only_sidecars and work.postpone(_READ_RESULT_SECONDS - age)):
+                await self._remover.remove(work, pod)
         if ttl is None or age < ttl:
             if ttl is not None:
                 work.requeue(ttl - age)

@@ -60,6 +60,8 @@ class PodMemory:
     taken_by: str | None = None
     unschedulable: PodTimer = field(default_factory=PodTimer)
     ended: PodTimer = field(default_factory=PodTimer)
+    no_such_image: PodTimer = field(default_factory=PodTimer)
+    registry_answer: str = ""
 
 
 @dataclass(slots=True)
@@ -77,12 +79,14 @@ class SandboxMemory:
     deleted_version: int | None = None
     ended_s: float | None = None  # The time at which the finished Sandbox's TTL began.
     pending_written_s: float = 0.0
+    first_version: int = 0  # The resourceVersion at which this or an earlier leader first saw the Sandbox.
 
     def reset_for_suspension(self) -> None:
         """Forget the suspended Sandbox's placement and end its backoff, so that a resume places it at once."""
         self.claim.forget_hit()
         self.placing.forget_requirements()
         self.backoff.end()
+        self.excluded.forget_counts()
         self.attempts.record = self.pod.taken_by = None
 
 

@@ -8,6 +8,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.claims import Claims
 from sandberth.control.sandboxes.decisions import run_as
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.starts import failing_nodes
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
@@ -22,7 +23,8 @@ from sandberth.control.scheduling.warmstart import Hit, has_ready_pod
 from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import NodeChoice
-from sandberth.kube.names import PlacedReason, RunAs
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.names import WAITS_FOR_NODE, PlacedReason, RunAs
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
 from sandberth.kube.podbuilding.template import has_lost_network_field, scheduler_features
 from sandberth.kube.resources.pods import PodFacts, PodSpecError
@@ -40,7 +42,6 @@ _SHORTAGES = frozenset(
         Rejection.EPHEMERAL_STORAGE,
     }
 )
-_WAITS_FOR_NODE = frozenset({PlacedReason.NO_ELIGIBLE_NODE, PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +65,7 @@ class Placer:
         if not await self._prepare_network(work):
             return False
         requirements = work.memory.placing.requirements_for(work.sandbox.generation) or await self._validate(work)
-        if requirements is None:
+        if requirements is None or await self._reject_if_webhook_fails(work, requirements):
             return False
         await self._waits.priorities.refresh(requirements.priority_class)
         if not await self._reader.confirm_current(work) or self._state.streams.sandboxes.get(work.uid) is not work.seen:
@@ -73,6 +74,9 @@ class Placer:
         excluded = work.memory.excluded.refresh(self._state.fleet.nodes, work.now_s, spec)
         if excluded:
             work.requeue(work.memory.excluded.next_end_s(work.now_s) - work.now_s)
+        if work.memory.excluded.failed_starts:
+            # A Sandbox has only a few Pods, so it must not spend another on the try of a failing node.
+            excluded |= failing_nodes(self._state, work.sandbox.namespace)
         if await self._claims.start(work, requirements, excluded | self._waits.kept_for_others(work.uid)):
             self._waits.stop_waiting(work)
             return False
@@ -137,18 +141,18 @@ class Placer:
         return verdict.requirements
 
     async def _start_cold(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> bool:
-        waiting = self._waits.for_node
+        if (rejection := self._waits.hold_back_for_quota(work)) is not None:
+            await self._wait_behind_others(work, requirements, rejection)
+            return False
+        waiting, group = self._waits.for_node, self._waits.group_of(requirements, excluded)
         if not excluded and self._suits_our_scheduler(work, requirements) and self._open_unplaced(work, requirements):
             waiting.remove(work.uid)
             return True
-        is_edited = (
-            work.seen.waits_for in _WAITS_FOR_NODE and work.status.observed_generation != work.sandbox.generation
-        )
-        keeps_its_place = is_edited and waiting.must_wait(work.uid, (requirements, excluded))
+        keeps_its_place = work.seen.waits_for in WAITS_FOR_NODE and waiting.must_wait(work.uid, group)
         decision = None if keeps_its_place else self._open_on_best_node(work, requirements, excluded)
         if decision is not None and decision.chosen is not None:
             work.memory.backoff.end()
-            waiting.remove_placed(work.uid)
+            waiting.remove_placed(work.ticket)
             return True
         if self._leave_to_scheduler(work, requirements):
             waiting.remove(work.uid)
@@ -161,22 +165,45 @@ class Placer:
             await self._wait_for_node(work, decision, requirements, excluded)
         return False
 
+    async def _wait_behind_others(self, work: Work, requirements: Requirements, rejection: str) -> None:
+        if work.seen.waits_for == PlacedReason.QUOTA_EXCEEDED:
+            await self._writer.write_still_waiting(work)
+            return
+        message = f"other Sandboxes are ahead of it: {''.join(rejection.partition('exceeded quota')[1:])}"
+        await self._writer.write_waiting(work, PlacedReason.QUOTA_EXCEEDED, message, requirements=requirements)
+
+    async def _reject_if_webhook_fails(self, work: Work, requirements: Requirements) -> bool:
+        """While a namespace's webhook fails, ask with a dry run, which needs no node. Return whether it still does."""
+        if not self._state.api.creates.has_failing_webhook(work.sandbox.namespace):
+            return False
+        error = await self._dry_run(work, requirements)
+        if error is None or not error.webhook_failed:
+            return False
+        await self._reject(work, error, requirements)
+        return True
+
+    async def _dry_run(self, work: Work, requirements: Requirements) -> ApiError | None:
+        try:
+            return (await dry_run(self._state, work.sandbox, partial(self._unplaced_pod, work, requirements))).error
+        except PodSpecError:
+            return None  # No node can match contradictory node selectors, so the Sandbox takes room from nobody.
+
+    async def _reject(self, work: Work, error: ApiError, requirements: Requirements) -> None:
+        self._waits.back_off(work, rejection_reason(error), error.message)
+        await self._writer.write_waiting(work, rejection_reason(error), error.message, requirements=requirements)
+
     async def _reject_if_never_admitted(self, work: Work, requirements: Requirements) -> bool:
         """Try a Sandbox's Pod with a dry run before it may displace warm Pods. Return whether it was rejected."""
         state, sandbox = self._state, work.sandbox
         if work.uid in self._waits.for_node or not state.warm.pods:
             return False
-        try:
-            _, error, _ = await dry_run(state, sandbox, partial(self._unplaced_pod, work, requirements))
-        except PodSpecError:
-            return False  # No node can match contradictory node selectors, so the Sandbox displaces no warm Pods.
+        error = await self._dry_run(work, requirements)
         # Retry the waiting Sandboxes, because capacity may have been freed during the dry run.
         self._waits.retry_without_node()
         warm_pods = [pod for pod in state.warm.pods.values() if pod.namespace == sandbox.namespace] if error else []
         if error is None or quota_victims([error.message], warm_pods):
             return False
-        self._waits.back_off(work, rejection_reason(error), error.message)
-        await self._writer.write_waiting(work, rejection_reason(error), error.message, requirements=requirements)
+        await self._reject(work, error, requirements)
         return True
 
     async def _wait_for_node(
@@ -184,7 +211,9 @@ class Placer:
     ) -> None:
         """Queue a Sandbox that no node can take, and write why."""
         exclusions, is_new = work.memory.excluded, work.uid not in self._waits.for_node
-        self._waits.for_node.add(work.uid, (requirements, excluded))
+        group = self._waits.group_of(requirements, excluded)
+        self._waits.for_quota.remove(work.uid)
+        self._waits.for_node.add(work.ticket, group, is_held_back=Rejection.KEPT in decision.rejected)
         message = no_node_message(decision, len(self._state.fleet.nodes), requirements)
         reason = PlacedReason.NODES_REFUSED if excluded else PlacedReason.NO_ELIGIBLE_NODE
         if exclusions.has_unbindable:
@@ -206,7 +235,7 @@ class Placer:
     def _open_on_best_node(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> NodeChoice:
         """Choose a node. If one fits, reserve its capacity and prepare the request to create the Pod."""
         sandbox, number = work.sandbox, work.next_attempt
-        keep = partial(self._waits.keep_for_another, work.uid, requirements)
+        keep = partial(self._waits.keep_for_another, work.ticket, requirements)
         decision, record = schedule(self._state, sandbox, number, requirements, excluded, keep_for_another=keep)
         if decision.chosen is not None:
             node = decision.chosen.node

@@ -12,6 +12,7 @@ from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
@@ -33,21 +34,28 @@ class Pods:
     _waits: Waits
     _lifetime: Lifetime
     _evictions: Evictions
+    _failed_starts: FailedStarts
 
     async def follow(self, work: Work, pod: PodFacts) -> None:
         """Update the status from an existing Pod."""
         self._waits.stop_waiting(work)
         attempts = work.memory.attempts
         attempts.count(work.number_of(pod))
+        if not pod.ran and work.has_stored_start_of(pod):
+            pod = replace(pod, ran=True)  # A kubelet can lose a container's history, as when its node restarts.
         if _may_be_gone(work, pod) and await self._reader.reread_pod(work.uid, pod) is not pod:
             work.requeue()
-        elif decisions.is_outdated(work, pod) or (pod.terminal and work.has_stored_end_of(pod)):
+        elif decisions.is_outdated(work, pod) or (pod.terminal and _is_over(work, pod)):
             await self._remover.remove(work, pod)
         elif pod.terminal:
             if (revealed := await self._evictions.reveal(work, pod)) is not None:
                 await self._handle_terminal(work, revealed)
         elif not pod.bound:
             await self._follow_unbound(work, pod)
+        elif decisions.is_given_up(work, pod) and not pod.surely_ran:
+            await self._remover.remove_unstarted(work, pod)
+        elif (outcome := await self._failed_starts.judge(work, pod)) is not None:
+            await self.end_attempt(work, outcome, pod)
         else:
             delay = decisions.first_status_delay_seconds(work, pod)
             if delay is None or not work.postpone(delay - (work.now_s - attempts.pod_age.start(pod.uid, work.now_s))):
@@ -70,7 +78,9 @@ class Pods:
         if ending in {Ending.NODE_REFUSED, Ending.NEVER_RAN}:
             node = self._state.fleet.by_name(pod.node_name)
             excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=ending is Ending.NEVER_RAN)
-        await self.end_attempt(work, decisions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts), pod)
+        outcome = await self._failed_starts.judge(work, pod) if ending is Ending.START_FAILED else None
+        outcome = outcome or decisions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts)
+        await self.end_attempt(work, outcome, pod)
 
     async def _update_status(self, work: Work, pod: PodFacts) -> None:
         memory, node_is_gone = work.memory, await self._reader.confirm_node_gone(pod)
@@ -163,6 +173,10 @@ class Pods:
         ):
             work.memory.backoff.pause_until(excluded.retry_unbindable_at_s, PlacedReason.UNSCHEDULABLE, fingerprint)
         await self.end_attempt(work, Retry(PlacedReason.UNSCHEDULABLE, f"not bound to {pod.node_name}: {why}"), pod)
+
+
+def _is_over(work: Work, pod: PodFacts) -> bool:
+    return work.has_stored_end_of(pod) and not decisions.has_run_after_all(work, pod)
 
 
 def _may_be_gone(work: Work, pod: PodFacts) -> bool:

@@ -10,12 +10,9 @@ from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import ENDING_PHASES, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, moment, next_condition
-from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.resources.pods import ORDINARY_WAITS, UNSEEN_EXITS, PodFacts
 from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxStatus
 
-# A container has one of these exit reasons if containerd found it dead after a node restart, or the kubelet did not
-# find it. Its exit code is then a placeholder.
-UNSEEN_EXITS = frozenset({"ContainerStatusUnknown", "Unknown"})
 _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of the condition Ready.
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
     **dict.fromkeys(
@@ -259,6 +256,8 @@ def _why_containers_are_not_ready(pod: PodFacts) -> tuple[ReadyReason, str]:
     if pod.waiting_reason not in ORDINARY_WAITS:
         reason = _WAITING_REASONS.get(pod.waiting_reason, ReadyReason.STARTING)
         return reason, f"{pod.waiting_reason}: {pod.waiting_message}".rstrip(": ")
+    if pod.start_failure and not pod.ended:
+        return ReadyReason.STARTING, pod.start_failure
     if pod.ended:
         return ReadyReason.CONTAINER_ENDED, pod.ended
     return ReadyReason.STARTING, "the program runs and is not ready yet" if pod.phase == "Running" else ""

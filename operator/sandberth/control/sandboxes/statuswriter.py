@@ -18,7 +18,7 @@ from sandberth.control.sandboxes.waiting import reference_to
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
+from sandberth.kube.names import QUEUED, Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, utc
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, SandboxStatus
@@ -70,6 +70,9 @@ class StatusWriter:
         status = statuses.waiting_status(
             work.status, reason, message, stamp=work.stamp, record=record, requirements=requirements
         )
+        if reason in QUEUED:
+            placement = (status.placement or Decision()).model_copy(update={"first_version": work.memory.first_version})
+            status = status.model_copy(update={"placement": placement})
         await self.write(work, status)
         work.memory.pending_written_s = work.now_s
 

@@ -1,7 +1,9 @@
 """Decides when a Sandbox is tried again: when capacity or quota is freed, or after a backoff. Reports long waits."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from math import inf
+from typing import NamedTuple
 
 from pydantic import ValidationError
 
@@ -9,12 +11,14 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.quota import QuotaQueues
-from sandberth.control.queue.unschedulable import Waiting
+from sandberth.control.queue.unschedulable import Ticket, Waiting
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import Attempt
 from sandberth.control.scheduling.priorities import Priorities
+from sandberth.control.scheduling.quota import quota_demand
+from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.telemetry.events import About
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
@@ -24,8 +28,19 @@ from sandberth.core.preemption import Demand
 from sandberth.kube import names
 from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
+from sandberth.kube.resources.objects import moment
+from sandberth.kube.resources.pods import PodSpecError
 
 REPORT_AFTER_SECONDS = 30.0  # A Sandbox gets an Event only after waiting this long, because shorter waits are normal.
+_WARM_POD = Ticket(inf, 0, "", "")
+
+
+class Group(NamedTuple):
+    """Is equal for Sandboxes that fit the same nodes."""
+
+    requirements: Requirements
+    excluded: frozenset[str]
+    failing_namespace: str = ""  # The Sandbox's namespace, if a failing node is closed to it alone.
 
 
 class Waits:
@@ -38,38 +53,80 @@ class Waits:
         self._errors: dict[str, int] = {}  # Counts each Sandbox's failed reconciles in a row.
         self._kept = KeptRoom(state.fleet)
         self.priorities = Priorities(state)
-        self.for_node: Waiting[tuple[Requirements, frozenset[str]]] = Waiting(
-            queue.add, lambda group: self.priorities.value(group[0].priority_class), state.now_s
-        )
-        self.for_quota = QuotaQueues(self._retry_within_quota)
+        self.for_node: Waiting[Group] = Waiting(queue.add, self._precedence, state.now_s)
+        self.for_quota = QuotaQueues(self._retry_within_quota, self.priorities.value, state.now_s)
+
+    def group_of(self, requirements: Requirements, excluded: frozenset[str]) -> Group:
+        """Return the group in which a Sandbox waits for a node."""
+        is_named = any(requirements.namespace in health.namespaces for health in self._state.fleet.starts.failing())
+        return Group(requirements, excluded, requirements.namespace if is_named else "")
+
+    async def restore(self, waiting: Iterable[Work]) -> None:
+        """Give the Sandboxes that waited under an earlier leader their places back, before any of them is tried."""
+        served = self._last_placements()
+        classes: set[str] = set()
+        # A namespace went to the back when its oldest Sandbox began to wait, or when another one got a Pod.
+        for work in sorted(waiting, key=lambda each: max(each.ticket[:2], served.get(each.sandbox.namespace, (0, 0)))):
+            try:
+                requirements = requirements_of(work.sandbox.spec, namespace=work.sandbox.namespace)
+            except PodSpecError:
+                continue
+            classes.add(requirements.priority_class)
+            placed = work.status.condition(SandboxCondition.PLACED)
+            if placed is not None and placed.reason == PlacedReason.QUOTA_EXCEEDED:
+                self.for_quota.join(work.ticket, quota_demand(work.sandbox.spec), placed.message)
+            else:
+                self.for_node.add(work.ticket, self.group_of(requirements, frozenset()))
+        with suppress(SandberthError):  # Each reconcile tries again.
+            await self.priorities.refresh(max(classes, default=""))
+
+    def _last_placements(self) -> dict[str, tuple[float, int]]:
+        newest: dict[str, tuple[str, int]] = {}
+        for pod in self._state.streams.pods:
+            if pod.owner_uid is not None:
+                newest[pod.namespace] = max((pod.created_at, pod.resource_version), newest.get(pod.namespace, ("", 0)))
+        times = ((namespace, moment(text), version) for namespace, (text, version) in newest.items())
+        return {namespace: (time.timestamp(), version) for namespace, time, version in times if time is not None}
+
+    def _precedence(self, ticket: Ticket, group: Group) -> tuple[bool, float, bool]:
+        """Order by priority, but let nobody wait for a namespace that cannot create Pods. Kept room stays kept."""
+        if group.requirements.warm:
+            return True, inf, True
+        is_blocked = self._state.api.creates.is_blocked(ticket.namespace)
+        priority = self.priorities.value(group.requirements.priority_class)
+        return is_blocked, -priority, not self._kept.has_node(ticket.uid)
 
     def without_node(self) -> list[Demand]:
         """Return what the Sandboxes that wait for a node need, in the order in which they get room."""
         demands, kept, kept_for_earlier = [], self._kept.nodes(), frozenset[str]()
-        for uid, group in self.for_node.firsts():
-            requirements, excluded = group
-            demands.append(Demand(requirements, self.for_node.size_of(group), excluded | kept_for_earlier))
-            if uid in kept:
-                kept_for_earlier |= {kept[uid]}
+        for ticket, group in self.for_node.firsts():
+            demands.append(Demand(group.requirements, self.for_node.size_of(group), group.excluded | kept_for_earlier))
+            if ticket.uid in kept:
+                kept_for_earlier |= {kept[ticket.uid]}
         return demands
 
     def kept_for_others(self, uid: str) -> frozenset[str]:
         """Return the UIDs of the nodes that are kept for other waiting Sandboxes."""
         return frozenset(node for other, node in self._kept.nodes().items() if other != uid and other in self.for_node)
 
-    def keep_for_another(self, uid: str, requirements: Requirements, node: Node) -> bool:
-        """Keep a node from a Sandbox or a new warm Pod if a Sandbox ahead of it needs the room. Return whether so."""
+    def keep_from_pool(self, requirements: Requirements, node: Node) -> bool:
+        """Keep a node from a new warm Pod if a waiting Sandbox needs the room. Return whether so."""
+        return self.keep_for_another(_WARM_POD, requirements, node)
+
+    def keep_for_another(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
+        """Keep a node from a Sandbox if one ahead of it needs the room. Return whether so."""
         parameters, now_s = self._state.flags.parameters, self._state.now_s()
-        waiters = [self._waiter(first, *group) for first, group in self.for_node.firsts()]
+        waiters = [self._waiter(*first) for first in self.for_node.firsts()]
+        asker = self._waiter(ticket, Group(requirements, frozenset()))
         self._kept.review(waiters, parameters, now_s)
-        is_kept = self._kept.keep_from(self._waiter(uid, requirements, frozenset()), node, waiters, parameters, now_s)
+        is_kept = self._kept.keep_from(asker, node, waiters, parameters, now_s)
         if is_kept:
             self.for_node.recheck_later()
         return is_kept
 
-    def _waiter(self, uid: str, requirements: Requirements, excluded: frozenset[str]) -> Waiter:
-        priority = -inf if requirements.warm else self.priorities.value(requirements.priority_class)
-        return Waiter(uid, requirements, excluded, priority, self.for_node.since_s(uid))
+    def _waiter(self, ticket: Ticket, group: Group) -> Waiter:
+        position, since_s = self.for_node.position(ticket, group), self.for_node.since_s(ticket.uid)
+        return Waiter(ticket.uid, group.requirements, group.excluded, position, since_s)
 
     def over_quota(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:
         """Yield the UID and error message of each waiting Sandbox that a quota has rejected since `since_s`."""
@@ -83,35 +140,48 @@ class Waits:
         """Remove a Sandbox from the queues for nodes and quota, because it has a Pod or needs none."""
         work.memory.placing.waits_since_s = None
         self.for_node.remove(work.uid)
-        self.for_quota.remove(work.sandbox.namespace, work.uid)
+        self.for_quota.remove(work.uid)
 
     def forget(self, uid: str) -> None:
         """Remove a Sandbox that is deleted or cannot be tried now, so that it does not block others."""
         self.for_node.remove(uid)
-        self.for_quota.forget(uid)
+        self.for_quota.remove(uid)
 
     def back_off(self, work: Work, reason: PlacedReason, message: str) -> None:
         """Delay the next attempt of a Sandbox whose Pod was rejected as invalid, or by a quota or policy."""
-        self.for_node.remove(work.uid)
+        self._pause(work, reason)
         if reason is PlacedReason.QUOTA_EXCEEDED:
-            self.for_quota.add(work.sandbox.namespace, work.uid, message, work.now_s)
+            self.for_quota.add_rejected(work.ticket, quota_demand(work.sandbox.spec), message)
         else:
-            self.for_quota.remove(work.sandbox.namespace, work.uid)
+            self.for_quota.remove(work.uid)
+
+    def hold_back_for_quota(self, work: Work) -> str | None:
+        """Delay a Sandbox if others are ahead of it in the queue for quota, and return why those were rejected."""
+        if not self.for_quota.has_queue(work.sandbox.namespace):
+            return None
+        message = self.for_quota.hold_back(work.ticket, quota_demand(work.sandbox.spec))
+        if message is not None:
+            self._pause(work, PlacedReason.QUOTA_EXCEEDED)
+        return message
+
+    def _pause(self, work: Work, reason: PlacedReason) -> None:
+        self.for_node.remove(work.uid)
         fingerprint = work.sandbox.spec.fingerprint
         work.requeue(work.memory.backoff.count_rejection(reason, fingerprint, work.now_s, self._state.rng))
 
-    def shorten_backoff(self, uid: str, reason: PlacedReason, after_seconds: float = 0.0) -> None:
-        """Retry a Sandbox early if it is in backoff for `reason`. Callers use this when that obstacle is gone."""
+    def end_backoff(self, uid: str, reason: PlacedReason) -> None:
+        """Retry a Sandbox now if it is in backoff for `reason`. Callers use this when that obstacle is gone."""
         memory = self._memories.get(uid)
-        if memory is not None and memory.backoff.shorten(reason, self._state.now_s() + after_seconds):
-            self._queue.add_after(uid, after_seconds)
+        if memory is not None and memory.backoff.shorten(reason, self._state.now_s()):
+            self._queue.add(uid)
 
     def _retry_within_quota(self, uid: str, after_seconds: float) -> None:
         # The quota's usage may still count Pods that were just deleted, so the retry may be rejected too. Reset the
         # Sandbox's backoff to keep the delay after that rejection short.
         if (memory := self._memories.get(uid)) is not None:
             memory.backoff.forget_rejections()
-        self.shorten_backoff(uid, PlacedReason.QUOTA_EXCEEDED, after_seconds)
+            memory.backoff.shorten(PlacedReason.QUOTA_EXCEEDED, self._state.now_s() + after_seconds)
+        self._queue.add_after(uid, after_seconds)
 
     def retry_create(self, uid: str, attempt: Attempt | None, error: SandberthError) -> None:
         """Schedule a retry of a Pod create request that got no response."""

@@ -5,6 +5,7 @@ from datetime import datetime
 from math import inf
 
 from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.queue.unschedulable import Ticket
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.sandboxes.status import Stamp
@@ -53,6 +54,13 @@ class Work:
         return Stamp(self.sandbox.generation, self.now)
 
     @property
+    def ticket(self) -> Ticket:
+        """The Sandbox's age and identity in the queues for nodes and quota."""
+        created = self.sandbox.metadata.creation_timestamp
+        created_s = 0.0 if created is None else created.timestamp()
+        return Ticket(created_s, self.memory.first_version, self.uid, self.sandbox.namespace)
+
+    @property
     def stored_attempt(self) -> int:
         """The number of the last attempt in the status, 0 before the first."""
         return self.status.placement.attempt if self.status.placement is not None else 0
@@ -61,6 +69,11 @@ class Work:
     def next_attempt(self) -> int:
         """The number of the next attempt."""
         return 1 + max(self.memory.attempts.last_number, self.stored_attempt)
+
+    def has_stored_start_of(self, pod: PodFacts) -> bool:
+        """Return whether the status says that this Pod has run."""
+        is_current = self.status.node_name is not None and self.stored_attempt == self.number_of(pod)
+        return is_current and self.status.started_at is not None
 
     def has_stored_end_of(self, pod: PodFacts) -> bool:
         """Return whether the status says that this Pod's attempt has ended."""

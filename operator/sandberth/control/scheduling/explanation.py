@@ -94,7 +94,7 @@ def no_node_message(decision: NodeChoice, node_count: int, requirements: Require
     if decision.preferred is False and decision.preferred_rejection is None:
         message += f"; the preferred node {requirements.preferred_node} does not exist"
     if Rejection.KEPT in decision.rejected:
-        message += "; free room is kept for a Sandbox that has a higher priority or has waited longer"
+        message += "; free room is kept for a Sandbox that is ahead of this one"
     constraints, requests = requirements.constraints, requirements.requests
     needs = {
         Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],

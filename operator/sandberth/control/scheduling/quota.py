@@ -1,4 +1,4 @@
-"""Chooses the warm Pods to preempt for Sandboxes that exceed a ResourceQuota.
+"""Works out what Sandboxes ask of a ResourceQuota, and which warm Pods to preempt for those that exceed it.
 
 The amounts come from the API server's message. The quota itself is read only to find out which Pods it counts.
 """
@@ -8,12 +8,26 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
+from sandberth.control.queue.quota import QuotaDemand
 from sandberth.core.constraints import Requirement
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import SandboxSpec
 
 _AMOUNTS = re.compile(r"requested: (\S+), used: (\S+), limited: (\S+)")
 _NAME = re.compile(r"exceeded quota: ([^,]+),")
+
+
+def quota_demand(spec: SandboxSpec) -> QuotaDemand:
+    """Return the amounts and scopes by which a quota judges the Pod of a valid Sandbox."""
+    pod = spec.pod_template.spec if spec.pod_template else {}
+    containers = (*pod.get("containers", ()), *(pod.get("initContainers") or ()))
+    amounts = [spec.resources.to_api(), pod.get("resources"), *(each.get("resources") for each in containers)]
+    scopes = [pod.get("runtimeClassName"), pod.get("activeDeadlineSeconds") is None, pod.get("affinity") is None]
+    digest = hash(msgspec.json.encode((amounts, scopes), order="sorted"))
+    return QuotaDemand(str(pod.get("priorityClassName") or ""), digest)
 
 
 def is_quota_error(message: str) -> bool:

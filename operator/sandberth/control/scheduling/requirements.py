@@ -54,7 +54,8 @@ class Validator:
             return Verdict(None, "; ".join(problems))
         try:
             runtime_class, claims = await self._runtime_class(sandbox), claims_of(sandbox.spec)
-            requirements = requirements_of(sandbox.spec, runtime_class, await self.volumes(sandbox.namespace, claims))
+            volumes = await self.volumes(sandbox.namespace, claims)
+            requirements = requirements_of(sandbox.spec, runtime_class, volumes, namespace=sandbox.namespace)
         except PodSpecError as error:
             return Verdict(None, str(error))
         return Verdict(requirements, depends_on_other_objects=runtime_class is not None or bool(claims) or is_on_host)
@@ -99,7 +100,11 @@ class Validator:
 
 
 def requirements_of(
-    spec: SandboxSpec, runtime_class: RuntimeClass | None = None, volumes: tuple[tuple[Term, ...], ...] = ()
+    spec: SandboxSpec,
+    runtime_class: RuntimeClass | None = None,
+    volumes: tuple[tuple[Term, ...], ...] = (),
+    *,
+    namespace: str = "",
 ) -> Requirements:
     """Return a Sandbox's requirements. `volumes` has the node affinity of each claimed volume.
 
@@ -129,6 +134,7 @@ def requirements_of(
         preferred_node=spec.placement.preferred_node,
         priority_class=str(pod_spec.get("priorityClassName") or ""),
         images=spec_images(pod_spec),
+        namespace=namespace,
     )
 
 

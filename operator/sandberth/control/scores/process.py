@@ -113,6 +113,7 @@ class Extender:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             self._scorer.in_progress.sweep()
+            self._state.fleet.starts.review(self._state.now_s())
             self._scorer.history.publish(self._state.decisions)
 
     def _readiness_problem(self) -> str | None:

@@ -1,7 +1,8 @@
 """kube-scheduler's extender protocol for the verb `prioritize`, with `nodeCacheCapable: true`."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import Annotated, Any
 
 import msgspec
@@ -53,6 +54,6 @@ def decode_request(content: bytes) -> Request:
     return Request(pod, spec, list(dict.fromkeys(arguments.node_names)))
 
 
-def encode_scores(node_names: Iterable[str], chosen: str | None = None, score: int = MAX_SCORE) -> bytes:
-    """Return the response: `score` for the chosen node and 0 for the others."""
-    return msgspec.json.encode([{"Host": name, "Score": score if name == chosen else 0} for name in node_names])
+def encode_scores(node_names: Iterable[str], scores: Mapping[str, int] = MappingProxyType({})) -> bytes:
+    """Return the response. A node without a score gets 0."""
+    return msgspec.json.encode([{"Host": name, "Score": scores.get(name, 0)} for name in node_names])

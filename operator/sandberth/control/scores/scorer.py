@@ -1,5 +1,6 @@
 """Recommends one of the nodes that kube-scheduler offers for a Pod, with Best-of-K."""
 
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import lru_cache
 
@@ -11,6 +12,7 @@ from sandberth.control.scores.history import History, Scored
 from sandberth.control.scores.inprogress import InProgress
 from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
+from sandberth.core.account import LEAST_SCORED_CPU
 from sandberth.core.constraints import Constraints
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
@@ -24,7 +26,8 @@ from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.podmodel import Pod
 from sandberth.kube.resources.pods import PodFacts, nominal_of, pod_facts
 
-SMALLEST = Resources(100, 200 * 2**20)  # kube-scheduler's own scoring assumes this size for a Pod without requests.
+# kube-scheduler's own scoring assumes this size for a Pod without requests.
+SMALLEST = Resources(LEAST_SCORED_CPU, 200 * 2**20)
 # The small bonus that the extender gives its recommended node if the Pod has scheduling preferences of its own. In
 # kube-scheduler the highest score wins, and a larger bonus could outweigh a soft topology spread or a weak node
 # preference.
@@ -72,18 +75,36 @@ class Scorer:
         state, parameters = self._state, self.parameters
         requirements = Requirements(pod.nominal, pod.requests, constraints=constraints, images=pod.images)
         self.in_progress.remove(pod.uid)
+        working = self._working(request.node_names, pod)
         with state.metrics.placement_seconds.time():
-            decision = self._choose(preferred, request.node_names, requirements)
+            decision = self._choose([name for name in preferred if name in working], working, requirements)
         if decision.chosen is None:
             return "unknown-nodes", encode_scores(request.node_names)
         node = decision.chosen.node.facts
         self.in_progress.add(pod, node.uid)
+        decision.chosen.node.health.count_placement(pod.namespace, state.now_s())
         state.metrics.count_image(state.fleet.images.expect_pull(node.name, pod.images, state.now_s()))
         self.history.add(pod.uid, Scored(pod.namespace, pod.name, decision, requirements, parameters, state.wall_s()))
-        score = _TIE_BREAK_SCORE if preferences(request.spec) else MAX_SCORE
-        return "scored", encode_scores(request.node_names, node.name, score)
+        if not preferences(request.spec):
+            return "scored", encode_scores(request.node_names, {node.name: MAX_SCORE})
+        # No preference may outweigh that starts fail on a node.
+        base = MAX_SCORE - _TIE_BREAK_SCORE if len(working) < len(request.node_names) else 0
+        scores = dict.fromkeys(working, base) | {node.name: base + _TIE_BREAK_SCORE}
+        return "scored", encode_scores(request.node_names, scores)
 
-    def _choose(self, preferred: list[str], offered: list[str], requirements: Requirements) -> NodeChoice:
+    def _working(self, offered: list[str], pod: PodFacts) -> dict[str, None]:
+        """Return the offered nodes without those on which the Pod would fail to start, unless that leaves none.
+
+        Nobody moves a plain Pod. So the next of its workload must go elsewhere, or no start could confirm the failure.
+        """
+        fleet, names = self._state.fleet, dict.fromkeys(offered)
+        closed = [health for health in fleet.starts.failing() if health.is_closed_to(pod.namespace)]
+        for health in (*closed, *fleet.starts.failed_on(pod.workload, self._state.now_s())):
+            if (node := fleet.nodes.get(health.node_uid)) is not None:
+                names.pop(node.facts.name, None)
+        return names or dict.fromkeys(offered)
+
+    def _choose(self, preferred: list[str], offered: Iterable[str], requirements: Requirements) -> NodeChoice:
         """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
 
         A node that kube-scheduler would not choose stays empty, and would be recommended again and again.
@@ -119,6 +140,8 @@ def _parse_tolerations(tolerations: bytes) -> Constraints:
 
 def _sized(pod: Pod) -> PodFacts:
     facts = pod_facts(pod)
-    size = facts.requests.size
-    size = Resources(max(size.cpu_millicores, SMALLEST.cpu_millicores), max(size.memory_bytes, SMALLEST.memory_bytes))
-    return msgspec.structs.replace(facts, nominal=nominal_of(pod.metadata.annotations or {}, size))
+    requested = facts.requests.size
+    least = Resources(requested.cpu_millicores, max(requested.memory_bytes, SMALLEST.memory_bytes))
+    size = nominal_of(pod.metadata.annotations or {}, least)
+    cpu = max(size.cpu_millicores, SMALLEST.cpu_millicores)
+    return msgspec.structs.replace(facts, nominal=Resources(cpu, size.memory_bytes))

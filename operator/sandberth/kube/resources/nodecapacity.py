@@ -54,6 +54,13 @@ class StoredReport(ApiModel):
         return (self.epoch, self.sequence)
 
 
+class FailingStarts(ApiModel):
+    """The evidence that starts fail on a node."""
+
+    namespaces: tuple[str, ...] = Field(max_length=2)
+    cause: str
+
+
 class NodeCapacityView(ApiModel):
     """The operator's accounting for the node."""
 
@@ -61,6 +68,7 @@ class NodeCapacityView(ApiModel):
     in_progress: int = Field(0, ge=0)  # Pod creates that have no response yet.
     unconfirmed: int = Field(0, ge=0)  # Pods that were created but are not in the node's last report.
     sandboxes: int = Field(0, ge=0)
+    failing_starts: FailingStarts | None = None
 
 
 class NodeCapacityStatus(ApiModel):

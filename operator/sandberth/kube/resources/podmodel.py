@@ -56,6 +56,9 @@ class ContainerSpec(Slim):
 
     name: str = ""
     image: str | None = None
+    command: Any = None
+    args: Any = None
+    working_dir: Any = None
     resources: ResourceRequirements | None = None
     ports: list[ContainerPort] | None = None
     restart_policy: str | None = None
@@ -78,6 +81,7 @@ class PodSpec(Slim):
     service_account_name: str | None = None
     security_context: Any = None
     affinity: Any = None
+    image_pull_secrets: Any = None
 
 
 class Waiting(Slim):
@@ -117,6 +121,7 @@ class ContainerStatus(Slim):
     name: str = ""
     restart_count: int = 0
     state: ContainerState | None = None
+    last_state: ContainerState | None = None
     allocated_resources: Quantities | None = None
     resources: ResourceRequirements | None = None
 

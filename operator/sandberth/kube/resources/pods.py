@@ -48,6 +48,18 @@ _EARLIER_ROOT_CAPABILITIES: Final[dict[str, Any]] = {
     "drop": ["ALL"],
 }
 ORDINARY_WAITS: Final = frozenset({"ContainerCreating", "PodInitializing", ""})
+# A container has one of these exit reasons if containerd found it dead after a node restart, or the kubelet did not
+# find it. Its exit code is then a placeholder.
+UNSEEN_EXITS: Final = frozenset({"ContainerStatusUnknown", "Unknown"})
+# A container ends for one of these reasons if the runtime could not start its program.
+START_ERRORS: Final = frozenset({"StartError", "ContainerCannotRun"})
+# A container waits for one of these reasons after a failure that another node may not have.
+_FAILED_WAITS: Final = frozenset(
+    {
+        *("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "RegistryUnavailable", "ImageInspectError"),
+        *("CreateContainerError", "RunContainerError"),
+    }
+)
 
 
 class PodSpecError(SandberthError):
@@ -83,7 +95,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     """The cached fields of one version of a Pod. A missing string is "", or None where its absence matters.
 
     `owner_uid` is None unless a Sandbox controls the pod, `attempt_id` unless a Sandbox or a pool does. `ran` stays
-    true once any container or init container has run. Timestamps are strings, as the API server sends them.
+    true once any container or init container may have run. Timestamps are strings, as the API server sends them.
     """
 
     uid: str
@@ -138,6 +150,10 @@ class PodFacts(msgspec.Struct, frozen=True):
     repelled_keys: frozenset[str] = frozenset()  # The label keys by which the Pod's anti-affinity selects other Pods.
     is_ownerless_warm: bool = False  # Whether this is a warm Pod that no pool owns, as after a restore from backup.
     network: Network = Network.OPEN
+    # Why the node could not start a container. `control/nodes/stuckpods.py` adds the causes that only Events show.
+    start_failure: str = ""
+    start_hash: int = 0  # A hash of what decides whether the Pod can start, or 0 if it uses the host's network.
+    exits: tuple[tuple[str, Terminated], ...] = ()  # The containers that have ended while another has not, by name.
 
     @property
     def controller_uid(self) -> str | None:
@@ -148,6 +164,22 @@ class PodFacts(msgspec.Struct, frozen=True):
     def terminal(self) -> bool:
         """Whether the kubelet has permanently freed the pod's capacity."""
         return self.phase in _TERMINAL
+
+    @property
+    def workload(self) -> int:
+        """A number that is equal for Pods which should start alike on every node, such as those of one Sandbox."""
+        return hash((self.namespace, self.owner_uid, self.start_hash))
+
+    @property
+    def surely_ran(self) -> bool:
+        """Like `ran`, but not if the kubelet has only made up an exit, as it does when it stops a waiting Pod."""
+        return self.ran and self.exit_reason not in UNSEEN_EXITS
+
+    @property
+    def lacks_network(self) -> bool:
+        """Whether the Pod's node has yet to set it up, as far as the status shows. Pulling an image looks the same."""
+        is_waiting = self.bound and self.phase == "Pending" and self.waiting_reason in ORDINARY_WAITS
+        return is_waiting and not self.ran and not self.pod_ip
 
     def disowned(self) -> "PodFacts":
         """Return a copy of these cached Pod fields in which the Pod belongs to no Sandbox."""
@@ -199,6 +231,7 @@ def pod_facts(pod: Pod) -> PodFacts:
     ready, disruption = conditions.get("Ready"), conditions.get("DisruptionTarget")
     bound_to = spec.node_name or ""
     chosen = status.nominated_node_name if controller_uid is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
+    exits = () if status.phase in _TERMINAL else _exits(main)
     is_bound_elsewhere = bool(bound_to and chosen and bound_to != chosen)
     return PodFacts(
         uid=metadata.uid,
@@ -236,7 +269,10 @@ def pod_facts(pod: Pod) -> PodFacts:
         limits_disk=status.phase == "Succeeded" and _limits_disk(spec),
         exit_container=failed_name if len(every) > 1 else "",
         bound=bool(bound_to),
-        ended="" if status.phase in _TERMINAL else _ended(main),
+        ended=", ".join(f"{name} ended with exit code {how.exit_code}" for name, how in exits),
+        exits=exits if len(exits) < len(main) else (),
+        start_failure=next(filter(None, map(_start_failure, every)), ""),
+        start_hash=0 if spec.host_network else _start_hash(spec),
         unschedulable=None if bound_to else _unschedulable(conditions.get("PodScheduled")),
         images=_images(spec),
         priority=spec.priority or 0,
@@ -412,14 +448,50 @@ def _failed(containers: Iterable[ContainerStatus]) -> tuple[str, Terminated | No
     return "", None
 
 
-def _ended(containers: Iterable[ContainerStatus]) -> str:
-    ends = ((item.name, item.state.terminated) for item in containers if item.state and item.state.terminated)
-    return ", ".join(f"{name} ended with exit code {how.exit_code}" for name, how in ends)
+def _exits(containers: Iterable[ContainerStatus]) -> tuple[tuple[str, Terminated], ...]:
+    return tuple((item.name, item.state.terminated) for item in containers if item.state and item.state.terminated)
+
+
+def _last_exit(container: ContainerStatus) -> Terminated | None:
+    state, last = container.state, container.last_state
+    if state is not None and (state.running or state.terminated):
+        return state.terminated
+    return None if last is None else last.terminated
 
 
 def _has_run(container: ContainerStatus) -> bool:
-    state = container.state
-    return container.restart_count > 0 or bool(state and (state.running or state.terminated))
+    """Return whether a container's program may have run. The status does not say how all earlier restarts went."""
+    if container.restart_count > 0 or (container.state is not None and container.state.running is not None):
+        return True
+    return (ended := _last_exit(container)) is not None and ended.reason not in START_ERRORS
+
+
+def _start_failure(container: ContainerStatus) -> str:
+    if (ended := _last_exit(container)) is not None and ended.reason in START_ERRORS:
+        return f"{ended.reason}: {ended.message}".rstrip(": ")
+    waiting = container.state.waiting if container.state else None
+    # In a burst the kubelet postpones pulls with the error "pull QPS exceeded".
+    if waiting is not None and waiting.reason in _FAILED_WAITS and "QPS exceeded" not in waiting.message:
+        return f"{waiting.reason}: {waiting.message}".rstrip(": ")
+    return ""
+
+
+def _start_hash(spec: PodSpec) -> int:
+    """Leave out arguments and variables, which often differ between Pods that start alike."""
+    containers = [
+        (each.image, _program(each.command or each.args), each.working_dir, each.security_context, _limits_of(each))
+        for each in (*spec.containers, *(spec.init_containers or ()))
+    ]
+    pod = (spec.security_context, spec.runtime_class_name, spec.service_account_name, spec.image_pull_secrets)
+    return hash(msgspec.json.encode((containers, pod), order="sorted"))
+
+
+def _limits_of(container: ContainerSpec) -> Any:
+    return container.resources and container.resources.limits
+
+
+def _program(words: Any) -> Any:
+    return words[:1] if isinstance(words, list) else words
 
 
 def _started_at(containers: Iterable[ContainerStatus]) -> str | None:

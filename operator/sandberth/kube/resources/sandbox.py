@@ -255,6 +255,8 @@ class Decision(ApiModel):
     # The number of the Sandbox's start attempt that found no warm Pod and must therefore create a new Pod.
     cold_attempt: int | None = Field(None, ge=1)
     suspended_pod: str | None = None  # The name of the Pod that must be gone before the Sandbox can resume.
+    # The resourceVersion at which the operator first saw a waiting Sandbox. creationTimestamp has only whole seconds.
+    first_version: int | None = Field(None, ge=1)
 
 
 def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:

@@ -1,0 +1,179 @@
+"""Finds the nodes on which starts fail. Such a node stays empty, so by its score it would get every Sandbox.
+
+A mistyped image or command fails everywhere. So a failure counts against a node only once the same workload has started
+on another, and any start on the node clears it. After two such failures the node is failing, and gets only an
+occasional try.
+
+A tenant can write a workload that fails on one node alone. So a failing node is closed only to the namespace whose
+starts failed there, until those of a second namespace fail too.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
+
+V = TypeVar("V")
+
+FAILURES_THAT_CLOSE = 2
+NAMESPACES_THAT_CLOSE_FOR_ALL = 2
+FIRST_PAUSE_SECONDS = 10.0
+LONGEST_PAUSE_SECONDS = 60.0
+FORGOTTEN_SECONDS = 900.0
+_MOST_WORKLOADS = 4096
+
+
+class Start(NamedTuple):
+    """Describes a Pod that has started or failed to. Pods of one `workload` should start alike on every node."""
+
+    pod_uid: str
+    workload: int
+    namespace: str
+    created_at: str  # The API server's timestamp, which sorts as text.
+
+
+@dataclass(slots=True, eq=False)
+class Health:
+    """Holds the evidence against one node, and when it gets its next try."""
+
+    node_uid: str
+    is_failing: bool = False
+    namespaces: frozenset[str] = frozenset()
+    cause: str = ""
+    starts: int = 0
+    _failed_pods: set[str] = field(default_factory=set)
+    _forgotten_at_s: float = 0.0
+    _is_try_due: bool = False
+    _try_at_s: float = 0.0
+    _pause_seconds: float = 0.0
+
+    def fails_for(self, namespace: str) -> bool:
+        """Return whether the starts of a namespace are expected to fail here."""
+        return self.is_failing and (
+            namespace in self.namespaces or len(self.namespaces) >= NAMESPACES_THAT_CLOSE_FOR_ALL
+        )
+
+    def is_closed_to(self, namespace: str) -> bool:
+        """Return whether a namespace must not use the node now."""
+        return not self._is_try_due and self.fails_for(namespace)
+
+    def count_placement(self, namespace: str, now_s: float) -> None:
+        """Close the node again if this placement was its try."""
+        if self._is_try_due and self.fails_for(namespace):
+            self._pause(min(2 * self._pause_seconds, LONGEST_PAUSE_SECONDS), now_s)
+
+    def count_failure(self, start: Start, cause: str, now_s: float) -> None:
+        """Count a failure that was the node's fault."""
+        if len(self._failed_pods) < FAILURES_THAT_CLOSE:
+            self._failed_pods.add(start.pod_uid)
+        if len(self.namespaces) < NAMESPACES_THAT_CLOSE_FOR_ALL:
+            self.namespaces |= {start.namespace}
+        self._forgotten_at_s = now_s + FORGOTTEN_SECONDS
+        if self.is_failing or len(self._failed_pods) == FAILURES_THAT_CLOSE:
+            self.set_failing(self.namespaces, cause, now_s)
+
+    def set_failing(self, namespaces: Iterable[str], cause: str, now_s: float) -> None:
+        """Close the node, or update the evidence if it is failing already."""
+        if not self.is_failing:
+            self._pause(FIRST_PAUSE_SECONDS, now_s)
+        self.is_failing, self.namespaces, self.cause = True, frozenset(namespaces), cause
+        self._forgotten_at_s = now_s + FORGOTTEN_SECONDS
+
+    def clear(self) -> None:
+        """Drop the evidence."""
+        self.is_failing, self.namespaces, self.cause = False, frozenset(), ""
+        self._failed_pods.clear()
+
+    def review(self, now_s: float) -> bool:
+        """Open the node for a try, or drop old evidence, if it is time. Return whether either happened."""
+        if now_s >= self._forgotten_at_s:
+            self.clear()
+            return True
+        if self.is_failing and not self._is_try_due and now_s >= self._try_at_s:
+            self._is_try_due = True
+            return True
+        return False
+
+    def _pause(self, seconds: float, now_s: float) -> None:
+        self._is_try_due, self._pause_seconds, self._try_at_s = False, seconds, now_s + seconds
+
+
+class _Failure(NamedTuple):
+    start: Start
+    cause: str
+    starts_before: int  # If the node's count has grown since, something has started there.
+    at_s: float
+
+
+class StartHistory:
+    """Compares the starts of each workload across nodes."""
+
+    def __init__(self) -> None:
+        # The failures that no start on another node has confirmed yet, and the newest start, by workload.
+        self._unconfirmed: OrderedDict[int, dict[Health, list[_Failure]]] = OrderedDict()
+        self._newest: OrderedDict[int, tuple[Health, str]] = OrderedDict()
+        self._suspects: set[Health] = set()
+        self._changed: set[str] = set()
+
+    def failing(self) -> list[Health]:
+        """Return the health of the failing nodes."""
+        return [health for health in self._suspects if health.is_failing]
+
+    def failed_on(self, workload: int, now_s: float) -> list[Health]:
+        """Return the health of the nodes on which a workload has just failed, if it has started nowhere since."""
+        by_node = self._unconfirmed.get(workload, {})
+        return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < LONGEST_PAUSE_SECONDS]
+
+    def count_failure(self, health: Health, start: Start, cause: str, now_s: float) -> None:
+        """Record that a Pod has failed to start on a node."""
+        failure = _Failure(start, cause, health.starts, now_s)
+        other, created_at = self._newest.get(start.workload, (health, ""))
+        if other is not health and created_at >= start.created_at:
+            self._confirm(health, failure, now_s)
+            return
+        by_node = self._unconfirmed.get(start.workload, {})
+        by_node[health] = [*by_node.get(health, ()), failure][-FAILURES_THAT_CLOSE:]
+        _remember(self._unconfirmed, start.workload, by_node)
+
+    def count_start(self, health: Health, start: Start, now_s: float) -> None:
+        """Record that a Pod has started on a node."""
+        health.starts += 1
+        self.set_healthy(health)
+        by_node = self._unconfirmed.pop(start.workload, {})
+        if health in by_node:
+            return  # The workload had failed here too, so the cause lay elsewhere, as with a registry's outage.
+        _remember(self._newest, start.workload, (health, start.created_at))
+        for other, failures in by_node.items():
+            for failure in failures:
+                self._confirm(other, failure, now_s)
+
+    def set_failing(self, health: Health, namespaces: Iterable[str], cause: str, now_s: float) -> None:
+        """Take over another process's verdict that a node is failing."""
+        health.set_failing(namespaces, cause, now_s)
+        self._suspects.add(health)
+
+    def set_healthy(self, health: Health) -> None:
+        """Drop the evidence against a node."""
+        if health in self._suspects:
+            self._suspects.remove(health)
+            self._changed.add(health.node_uid)
+            health.clear()
+
+    def review(self, now_s: float) -> set[str]:
+        """Let time pass. Return the UIDs of the nodes whose health has changed since the last call."""
+        changed = self._changed | {health.node_uid for health in self._suspects if health.review(now_s)}
+        self._suspects, self._changed = {health for health in self._suspects if health.namespaces}, set()
+        return changed
+
+    def _confirm(self, health: Health, failure: _Failure, now_s: float) -> None:
+        if failure.starts_before == health.starts and now_s - failure.at_s < FORGOTTEN_SECONDS:
+            health.count_failure(failure.start, failure.cause, now_s)
+            self._suspects.add(health)
+            self._changed.add(health.node_uid)
+
+
+def _remember(recent: OrderedDict[int, V], workload: int, value: V) -> None:
+    recent[workload] = value
+    recent.move_to_end(workload)
+    if len(recent) > _MOST_WORKLOADS:
+        recent.popitem(last=False)

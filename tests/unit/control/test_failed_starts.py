@@ -1,0 +1,318 @@
+"""Tests when a Sandbox whose Pod cannot start gets another node, when it stays, and when it fails."""
+
+import pytest
+
+from sandberth.control.nodes.stuckpods import StuckPods
+from sandberth.core.node import NodeSettings
+from sandberth.kube.api.errors import ApiError
+from tests.builders import GIB, a_fleet, a_node, an_allocatable
+from tests.unit.control.pool_harness import PoolHarness
+from tests.unit.fake_api import Harness
+
+NOT_FOUND = 'failed to resolve reference "docker.io/library/typo:latest": not found'
+DELETED = "2030-01-01T00:00:00Z"
+
+
+def container(state, **fields):
+    return [{"name": "sandbox", "state": state, **fields}]
+
+
+def waits(reason, message="why"):
+    return {"phase": "Pending", "containerStatuses": container({"waiting": {"reason": reason, "message": message}})}
+
+
+def exits(reason, code=128, phase="Failed"):
+    return {"phase": phase, "containerStatuses": container({"terminated": {"reason": reason, "exitCode": code}})}
+
+
+RUNS = {"phase": "Running", "containerStatuses": container({"running": {}})}
+CREATING = waits("ContainerCreating", "")
+FAILURES = pytest.mark.parametrize(
+    "failure",
+    [exits("StartError"), waits("ErrImagePull"), waits("ImagePullBackOff"), waits("CreateContainerError")],
+    ids=["StartError", "ErrImagePull", "ImagePullBackOff", "CreateContainerError"],
+)
+
+
+class Cluster(Harness):
+    """Has nodes for one Sandbox each. `events` maps a reason to the UIDs of the Pods with such an Event."""
+
+    def __init__(self, nodes="abcde"):
+        super().__init__(a_fleet(*(a_node(name, allocatable=an_allocatable(memory_bytes=GIB)) for name in nodes)))
+        self.events, self.lists = {}, 0
+        self.api.list_pod_events = self.list_pod_events
+        self.stuck_pods = StuckPods(self.state)
+
+    async def list_pod_events(self, _namespace, reason):
+        self.lists += 1
+        return dict.fromkeys(self.events.get(reason, ()), "no address")
+
+    async def start(self, name="box", **spec):
+        await self.step(self.apply(name, **spec))
+        return self.pod(name)["spec"]["nodeName"]
+
+    async def report(self, status, name="box"):
+        """Report a Pod's status, and complete the Pod's deletion if the operator asks for it."""
+        self.set_pod_status(name, **status)
+        await self.settle(name)
+
+    async def settle(self, name="box"):
+        calls = len(self.api.calls)
+        await self.step(f"uid-{name}", times=2)
+        if "delete" in self.api.verbs()[calls:]:
+            self.remove_pod(name)
+            await self.step(f"uid-{name}", times=2)
+
+    async def wait(self, seconds):
+        for _ in range(seconds):
+            self.now_s += 1
+            await self.stuck_pods.check()
+
+    def nodes_tried(self):
+        return [body["spec"]["nodeName"] for verb, body in self.api.calls if verb == "create"]
+
+    def message(self, kind):
+        return next(each["message"] for each in self.status()["conditions"] if each["type"] == kind)
+
+
+@FAILURES
+async def test_program_that_never_started_gets_another_node_even_without_recovery(failure):
+    cluster = Cluster()
+    first = await cluster.start(recovery="Never")
+
+    await cluster.report(failure)
+    await cluster.report(RUNS)
+
+    assert cluster.api.verbs()[:5] == ["create", "status", "status", "delete", "create"]
+    assert cluster.status()["phase"] == "Running"
+    assert cluster.status()["nodeName"] != first
+
+
+@pytest.mark.parametrize(
+    "status",
+    [
+        CREATING,
+        waits("ErrImagePull", "pull QPS exceeded"),
+        waits("CreateContainerConfigError", "there is no such Secret"),
+        waits("ErrImagePull") | {"initContainerStatuses": exits("Completed", 0)["containerStatuses"]},
+        {"containerStatuses": container({"waiting": {"reason": "ErrImagePull"}}, restartCount=1)},
+        {"containerStatuses": container({"waiting": {"reason": "ErrImagePull"}}, lastState={"terminated": {}})},
+    ],
+    ids=["slow pull", "postponed pull", "its own fault", "init container ran", "restarted", "ran before"],
+)
+async def test_pod_stays_if_its_node_reports_no_failure_or_its_program_may_have_run(status):
+    cluster = Cluster()
+    await cluster.start()
+
+    await cluster.report(status)
+    await cluster.wait(90)
+    await cluster.settle()
+
+    assert len(cluster.nodes_tried()) == 1
+    assert cluster.status()["phase"] == "Starting"
+    assert cluster.lists <= 15, "Events are listed less and less often"
+
+
+@FAILURES
+async def test_pod_that_was_seen_to_run_stays_even_if_its_kubelet_forgets_that(failure):
+    cluster = Cluster()
+    await cluster.start()
+    await cluster.report(RUNS | {"startTime": DELETED})
+
+    await cluster.report(failure)
+
+    assert len(cluster.nodes_tried()) == 1
+
+
+@pytest.mark.parametrize(("nodes", "pods"), [("a", 1), ("ab", 2), ("abcde", 3)])
+async def test_mistyped_command_fails_with_its_cause_after_at_most_three_nodes(nodes, pods):
+    cluster = Cluster(nodes)
+    await cluster.start()
+
+    for _ in range(pods):
+        await cluster.report(exits("StartError"))
+
+    assert len(set(cluster.nodes_tried())) == len(cluster.nodes_tried()) == pods
+    assert cluster.status()["phase"] == "Failed"
+    assert "exit code 128; StartError" in cluster.message("Finished")
+    assert "startedAt" not in cluster.status()
+
+
+@pytest.mark.parametrize(("answer", "phase"), [(NOT_FOUND, "Failed"), ("503 Service Unavailable", "Starting")])
+async def test_third_pod_waits_for_its_image_unless_the_registry_says_that_there_is_none(answer, phase):
+    cluster = Cluster()
+    await cluster.start()
+    for _ in range(3):
+        await cluster.report(waits("ErrImagePull", answer))
+    assert cluster.status()["phase"] == "Starting"
+
+    cluster.now_s += 20
+    await cluster.report(waits("ImagePullBackOff"))
+
+    assert (cluster.status()["phase"], len(cluster.nodes_tried())) == (phase, 3)
+    assert (answer in str(cluster.status())) == (phase == "Failed")
+
+
+async def test_invalid_image_name_fails_at_once_and_frees_its_node():
+    cluster = Cluster()
+    await cluster.start()
+
+    await cluster.report(waits("InvalidImageName", "must be lower case"))
+
+    assert cluster.message("Finished") == "InvalidImageName: must be lower case"
+    assert [account.held_cpu for account in cluster.state.ledger.accounts()] == [0] * 5
+
+
+async def test_sandbox_waits_for_a_full_node_instead_of_returning_to_the_one_that_failed():
+    cluster = Cluster("ab")
+    full = await cluster.start("other")
+    await cluster.start()
+    await cluster.report(exits("StartError"))
+    cluster.now_s += 50
+    await cluster.settle()
+    assert "the last was unable to start on" in cluster.message("Placed")
+
+    cluster.remove_pod("other")
+    await cluster.settle()
+
+    assert cluster.status()["nodeName"] == full
+
+
+async def test_sandbox_that_has_failed_once_is_not_spent_on_the_try_of_a_failing_node():
+    cluster = Cluster("abc")
+    fleet = cluster.state.fleet
+    fleet.starts.set_failing(fleet.by_name("a").health, ["team"], "broken", cluster.now_s)
+    await cluster.start()
+    cluster.now_s += 10
+    cluster.handlers.review_health()
+    cluster.edit(placement={"preferredNode": "a"})
+
+    for _ in range(2):
+        await cluster.report(exits("StartError"))
+
+    assert sorted(cluster.nodes_tried()) == ["b", "c"]
+    assert cluster.status()["phase"] == "Failed"
+
+
+@pytest.mark.parametrize(("recovery", "pods"), [("Never", 1), ("Recreate", 2)])
+async def test_pod_that_starts_while_it_is_being_deleted_counts_as_lost(recovery, pods):
+    cluster = Cluster()
+    await cluster.start(recovery=recovery)
+    cluster.set_pod_status(**waits("ErrImagePull"))
+    await cluster.step("uid-box", times=2)
+    cluster.pod()["metadata"]["deletionTimestamp"] = DELETED
+
+    cluster.set_pod_status(**exits("Error", 143))
+    cluster.remove_pod()
+    await cluster.step("uid-box", times=3)
+
+    assert len(cluster.nodes_tried()) == pods
+    assert cluster.status()["phase"] == ("Failed" if recovery == "Never" else "Starting")
+
+
+async def test_exit_that_a_kubelet_makes_up_for_a_deleted_waiting_pod_does_not_count_as_a_run():
+    cluster = Cluster()
+    await cluster.start(recovery="Never")
+    cluster.set_pod_status(**waits("ErrImagePull"))
+    await cluster.step("uid-box", times=2)
+    cluster.pod()["metadata"]["deletionTimestamp"] = DELETED
+
+    cluster.set_pod_status(**exits("ContainerStatusUnknown", 137))
+    await cluster.step("uid-box")
+    cluster.remove_pod()
+    await cluster.step("uid-box", times=2)
+
+    assert len(cluster.nodes_tried()) == 2
+
+
+async def test_pod_that_starts_before_its_delete_is_sent_is_kept():
+    cluster = Cluster()
+    await cluster.start()
+    cluster.set_pod_status(**waits("ErrImagePull"))
+    await cluster.reconciler.reconcile("uid-box")
+    assert cluster.status()["phase"] == "Pending"
+
+    await cluster.report(RUNS)
+
+    assert "delete" not in cluster.api.verbs()
+    assert cluster.status()["phase"] == "Running"
+
+
+@pytest.mark.parametrize(
+    ("reasons", "pods"), [(["FailedCreatePodSandBox"], 2), (["FailedCreatePodSandBox", "Pulling"], 1)]
+)
+async def test_pod_moves_after_an_event_about_its_network_unless_its_kubelet_has_gone_on_to_pull(reasons, pods):
+    cluster = Cluster()
+    await cluster.start()
+    await cluster.report(CREATING)
+    cluster.events = {reason: [cluster.pod()["metadata"]["uid"]] for reason in reasons}
+
+    await cluster.wait(3)
+    await cluster.settle()
+
+    assert len(cluster.nodes_tried()) == pods
+
+
+@pytest.mark.parametrize(("is_ready", "is_forced"), [(True, True), (False, False)])
+async def test_pod_that_its_ready_node_can_neither_set_up_nor_tear_down_is_removed_by_force(is_ready, is_forced):
+    cluster = Cluster()
+    node = await cluster.start()
+    cluster.events = {"FailedCreatePodSandBox": [cluster.pod()["metadata"]["uid"]]}
+    await cluster.wait(3)
+    await cluster.step("uid-box", times=2)
+    cluster.pod()["metadata"]["deletionTimestamp"] = DELETED
+    cluster.set_pod_status(**CREATING)
+    cluster.state.fleet.observe_node(a_node(node, ready=is_ready))
+
+    await cluster.wait(2)
+    await cluster.step("uid-box")
+    assert "delete at once" not in cluster.api.verbs()
+    await cluster.wait(1)
+    await cluster.step("uid-box")
+
+    assert ("delete at once" in cluster.api.verbs()) == is_forced
+
+
+async def test_missing_permission_to_list_events_is_logged_once_and_moves_nothing(caplog):
+    async def forbidden(*_):
+        raise ApiError(403, "Forbidden", "no")
+
+    cluster = Cluster()
+    cluster.api.list_pod_events = forbidden
+    await cluster.start()
+
+    await cluster.wait(30)
+    await cluster.settle()
+
+    assert (len(cluster.nodes_tried()), caplog.text.count("Events cannot be listed")) == (1, 1)
+
+
+async def test_pool_replaces_a_stuck_pod_on_another_node_but_only_twice_if_none_ever_starts():
+    harness = PoolHarness(a_fleet(*map(a_node, "abcde")))
+    harness.apply_pool()
+    await harness.reconcile_pool()
+
+    for _ in range(5):
+        name = harness.created()[-1]
+        harness.set_pod_status(name, **waits("ErrImagePull"))
+        await harness.reconcile_pool(1)
+        if name in harness.deleted:
+            harness.remove_pod(name)
+        await harness.reconcile_pool(1)
+
+    nodes = [body["spec"]["nodeName"] for verb, body in harness.api.calls if verb == "create"]
+    assert len(set(nodes)) == len(nodes) == 3
+    assert "ErrImagePull: why" in harness.ready_condition()["message"]
+
+
+async def test_pool_stays_off_a_failing_node_even_if_no_other_has_room():
+    harness = PoolHarness(a_fleet(a_node("a"), a_node("b")))
+    fleet = harness.state.fleet
+    fleet.starts.set_failing(fleet.by_name("a").health, ["team"], "broken", harness.now_s)
+    fleet.set_settings("uid-of-b", NodeSettings(max_sandboxes=0))
+    harness.apply_pool()
+
+    await harness.reconcile_pool()
+
+    assert harness.created() == []
+    assert "1 StartsFailing" in harness.ready_condition()["message"]

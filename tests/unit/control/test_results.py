@@ -1,0 +1,105 @@
+"""Tests that a program's result is final once the operator has seen it, whatever becomes of its Pod."""
+
+import pytest
+
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import pod_path
+from tests.unit.fake_api import LOST_RESPONSE, Harness
+
+RESULTS = pytest.mark.parametrize(("code", "phase"), [(0, "Succeeded"), (3, "Failed")])
+PROXY = {"name": "proxy", "state": {"running": {}}}
+
+
+def ended(code, name="sandbox"):
+    return {"name": name, "state": {"terminated": {"exitCode": code}}}
+
+
+def with_template(*names, **fields):
+    containers = [{"name": name, "image": "busybox"} for name in names]
+    return {"image": None, "podTemplate": {"spec": {"containers": containers, **fields}}}
+
+
+async def running(**spec):
+    harness = Harness()
+    await harness.step(harness.apply(**spec))
+    harness.set_pod_status(phase="Running")
+    await harness.step("uid-box")
+    return harness
+
+
+@RESULTS
+@pytest.mark.parametrize("then", ["is removed", "is terminating"])
+async def test_result_counts_although_the_pod_is_deleted_before_the_status_is_written(code, phase, then):
+    harness = await running()
+    harness.set_pod_status(phase=phase, containerStatuses=[ended(code)])
+    harness.pod()["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+    harness.set_pod_status()
+    if then == "is removed":
+        harness.remove_pod()
+
+    await harness.step("uid-box", times=3)
+
+    assert (harness.status()["phase"], harness.api.verbs().count("create")) == (phase, 1)
+    assert not harness.reconciler._results._by_sandbox
+
+
+async def test_create_without_a_response_is_not_repeated_once_its_pod_was_seen_to_succeed():
+    harness = Harness()
+    harness.api.refusals = [LOST_RESPONSE]
+    await harness.step(harness.apply())
+    harness.set_pod_status(phase="Succeeded")
+    harness.remove_pod()
+
+    await harness.step("uid-box", times=3)
+
+    assert (harness.status()["phase"], harness.api.verbs().count("create")) == ("Succeeded", 1)
+    assert [account.held_cpu for account in harness.state.ledger.accounts()] == [0]
+
+
+@RESULTS
+@pytest.mark.parametrize("spec", [{}, with_template("sandbox")], ids=["image", "template"])
+async def test_injected_sidecar_does_not_keep_a_sandbox_alive_and_is_stopped_soon_after(spec, code, phase):
+    harness = await running(**spec)
+
+    harness.set_pod_status(containerStatuses=[ended(code), PROXY])
+    await harness.step("uid-box", times=2)
+
+    assert harness.status()["phase"] == phase
+    assert f"exit code {code}" in str(harness.status())
+    assert "delete" not in harness.api.verbs(), "a client may still be reading the log"
+    harness.now_s += 10
+    await harness.step("uid-box")
+    assert harness.api.verbs()[-1] == "delete"
+
+
+@pytest.mark.parametrize(
+    ("spec", "statuses"),
+    [
+        ({}, [ended(1, "proxy"), PROXY | {"name": "sandbox"}]),
+        (with_template("sandbox", "proxy"), [ended(0), PROXY]),
+        (with_template("sandbox", restartPolicy="Always"), [ended(0), PROXY]),
+        (with_template("sandbox", restartPolicy="OnFailure"), [ended(1), PROXY]),
+    ],
+    ids=["only the sidecar ended", "its own second container", "Always", "OnFailure"],
+)
+async def test_sandbox_runs_on_while_one_of_its_own_containers_runs_or_will_restart(spec, statuses):
+    harness = await running(**spec)
+
+    harness.set_pod_status(containerStatuses=statuses)
+    await harness.step("uid-box")
+
+    assert harness.status()["phase"] == "Running"
+
+
+async def test_sandbox_expires_while_its_create_is_unanswered_and_the_late_pod_is_deleted():
+    harness = Harness()
+    harness.api.refusals = [ApiError(504, "Timeout", "late")] * 3
+    await harness.step(harness.apply(lifetime={"shutdownTime": "2999-01-01T00:00:00Z"}))
+    harness.edit(lifetime={"shutdownTime": "2000-01-01T00:00:00Z"})
+
+    await harness.step("uid-box")
+    assert harness.status()["phase"] == "Failed"
+    await harness.step("uid-box", times=3)
+
+    assert pod_path("team", "box") in harness.api.objects
+    assert (harness.status()["phase"], harness.api.verbs()[-1]) == ("Failed", "delete")
