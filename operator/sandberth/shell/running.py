@@ -4,11 +4,12 @@ import asyncio
 import logging
 import posixpath
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
 from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthError, SandboxEnded, SandboxFields
 from sandberth.client.filepaths import local_source, remote_path
+from sandberth.client.tasks import cancel
 from sandberth.kube.defaults import IDLE
 from sandberth.shell import following, programs, streams
 from sandberth.shell.waiting import wait_for_start
@@ -18,11 +19,12 @@ _NOT_STARTED = (Phase.PENDING, Phase.STARTING)
 _SIGNAL_SECONDS = 5.0
 _KILLED = 137
 _START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - Every user in the Sandbox can write to /dev/shm.
-_AFTER_START_FILE = (
-    "sh",
-    "-c",
-    f"trap 'exit 143' TERM; until [ -e {_START_FILE} ]; do sleep 0.2; done; exec \"$@\"",
-    "sh",
+_HEARTBEAT_FILE = "/dev/shm/.sandberth-heartbeat"  # noqa: S108
+_TERMINATION_LOG = "/dev/termination-log"
+_HEARTBEAT_SECONDS = 5.0
+_SILENT_SECONDS = 30
+_NO_COPY = (
+    "the files of --copy are missing: a suspend has removed them, or their upload broke off; use sandberth run again"
 )
 
 
@@ -81,7 +83,7 @@ def _fields(options: Run) -> SandboxFields:
         return fields
     words = [_literal(word) for word in _in_workdir(options)]
     if options.copies:
-        fields["command"] = [*_AFTER_START_FILE, *words]
+        fields["command"] = ["sh", "-c", _literal(_after_copies()), "sh", *words]
     elif options.by_exec or options.replaces_entrypoint:
         fields["command"] = words
     elif words:
@@ -89,6 +91,21 @@ def _fields(options: Run) -> SandboxFields:
     if options.stdin or options.tty:
         fields["stdin"], fields["tty"] = options.stdin, options.tty
     return fields
+
+
+def _after_copies() -> str:
+    """Return a script that starts a detached command once `run` has copied its files.
+
+    Nobody sends the files to the new Pod of a resumed Sandbox, or after `run` was killed. The script cannot tell that
+    from a slow upload, so it fails when the heartbeats of `run` stay away.
+    """
+    return (
+        f"trap 'exit 143' TERM; sb_polls=0; until [ -e {_START_FILE} ]; do "
+        f"if [ -s {_HEARTBEAT_FILE} ]; then : >{_HEARTBEAT_FILE}; sb_polls=0; fi; "
+        f"if [ $((sb_polls += 1)) -gt {_SILENT_SECONDS * 5} ]; then echo 'sandberth: {_NO_COPY}' >&2; "
+        f"[ -w {_TERMINATION_LOG} ] && echo '{_NO_COPY}' >{_TERMINATION_LOG}; exit 125; fi; "
+        'sleep 0.2; done; exec "$@"'
+    )
 
 
 def _in_workdir(options: Run) -> Sequence[str]:
@@ -105,12 +122,24 @@ def _literal(text: str) -> str:
 async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
     """Wait for the Sandbox to start and upload the --copy files. Return how its program ended, or None if it runs."""
     ended = await wait_for_start(sandbox, options.start_seconds)
+    if ended and _NO_COPY in ended.message:
+        raise SandberthError(f"the Sandbox's status showed its start over {_SILENT_SECONDS} s late; check the operator")
     if ended and (options.sleeps or options.copies):
         raise SandberthError(f"--exec and --copy need sh and sleep in the image: {ended.message or ended.reason}")
-    for source, destination in options.copies:
-        base = "" if destination.startswith("~") else options.workdir or ""
-        await sandbox.files.upload(source, posixpath.join(base, destination))
+    async with AsyncExitStack() as stack:
+        if options.copies and not options.sleeps:
+            stack.push_async_callback(cancel, asyncio.create_task(_send_heartbeats(sandbox)))
+        for source, destination in options.copies:
+            base = "" if destination.startswith("~") else options.workdir or ""
+            await sandbox.files.upload(source, posixpath.join(base, destination))
     return ended
+
+
+async def _send_heartbeats(sandbox: AsyncSandbox) -> None:
+    while True:
+        await asyncio.sleep(_HEARTBEAT_SECONDS)
+        with suppress(SandberthError):  # A lasting failure also ends the upload, which reports it.
+            await sandbox.exec(["sh", "-c", f"echo >{_HEARTBEAT_FILE}"])
 
 
 async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int:
