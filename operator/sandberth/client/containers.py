@@ -32,19 +32,20 @@ class Container:
     shell: str | None
 
     async def exec(
-        self, stack: AsyncExitStack, words: Sequence[str], *, stdin: bool, tty: bool = False
+        self, stack: AsyncExitStack, words: Sequence[str], *, stdin: bool, tty: bool = False, is_idle: bool = False
     ) -> PingingWebSocket:
-        """Start a program, and return its websocket, which closes with `stack`."""
+        """Start a program, and return its websocket, which closes with `stack`.
+
+        `is_idle` says that the program does nothing until it gets input, so its Pod can be confirmed first.
+        """
+        open_socket = self.sockets.open_confirmed if is_idle else self.sockets.open
         try:
-            return await self._open(stack, words, stdin=stdin, tty=tty)
+            return await open_socket(stack, self.pod, "exec", self._query(words, stdin=stdin, tty=tty))
         except SandboxNotRunning as error:
             raise await self.not_running(error.message) from error
 
-    async def _open(
-        self, stack: AsyncExitStack, words: Sequence[str], *, stdin: bool = False, tty: bool = False
-    ) -> PingingWebSocket:
-        query = channels.query_of(self.pod.command(words, self.name), self.name, stdin=stdin, tty=tty)
-        return await self.sockets.open(stack, self.pod, "exec", query)
+    def _query(self, words: Sequence[str], *, stdin: bool = False, tty: bool = False) -> list[tuple[str, str]]:
+        return channels.query_of(self.pod.command(words, self.name), self.name, stdin=stdin, tty=tty)
 
     async def run_script(self, text: str) -> bool:
         """Run a script of wrapper.py and return whether it succeeded. It does not wait in the queue of commands."""
@@ -61,7 +62,10 @@ class Container:
         words, output = (self.shell or wrapper.SHELLS[0], "-c", script), b""
         with suppress(SandberthError, TimeoutError):
             async with asyncio.timeout(_SCRIPT_SECONDS), AsyncExitStack() as stack:
-                async for chunk in AsyncProcess(await self._open(stack, words), words, seconds=None):
+                # The Pod was found when the command started, which may be hours ago.
+                await self.locator.confirm(self.pod)
+                socket = await self.sockets.open(stack, self.pod, "exec", self._query(words))
+                async for chunk in AsyncProcess(socket, words, seconds=None):
                     if chunk.stream == "stdout" or self.shell is None:
                         output = (output + chunk.data)[:_MAX_SCRIPT_OUTPUT_BYTES]
         return output

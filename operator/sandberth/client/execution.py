@@ -95,7 +95,7 @@ class Executor:
         """Attach to the container's main process and yield its streams."""
         query = channels.query_of((), container, stdin=stdin, tty=tty)
         async with AsyncExitStack() as stack:
-            socket = await self._locator.with_pod(lambda pod: self._sockets.open(stack, pod, "attach", query))
+            socket = await self._locator.with_pod(lambda pod: self._sockets.open_confirmed(stack, pod, "attach", query))
             yield AsyncProcess(socket, ("the program",), seconds=None)
 
     async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> AsyncProcess:
@@ -120,7 +120,7 @@ class Executor:
         wrapped = wrapper.Wrapper(command)
         script = wrapped.script().encode("utf-8", "surrogateescape")
         if not command.tty:
-            socket = await container.exec(stack, wrapped.shell_command(shell), stdin=True)
+            socket = await container.exec(stack, wrapped.shell_command(shell), stdin=True, is_idle=True)
         elif len(script) <= _MAX_TERMINAL_SCRIPT_BYTES:
             words, script = [shell, "-c", script.decode("utf-8", "replace")], b""
             socket = await container.exec(stack, words, stdin=command.stdin, tty=True)

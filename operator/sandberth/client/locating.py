@@ -1,16 +1,19 @@
-"""Finds the Pod of a Sandbox for commands and logs.
+"""Finds the Pod that a Sandbox owns, for commands, logs and ports.
 
-After a warm start the status names a Pod before the Sandbox owns it, and another Sandbox may still get that Pod. So the
-owner is checked before each use. After a cold start the Pod has the Sandbox's name and is not read,
-unless an older operator may have ignored `spec.network`.
+Kubernetes addresses exec, attach, logs and ports by the Pod's name alone, and a name proves nothing. It may belong to a
+newer Sandbox or to an unrelated Pod, and after a warm start the status names a Pod that another Sandbox may still get.
+So the Pod's owner is read before each use. The Pod could still be replaced before the request arrives, so callers
+`confirm` it once their connection is open, before any data passes.
+
+A user who may not read Pods has to rely on the Sandbox's current status, which is enough only after a cold start.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from sandberth.client.errors import OUTDATED_OPERATOR, InvalidSandbox, SandboxNotFound, SandboxNotRunning
+from sandberth.client.errors import OUTDATED_OPERATOR, Forbidden, InvalidSandbox, SandboxNotFound, SandboxNotRunning
 from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Snapshot
 from sandberth.kube.api.client import Client as Connection
@@ -18,27 +21,34 @@ from sandberth.kube.api.client import whole_object
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.retries import backoff_seconds
-from sandberth.kube.names import NETWORK_LABEL, Phase, PlacedReason
+from sandberth.kube.names import NETWORK_LABEL, FinishedReason, Phase, PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding import launcher
 
 T = TypeVar("T")
 
 _UNPLACED = (None, Phase.PENDING)
 _NOT_STARTED = (*_UNPLACED, Phase.STARTING)
+_POD_REMOVED = (FinishedReason.EXPIRED, FinishedReason.START_DEADLINE_EXCEEDED)
 _FIRST_PAUSE_SECONDS = 0.01
 _LONGEST_PAUSE_SECONDS = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """The API path of a Sandbox's Pod.
+    """One Pod of a Sandbox. `identity` tells it from earlier and later Pods at the same API path.
+
+    `body` is the Pod as it was found. If the user may not read Pods it is None, and `ending` says how the Sandbox has
+    ended, if it has.
 
     In a warm Pod with `start: OnClaim`, `launched` names the container that runs Sandberth's launcher, the program that
     waits for the claim and then starts the Sandbox's command.
     """
 
     path: str
+    identity: str
     launched: str | None = None
+    body: dict[str, Any] | None = field(default=None, compare=False)
+    ending: str = field(default="", compare=False)
 
     def command(self, words: Sequence[str], container: str) -> Sequence[str]:
         """Return the command line to run `words` in `container` with the Sandbox's environment variables.
@@ -56,21 +66,38 @@ class Locator:
     def __init__(self, requests: Requests, last_read: Callable[[], Snapshot]) -> None:
         self._requests = requests
         self.last_read = last_read
+        self._may_read_pods = True
 
     async def with_pod(self, request: Callable[[Pod], Awaitable[T]]) -> T:
         """Send a request to the Sandbox's Pod. If that Pod is gone and has been replaced, retry with the new Pod."""
-        snapshot = self.last_read()
-        pod = await self._find(await self.read_sandbox() if snapshot.status.phase in _UNPLACED else snapshot)
+        snapshot, pod = self.last_read(), None
+        if is_fresh := snapshot.status.phase in _UNPLACED:
+            snapshot = await self.read_sandbox()
         try:
+            pod = await self._find(snapshot)
             return await request(pod)
         except SandboxNotFound as error:
+            # `_find` itself reads the Sandbox again after a warm start.
+            if pod is None and (is_fresh or snapshot.is_warm):
+                raise
             snapshot = await self.read_sandbox()
             current = await self._find(snapshot)
             if current == pod and snapshot.ending:
-                raise _ended(snapshot, error.message) from error
+                raise _no_pod(snapshot, error.message) from error
             if current == pod:
                 raise
         return await request(current)
+
+    async def confirm(self, pod: Pod) -> None:
+        """Raise SandboxNotFound if another Pod may have taken the name of `pod` since it was found."""
+        if pod.body is None:
+            is_replaced = _pod_in_status(await self.read_sandbox()) != pod
+        else:
+            # A free name leads to no other Pod, and the last output of a deleted Pod should still be delivered.
+            body = await self._read_body(pod.path)
+            is_replaced = body is not None and body["metadata"]["uid"] != pod.identity
+        if is_replaced:
+            raise _lost(self.last_read())
 
     async def read_sandbox(self) -> Snapshot:
         """Return the Sandbox as it is now. Raises SandboxNotFound."""
@@ -78,17 +105,16 @@ class Locator:
         return last.updated(await self._requests.get(last.namespace, last.name))
 
     async def body_of(self, pod: Pod) -> dict[str, Any] | None:
-        """Return the Pod object, or None if it is gone or the Sandbox does not own it."""
+        """Return the Pod object as it is now, or None if it is gone or the Sandbox does not own it."""
         return await self._owned_body(self.last_read(), pod.path)
 
     async def read_pod(self) -> dict[str, Any]:
         """Return the Pod object. Raises SandboxNotFound if it is gone or being deleted."""
-        snapshot = self.last_read()
 
         async def read(pod: Pod) -> dict[str, Any]:
-            body = await self._owned_body(snapshot, pod.path)
+            body = pod.body or await self.body_of(pod)
             if body is None or body["metadata"].get("deletionTimestamp"):
-                raise SandboxNotFound(snapshot.namespace, snapshot.name, "has lost its Pod", reason="NotFound")
+                raise _lost(self.last_read())
             return body
 
         return await self.with_pod(read)
@@ -104,15 +130,25 @@ class Locator:
             if snapshot.is_warm and (pod := await self._owned_pod(snapshot)):
                 return pod
             if snapshot.status.phase not in {*_NOT_STARTED, Phase.RUNNING}:
-                raise _ended(snapshot)
+                raise _no_pod(snapshot)
             if loop_time() >= deadline:
                 raise SandboxNotRunning(namespace, name, f"owns no running Pod after {seconds:g} s; see its conditions")
             tries += 1
             await asyncio.sleep(backoff_seconds(tries, first=_FIRST_PAUSE_SECONDS, longest=_LONGEST_PAUSE_SECONDS))
             snapshot = await self.read_sandbox()
-        if snapshot.may_have_started_open:
-            await self._owned_body(snapshot, pod_path(namespace, name))
-        return Pod(pod_path(namespace, name))
+        if pod := await self._cold_pod(snapshot):
+            return pod
+        raise _no_pod(snapshot)
+
+    async def _cold_pod(self, snapshot: Snapshot) -> Pod | None:
+        if self._may_read_pods:
+            try:
+                return await self._owned_pod(snapshot)
+            except Forbidden:
+                if snapshot.may_have_started_open:
+                    raise
+                self._may_read_pods = False
+        return _pod_in_status(await self.read_sandbox())
 
     async def _owned_pod(self, snapshot: Snapshot) -> Pod | None:
         path = pod_path(snapshot.namespace, snapshot.status.pod_name or snapshot.name)
@@ -120,20 +156,14 @@ class Locator:
         if body is None:
             return None
         # Search all containers, because an admission webhook may have inserted one before the Sandbox's own.
-        containers = body["spec"]["containers"]
+        containers = body["spec"]["containers"] if snapshot.is_warm else ()
         launched = (each["name"] for each in containers if launcher.EXECUTABLE in each.get("command", ()))
-        return Pod(path, next(launched, None))
+        return Pod(path, body["metadata"]["uid"], next(launched, None), body)
 
     async def _owned_body(self, snapshot: Snapshot, path: str) -> dict[str, Any] | None:
-        async def send(connection: Connection) -> dict[str, Any]:
-            return whole_object(await connection.get(path), "GET", path)
-
-        try:
-            body = await self._requests.send("get", "pods", snapshot.namespace, send)
-        except ApiError as error:
-            if error.not_found:
-                return None
-            raise
+        body = await self._read_body(path)
+        if body is None:
+            return None
         owners = body["metadata"].get("ownerReferences") or ()
         if not any(owner["uid"] == snapshot.uid for owner in owners):
             return None
@@ -142,7 +172,40 @@ class Locator:
             raise InvalidSandbox(snapshot.namespace, snapshot.name, {"spec.network": problem})
         return body
 
+    async def _read_body(self, path: str) -> dict[str, Any] | None:
+        async def send(connection: Connection) -> dict[str, Any]:
+            return whole_object(await connection.get(path), "GET", path)
 
-def _ended(snapshot: Snapshot, message: str = "") -> SandboxNotFound:
-    text = f"has no Pod: {snapshot.ending or 'it is being deleted'}"
-    return SandboxNotFound(snapshot.namespace, snapshot.name, text, reason="NotFound", message=message)
+        try:
+            return await self._requests.send("get", "pods", self.last_read().namespace, send)
+        except ApiError as error:
+            if error.not_found:
+                return None
+            raise
+
+
+def _pod_in_status(snapshot: Snapshot) -> Pod | None:
+    """Return the Pod of a cold start, if the status says that the Sandbox has one."""
+    status = snapshot.status
+    finished = status.condition(SandboxCondition.FINISHED)
+    if status.pod_name is None or snapshot.is_warm or (finished is not None and finished.reason in _POD_REMOVED):
+        return None
+    attempt = status.placement.attempt if status.placement else 0
+    return Pod(pod_path(snapshot.namespace, status.pod_name), f"attempt {attempt}", ending=snapshot.ending)
+
+
+def _lost(snapshot: Snapshot) -> SandboxNotFound:
+    return SandboxNotFound(snapshot.namespace, snapshot.name, "has lost its Pod", reason="NotFound")
+
+
+def _no_pod(snapshot: Snapshot, message: str = "") -> SandboxNotFound:
+    placed = snapshot.status.condition(SandboxCondition.PLACED)
+    if snapshot.ending:
+        cause = snapshot.ending
+    elif snapshot.status.phase not in _UNPLACED:
+        cause = "its Pod was deleted"
+    else:
+        cause = "it is still Pending" + (f" ({placed.reason}, {placed.message})" if placed else "")
+    return SandboxNotFound(
+        snapshot.namespace, snapshot.name, f"has no Pod: {cause}", reason="NotFound", message=message
+    )

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -17,6 +17,7 @@ from http import HTTPStatus
 from typing import Any
 
 from sandberth.client.logposition import LogPosition
+from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -30,6 +31,8 @@ _IDLE_SECONDS = 60.0
 _WORKING_SECONDS = 2.0
 _STATUS_SECONDS = 3.0  # How long to wait for a container's exit to appear in its Pod's status.
 _NO_LOG_CODES = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND})
+
+Confirm = Callable[[], Coroutine[Any, Any, None]]
 
 
 class LogLost(SandberthError):  # noqa: N818
@@ -57,8 +60,38 @@ class _Attempt:
         return isinstance(self.error, ApiError) and self.error.status in _NO_LOG_CODES
 
 
+async def confirmed_stream(
+    connection: Connection,
+    path: str,
+    params: Mapping[str, str | int],
+    confirm: Confirm,
+    *,
+    idle_seconds: float | None = None,
+    opened: Callable[[], None] = lambda: None,
+) -> AsyncGenerator[bytes, None]:
+    """Yield the bytes of one log stream, unless `confirm` raises because it may come from another Pod."""
+    checks: list[asyncio.Task[None]] = []
+
+    def check() -> None:
+        # The check cannot wait for the first output, which may be the program's last words before its Pod is replaced.
+        checks.append(asyncio.create_task(confirm()))
+        opened()
+
+    try:
+        stream = connection.stream(path, params, idle_seconds=idle_seconds, accept=TEXT, opened=check)
+        async with aclosing(stream):
+            async for chunk in stream:
+                await checks[0]
+                yield chunk
+    finally:
+        await cancel(*checks)
+
+
 class FollowedLog:
-    """The log at `path`, with the query `params`. `pod` is the Pod now, and `read_pod` returns None once it is gone."""
+    """The log at `path`, with the query `params`.
+
+    `pod` is the Pod now, `read_pod` returns None once it is gone, and `confirm` raises once another Pod has its name.
+    """
 
     def __init__(
         self,
@@ -68,11 +101,13 @@ class FollowedLog:
         *,
         pod: Mapping[str, Any],
         read_pod: Callable[[], Awaitable[Mapping[str, Any] | None]],
+        confirm: Confirm,
         retry_seconds: float,
     ) -> None:
         self._connection = connection
         self._path = path
         self._read_pod = read_pod
+        self._confirm = confirm
         self._retry_seconds = retry_seconds
         self._name = str(params.get("container") or pod["spec"]["containers"][0]["name"])
         self._uid = pod["metadata"]["uid"]
@@ -111,6 +146,7 @@ class FollowedLog:
                 raise Unreachable("GET", self._path, ConnectionError(text)) from cause
             LOG.debug("%s: %s; next try in %.1f s", self._path, cause, pause)
             await asyncio.sleep(pause)
+            await self._confirm()
 
     async def _stream(self, attempt: _Attempt) -> AsyncGenerator[bytes, None]:
         """Yield the new bytes of one stream, and record the result in `attempt`. Raise errors that would recur."""
@@ -124,7 +160,9 @@ class FollowedLog:
             await self._check_tail()
             self._position.begin_stream()
             params = {**self._params(), **self._start(), "follow": "true"}
-            stream = self._connection.stream(self._path, params, idle_seconds=_IDLE_SECONDS, accept=TEXT, opened=opened)
+            stream = confirmed_stream(
+                self._connection, self._path, params, self._confirm, idle_seconds=_IDLE_SECONDS, opened=opened
+            )
             async with aclosing(stream):
                 async for chunk in stream:
                     if new := self._position.advance(chunk):

@@ -4,10 +4,11 @@ import logging
 import math
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 
 from sandberth.client.errors import Forbidden, SandboxNotFound, about_the_pod
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.logfollowing import TEXT, FollowedLog, LogLost
+from sandberth.client.logfollowing import TEXT, FollowedLog, LogLost, confirmed_stream
 from sandberth.client.requests import Requests
 from sandberth.client.snapshot import Snapshot
 from sandberth.kube.api.client import Client as Connection
@@ -59,6 +60,7 @@ class Logs:
             if better is error:
                 raise
             raise better from error
+        await self._locator.confirm(pod)
         return content.decode("utf-8", "replace")
 
     async def follow(self) -> AsyncGenerator[str, None]:
@@ -107,9 +109,10 @@ class Logs:
 
     async def _open(self, pod: Pod, *, follow: bool) -> AsyncGenerator[bytes, None]:
         connection, path = await self._requests.connection(), f"{pod.path}/log"
+        confirm = partial(self._locator.confirm, pod)
         if follow:
             try:
-                body = await self._locator.body_of(pod)
+                body = pod.body or await self._locator.body_of(pod)
             except Forbidden as error:
                 LOG.warning("the log will end early if its stream breaks, because %s", error.message)
             else:
@@ -121,6 +124,7 @@ class Logs:
                     self._params,
                     pod=body,
                     read_pod=lambda: self._locator.body_of(pod),
+                    confirm=confirm,
                     retry_seconds=self._requests.timeout_seconds,
                 ).chunks()
-        return connection.stream(path, {**self._params, "follow": str(follow).lower()}, accept=TEXT)
+        return confirmed_stream(connection, path, {**self._params, "follow": str(follow).lower()}, confirm)

@@ -80,7 +80,9 @@ class Ports:
     async def _serve(self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async def connect(stack: AsyncExitStack) -> PingingWebSocket:
             query = [("ports", str(port))]
-            return await self._locator.with_pod(lambda pod: self._sockets.open(stack, pod, "portforward", query))
+            return await self._locator.with_pod(
+                lambda pod: self._sockets.open_confirmed(stack, pod, "portforward", query)
+            )
 
         await relay(reader, writer, connect, f"port {port} of Sandbox {self._sockets.name}", self._explain)
 

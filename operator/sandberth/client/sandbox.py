@@ -43,7 +43,7 @@ class AsyncSandbox:
         self._snapshot = snapshot
         self._locator = Locator(requests, lambda: self._snapshot)
         self._tasks = tasks
-        sockets = Sockets(requests, snapshot.namespace, snapshot.name)
+        sockets = Sockets(requests, self._locator, snapshot.namespace, snapshot.name)
         self._executor = Executor(sockets, self._locator, queues)
         self._ports = Ports(sockets, self._locator, self._tasks, snapshot.uid)
 

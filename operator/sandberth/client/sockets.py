@@ -8,7 +8,7 @@ from http import HTTPStatus
 
 from sandberth.client import channels
 from sandberth.client.errors import SandboxNotRunning, about_the_pod
-from sandberth.client.locating import Pod
+from sandberth.client.locating import Locator, Pod
 from sandberth.client.requests import Requests
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -23,13 +23,29 @@ class Sockets:
     """Opens websockets to the Pod of one Sandbox. Errors name the Sandbox instead of the Pod."""
 
     requests: Requests
+    locator: Locator
     namespace: str
     name: str
+
+    async def open_confirmed(
+        self, stack: AsyncExitStack, pod: Pod, subresource: str, query: Sequence[tuple[str, str]]
+    ) -> PingingWebSocket:
+        """Open a websocket, and return it only if it leads to `pod`. Raises SandboxNotFound otherwise.
+
+        The request itself must have no effect, because the caller may repeat it in the Sandbox's next Pod.
+        """
+        async with AsyncExitStack() as unconfirmed:
+            socket = await self.open(unconfirmed, pod, subresource, query)
+            await self.locator.confirm(pod)
+            stack.push_async_exit(unconfirmed.pop_all())
+        return socket
 
     async def open(
         self, stack: AsyncExitStack, pod: Pod, subresource: str, query: Sequence[tuple[str, str]]
     ) -> PingingWebSocket:
         """Open a websocket that closes with `stack`. Retry if the server is busy, but not after a lost response."""
+        if pod.ending:
+            raise SandboxNotRunning(self.namespace, self.name, f"has no running container: {pod.ending}")
         path = f"{pod.path}/{subresource}"
         connection = await self.requests.connection()
         failures = 0
@@ -45,6 +61,7 @@ class Sockets:
                             raise self._rejection(error, subresource) from error
                         failures += 1
                         await asyncio.sleep(client_pause(error, failures))
+                    await self.locator.confirm(pod)
         except TimeoutError as error:
             raise Unreachable("GET", path, error) from error
 

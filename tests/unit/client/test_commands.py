@@ -19,6 +19,7 @@ from sandberth import (
     OutputTooLarge,
     SandboxEnded,
     SandboxFailed,
+    SandboxNotFound,
     SandboxNotRunning,
 )
 from sandberth.client import containers
@@ -174,7 +175,8 @@ async def test_exec_raises_sandbox_ended_instead_of_returning_137_if_the_command
             await process.wait()
 
     assert raised.value.reason == reason
-    with pytest.raises(SandboxNotRunning, match=f"has no running container: .*{message}"):
+    kind, lacks = (SandboxNotRunning, "running container") if node.pod else (SandboxNotFound, "Pod")
+    with pytest.raises(kind, match=f"has no {lacks}: .*{message}"):
         await sandbox.exec(["true"])
 
 

@@ -15,6 +15,7 @@ from sandberth.client.errors import (
 )
 from sandberth.kube.api.errors import Unreachable
 from tests.scripted_server import ScriptedServer, scripted_server, status
+from tests.unit.client.test_locating import a_pod
 from tests.unit.client.test_requests import a_sandbox
 
 NO_WEBSOCKET = status(400, "BadRequest", "Upgrade request required")
@@ -32,7 +33,7 @@ async def sandbox(server: ScriptedServer, monkeypatch: pytest.MonkeyPatch) -> As
     # changes, so skip that wait.
     monkeypatch.setattr(containers, "_STATUS_SECONDS", 0)
     async with AsyncClient(access=server.access, request_timeout=60) as client:
-        server.answer(a_sandbox(phase="Running"))
+        server.answer(a_sandbox(phase="Running")).answer(a_pod())
         yield await client.get("box")
 
 
@@ -96,6 +97,7 @@ async def test_rejected_exec_raises_an_error_with_the_message_of_the_api_server(
         # A failed websocket upgrade hides the error text, so the client repeats the request as plain HTTP to read it.
         for _ in range(2):
             server.answer(status(code, reason, "because"), status=code)
+        server.answer(a_pod())
 
     with pytest.raises(Forbidden, match="pods/exec in namespace default is not allowed: because"):
         await sandbox.exec(["true"])
@@ -105,8 +107,9 @@ async def test_rejected_exec_raises_an_error_with_the_message_of_the_api_server(
 
 async def test_websocket_is_retried_after_a_429_response(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
     server.answer(status(429, "TooManyRequests"), status=429)
-    server.answer(NO_WEBSOCKET, status=400)
+    server.answer(NO_WEBSOCKET, status=400).answer(a_pod())
     server.requests.append(greet)
+    server.answer(a_pod())
 
     async with sandbox.attach() as process:
         assert (await anext(process)).data == b"hello"

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from sandberth import AsyncClient, Forbidden, SandboxNotFound, SandboxNotRunning
 from sandberth.kube.podbuilding.launcher import EXECUTABLE, PROGRAM_FILE
-from tests.scripted_server import scripted_server, status
+from tests.scripted_server import document, scripted_server, status
 from tests.unit.client.test_requests import a_sandbox
 
 LAUNCHER = [EXECUTABLE, "exec", PROGRAM_FILE]
@@ -46,6 +46,9 @@ async def finished(request):
     return await send_and_close(request, b'\x03{"status": "Success"}')
 
 
+WITHOUT_SHELL = [missing_shell, document(a_pod()), missing_shell, document(a_pod()), finished]
+
+
 def commands(server):
     return [request.query.getall("command") for request in server.seen if "command" in request.query]
 
@@ -74,7 +77,7 @@ async def sandbox(server, client):
 
 async def test_logs_are_read_from_a_warm_pod_only_once_the_sandbox_owns_that_pod(server, sandbox):
     server.answer(a_pod("pool")).answer(warm()).answer(a_pod("another")).answer(warm(None, "Pending"))
-    server.answer(warm("pool-2")).answer(a_pod()).answer(b"mine")
+    server.answer(warm("pool-2")).answer(a_pod()).answer(b"mine").answer(a_pod())
 
     assert await sandbox.logs() == "mine"
     assert used(server) == ["pool-2/log"]
@@ -84,7 +87,7 @@ async def test_logs_are_read_from_a_warm_pod_only_once_the_sandbox_owns_that_pod
 
 async def test_exec_waits_for_a_new_pod_if_the_sandbox_failed_to_take_a_warm_pod(server, sandbox):
     server.answer(status(404, "NotFound"), status=404).answer(a_sandbox(phase="Starting"))
-    server.answer(a_sandbox(phase="Running")).requests.extend([missing_shell, missing_shell, finished])
+    server.answer(a_sandbox(phase="Running")).answer(a_pod()).requests.extend(WITHOUT_SHELL)
 
     await sandbox.exec(["true"])
 
@@ -98,7 +101,7 @@ async def test_client_reads_logs_from_a_warm_pod_that_the_sandbox_took_after_the
     server.answer(a_sandbox(phase=phase))
     if phase:
         server.answer(status(404, "NotFound"), status=404)
-    server.answer(warm()).answer(a_pod()).answer(a_pod()).answer(b"\ntwo\n").answer(status(404, "NotFound"), status=404)
+    server.answer(warm()).answer(a_pod()).answer(b"\ntwo\n").answer(a_pod()).answer(status(404, "NotFound"), status=404)
     sandbox = await client.get("box")
 
     assert [line async for line in sandbox.logs(follow=True)] == ["", "two"]
@@ -116,7 +119,7 @@ async def test_exec_stops_waiting_for_a_pod_if_the_sandbox_fails_or_is_recreated
 
 async def test_logs_error_for_a_missing_pod_says_that_the_sandbox_has_ended(server, client):
     server.answer(a_sandbox(phase="Running")).answer(status(404, "NotFound"), status=404)
-    server.answer(a_sandbox(phase="Succeeded"))
+    server.answer(a_sandbox(phase="Succeeded")).answer(status(404, "NotFound"), status=404)
 
     with pytest.raises(SandboxNotFound, match=r"has no Pod: it has ended \(Succeeded\)"):
         await (await client.get("box")).logs()
@@ -156,7 +159,7 @@ async def test_logs_error_names_the_missing_permission_to_get_pods(server, sandb
 async def test_exec_prefixes_commands_with_the_warm_pod_launcher_only_if_that_launcher_started_the_container(
     server, sandbox, program, container, prefix
 ):
-    server.answer(a_pod(program=program)).requests.extend([missing_shell, missing_shell, finished])
+    server.answer(a_pod(program=program)).requests.extend(WITHOUT_SHELL)
 
     await sandbox.exec(["true"], container=container)
 

@@ -2,12 +2,14 @@
 
 import asyncio
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
 from sandberth.client import logfollowing
 from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.errors import Forbidden, SandboxNotFound, SandboxNotRunning
+from sandberth.client.locating import Locator
 from sandberth.kube.api.errors import Unreachable
 from tests.scripted_server import document, scripted_server, status, stream
 from tests.unit.client.test_logposition import START, stamp
@@ -31,6 +33,12 @@ RUNNING, ENDED = a_pod(), a_pod("terminated")
 @pytest.fixture(autouse=True)
 def no_wait_for_the_status(monkeypatch):
     monkeypatch.setattr(logfollowing, "_STATUS_SECONDS", 0.0)
+
+
+@pytest.fixture(autouse=True)
+def no_confirmation(monkeypatch):
+    """Keep the scripts in order: this check runs beside a stream, and test_ownership.py covers it."""
+    monkeypatch.setattr(Locator, "confirm", AsyncMock())
 
 
 @pytest.fixture
@@ -210,7 +218,9 @@ async def test_followed_log_names_the_missing_permission_if_reconnecting_is_forb
 
 
 async def test_followed_log_warns_and_does_not_reconnect_if_the_user_may_not_get_pods(follow, log, caplog):
-    assert await follow(FORBIDDEN, log(b"plain\n")) == b"plain\n"
+    placed = document(a_sandbox() | {"status": {"phase": "Running", "podName": "box"}})
+
+    assert await follow(FORBIDDEN, placed, FORBIDDEN, log(b"plain\n")) == b"plain\n"
     assert "get pods in namespace default is not allowed" in caplog.text
 
 

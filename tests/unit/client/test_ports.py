@@ -12,6 +12,7 @@ from tests.scripted_server import document, scripted_server, status
 from tests.unit.client.test_requests import a_sandbox
 
 REFUSED = b"\x01dial tcp4 127.0.0.1:80: connect: connection refused"
+FORBIDDEN = document(status(403, "Forbidden"), status=403)
 
 
 def node(*messages, is_cut=False):
@@ -31,32 +32,34 @@ def node(*messages, is_cut=False):
 
 
 def a_pod(**spec):
-    return document({"metadata": {"resourceVersion": "1", "ownerReferences": [{"uid": "u-1"}]}, "spec": spec})
+    metadata = {"uid": "p-1", "resourceVersion": "1", "ownerReferences": [{"uid": "u-1"}]}
+    return document({"metadata": metadata, "spec": spec})
 
 
 @asynccontextmanager
-async def forwarded(*responses):
+async def forwarded(connection, *responses):
     """Yield the reader of a connection to a forwarded port."""
     async with scripted_server() as server, AsyncClient(access=server.access) as client:
-        server.answer(a_sandbox(phase="Running")).answer(status(400, "BadRequest"), status=400)
-        server.requests.extend(responses)
+        server.answer(a_sandbox(phase="Running"))
+        no_upgrade = document(status(400, "BadRequest"), status=400)
+        server.requests.extend([a_pod(), no_upgrade, a_pod(), connection, a_pod(), *responses])
         reader, writer = await asyncio.open_connection(*await (await client.get("box")).port(80))
         with closing(writer):
             yield reader
 
 
 @pytest.mark.parametrize(
-    ("pod", "is_named"),
+    ("reads", "is_named"),
     [
-        (a_pod(runtimeClassName="gvisor"), True),
-        (a_pod(), False),
-        (document(status(403, "Forbidden"), status=403), False),
+        ([a_pod(runtimeClassName="gvisor")], True),
+        ([a_pod()], False),
+        ([FORBIDDEN, document(a_sandbox() | {"status": {"phase": "Running", "podName": "box"}}), FORBIDDEN], False),
     ],
 )
 async def test_refused_port_forward_names_the_runtime_class_as_a_possible_cause_only_if_the_pod_has_one(
-    pod, is_named, caplog
+    reads, is_named, caplog
 ):
-    async with forwarded(node(REFUSED), pod) as reader:
+    async with forwarded(node(REFUSED), *reads) as reader:
         assert await reader.read() == b""
 
     assert "port 80 of Sandbox box failed: no program listens there" in caplog.text
