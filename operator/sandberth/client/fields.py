@@ -130,8 +130,12 @@ _TYPES: dict[str, _Type] = {
 
 
 def a_name(prefix: str) -> str:
-    """Return a unique name: the prefix and ten random letters (47 bits)."""
-    return f"{prefix}-{''.join(secrets.choice(_LETTERS) for _ in range(_SUFFIX_LENGTH))}"
+    """Return a name that is unique even without its last part: the prefix, ten random letters (47 bits) and `-0`.
+
+    Amazon's VPC CNI gives the same network rules to Pods whose names are equal up to the last hyphen. Naming the
+    network instead would not do, because the operator's default and the namespace's minimum are unknown here.
+    """
+    return f"{prefix}-{''.join(secrets.choice(_LETTERS) for _ in range(_SUFFIX_LENGTH))}-0"
 
 
 def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datetime) -> dict[str, Any]:

@@ -168,12 +168,12 @@ async def test_pool_deletes_its_outdated_pod_first_if_no_node_has_room_for_the_r
 
 
 async def test_pool_skips_a_pod_name_that_another_pod_already_has(harness):
-    harness.state.streams.pods.observe(a_pod(name="pool-uid-p-1"))
+    harness.state.streams.pods.observe(a_pod(name="pool-uid-p-1-1"))
     harness.apply_pool()
 
     await harness.reconcile_pool()
 
-    assert harness.created() == ["pool-uid-p-2"]
+    assert harness.created() == ["pool-uid-p-2-2"]
 
 
 async def test_pool_frees_the_reservation_of_a_pod_that_is_deleted_before_the_create_response_arrives(harness):

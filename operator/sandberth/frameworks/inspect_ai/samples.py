@@ -2,12 +2,11 @@
 
 import asyncio
 import re
-import secrets
 from datetime import timedelta
 from itertools import count
 
 from sandberth.client import AsyncClient, AsyncSandbox, ExecError, ExecTimeout, SandberthError, SandboxNotFound
-from sandberth.client.fields import idle_fields
+from sandberth.client.fields import a_name, idle_fields
 from sandberth.frameworks.inspect_ai.plan import HealthCheck, Plan
 from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import INSPECT_PREFIX
@@ -55,7 +54,7 @@ class Samples:
         fields["keep_alive"] = self._keep_alive_seconds
         fields["labels"] = {**(fields.get("labels") or {}), **labels}
         fields["annotations"] = {**(fields.get("annotations") or {}), **annotations}
-        name = f"inspect-{secrets.token_hex(6)}"
+        name = a_name("inspect")
         self._names.add(name)
         creation = asyncio.create_task(self.client.create(name=name, **fields))
         try:

@@ -15,12 +15,16 @@ from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 # A warm Pod's name includes at most this many characters of the pool's name, because a host name is limited to 63.
-_NAME_PREFIX_LENGTH = 45
+_NAME_PREFIX_LENGTH = 39
 
 
 def slot_name(pool: SandboxPool, slot: int) -> str:
-    """Return the name of a pool's n-th Pod. It is fixed, so a repeated create cannot make a second one."""
-    return f"{pool.name[:_NAME_PREFIX_LENGTH].rstrip('.-')}-{pool.uid[:5]}-{slot}"
+    """Return the name of a pool's n-th Pod. It is fixed, so a repeated create cannot make a second one.
+
+    The number appears twice. `slot_of` reads the last one, as earlier releases do. The first keeps Amazon's VPC CNI
+    from giving all the pool's Pods the same rules, which would be wrong once the pool's network changes.
+    """
+    return f"{pool.name[:_NAME_PREFIX_LENGTH].rstrip('.-')}-{pool.uid[:5]}-{slot}-{slot}"
 
 
 def slot_of(pod: PodFacts) -> int:
