@@ -135,6 +135,12 @@ class Condition(Slim):
     message: str | None = None
 
 
+class PodAddress(Slim):
+    """One IP address of a pod."""
+
+    ip: str = ""
+
+
 class PodStatus(Slim):
     """The part of a pod's status that is read."""
 
@@ -142,6 +148,7 @@ class PodStatus(Slim):
     reason: str = ""
     message: str = ""
     pod_ip: str = msgspec.field(default="", name="podIP")
+    pod_ips: list[PodAddress] | None = msgspec.field(default=None, name="podIPs")
     nominated_node_name: str = ""
     start_time: str | None = None
     conditions: list[Condition] | None = None

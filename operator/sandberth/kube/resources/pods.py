@@ -154,6 +154,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     start_failure: str = ""
     start_hash: int = 0  # A hash of what decides whether the Pod can start, or 0 if it uses the host's network.
     exits: tuple[tuple[str, Terminated], ...] = ()  # The containers that have ended while another has not, by name.
+    ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
 
     @property
     def controller_uid(self) -> str | None:
@@ -280,6 +281,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         is_ownerless_warm=not metadata.owner_references
         and {names.POOL_LABEL, names.WARM_LABEL} <= (metadata.labels or {}).keys(),
         network=network_of(metadata.labels or {}),
+        ip_versions=() if spec.host_network else tuple(6 if ":" in each.ip else 4 for each in status.pod_ips or ()),
         nominated_node="" if bound_to or status.nominated_node_name == chosen else status.nominated_node_name,
     )
 
