@@ -8,7 +8,7 @@ from sandberth.kube import names
 from sandberth.kube.resources.network import build_policy, policy_specs
 from tests.unit.doctor.test_doctor import FORBIDDEN, an_installation
 
-OWN = [build_policy("team", name, spec) for name, spec in policy_specs().items()]
+OWN = [build_policy("team", name, spec) for name, spec in policy_specs((4,)).items()]
 POD = {"metadata": {"name": "box", "namespace": "team", "labels": {names.NETWORK_LABEL: "Isolated", "job": "7"}}}
 CLOSED = {"matchLabels": {names.NETWORK_LABEL: "Isolated"}}
 NOT_CLOSED = {"matchExpressions": [{"key": names.NETWORK_LABEL, "operator": "DoesNotExist"}]}

@@ -42,8 +42,8 @@ class Networks:
     def __init__(self, settings: Callable[[], Settings], now_s: Callable[[], float]) -> None:
         self._settings = settings
         self._now_s = now_s
-        self.specs = policy_specs(settings().blocked_ranges)
-        self._encoded = {name: encode_spec(spec) for name, spec in self.specs.items()}
+        self._ip_versions: set[int] = set()
+        self._build_specs()
         self.namespaces: Store[NamespaceFacts] = Store()
         self.policies: dict[str, Store[PolicyFacts]] = {name: Store() for name in self.specs}
         # The network controller sets the callbacks `read_problem` and `request_policies`. `read_problem` returns why
@@ -61,6 +61,21 @@ class Networks:
     def subscribe(self, listener: Callable[[str], None]) -> None:
         """Call `listener` with the name of each namespace in which an obstacle may have changed."""
         self._listeners.append(listener)
+
+    def add_ip_versions(self, versions: tuple[int, ...]) -> bool:
+        """Let `Internet` use the address families of a Pod, and return whether one of them is new.
+
+        A family is never removed, so that the policies do not change back and forth as Pods come and go.
+        """
+        if self._ip_versions.issuperset(versions):
+            return False
+        self._ip_versions.update(versions)
+        self._build_specs()
+        return True
+
+    def _build_specs(self) -> None:
+        self.specs = policy_specs(self._ip_versions, self._settings().blocked_ranges)
+        self._encoded = {name: encode_spec(spec) for name, spec in self.specs.items()}
 
     def network_for(self, sandbox: Sandbox) -> Network:
         """Return the network of the next Pod of a Sandbox, or of a pool's template."""

@@ -3,6 +3,9 @@
 A namespace gets policies when its first closed Pod is about to start, and keeps them until it is deleted. Each policy
 has its own watch by name, so the operator needs no permission and no memory for other policies.
 
+The cluster's address families are those of its Pods, so no running Sandbox can lose one that it has. Only the leader
+collects them, which makes the result independent of what a replica saw while it was on standby.
+
 The permissions are optional, because the RBAC of an earlier version lacks them. Closed Sandboxes then wait.
 """
 
@@ -129,11 +132,14 @@ class NetworkController:
             self.queue.add_after(namespace, _DELAY_SECONDS)
 
     def _enqueue_all(self) -> None:
+        self._enqueue_policies()
+        for pod in self._state.streams.pods:
+            self._handle_pod(None, pod)
+
+    def _enqueue_policies(self) -> None:
         for store in self._networks.policies.values():
             for policy in store:
                 self._enqueue(policy.namespace)
-        for pod in self._state.streams.pods:
-            self._handle_pod(None, pod)
 
     def _handle_policy(self, old: PolicyFacts | None, new: PolicyFacts | None) -> None:
         # If a write in this namespace has failed, leave the retry to the backoff, because that write may have caused
@@ -147,7 +153,11 @@ class NetworkController:
             self._enqueue(new.name)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
-        if old is None and new is not None and new.network is not Network.OPEN and new.controller_uid is not None:
+        if new is None or not self._is_active:
+            return
+        if self._networks.add_ip_versions(new.ip_versions):
+            self._enqueue_policies()
+        if old is None and new.network is not Network.OPEN and new.controller_uid is not None:
             self._enqueue(new.namespace)
 
     # --- reconciling ---
@@ -197,4 +207,4 @@ class NetworkController:
         store.observe(stored, in_stream=False)
         if not self._networks.is_intact(stored):
             raise PolicyChanged(f"a mutating admission webhook changes the spec of {name}; exempt that policy from it")
-        LOG.info("NetworkPolicy %s/%s is %s.", namespace, name, "created" if cached is None else "restored")
+        LOG.info("NetworkPolicy %s/%s is %s.", namespace, name, "created" if cached is None else "updated")

@@ -4,7 +4,7 @@ The first policy denies all traffic of every Pod with the network label. The sec
 So a Pod is isolated, not open, while the second policy is missing.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_network
 from typing import Any
 
@@ -110,12 +110,19 @@ def network_of(labels: Mapping[str, str], key: str = names.NETWORK_LABEL) -> Net
         return Network.ISOLATED
 
 
-def policy_specs(blocked_ranges: Iterable[str] = ()) -> dict[str, dict[str, Any]]:
-    """Return the spec of each policy by its name, exactly as the API server stores it."""
+def policy_specs(ip_versions: Collection[int], blocked_ranges: Iterable[str] = ()) -> dict[str, dict[str, Any]]:
+    """Return the spec of each policy by its name, exactly as the API server stores it.
+
+    `Internet` gets ranges only for `ip_versions`, because Amazon's VPC CNI stops updating a Pod's rules when it meets
+    IPv6 ranges in an IPv4 cluster. An address family without ranges is blocked.
+    """
+    # Kubernetes reads a rule without peers as "allow everything", so there must be at least one family.
+    ip_versions = ip_versions or (4,)
     blocked = dict.fromkeys(map(ip_network, (*PRIVATE_RANGES, *blocked_ranges)))
     public = [
         {"ipBlock": {"cidr": everything, "except": [str(each) for each in blocked if each.version == version]}}
         for version, everything in ((4, "0.0.0.0/0"), (6, "::/0"))
+        if version in ip_versions
     ]
     return {
         names.ISOLATED_POLICY: {
