@@ -102,7 +102,7 @@ def test_sandbox_gets_internet_access_only_while_its_namespace_allows_it(sandbox
     spec = specs(sandboxes)[INTERNET]
     private = ("169.254.169.254", "168.63.129.16", "100.100.100.200", "10.0.0.1", "172.20.0.1", "192.168.0.1")
     assert [each for each in (*private, "fd00:ec2::254", "fe80::1", "64:ff9b::a00:1") if allows(spec, each)] == []
-    assert all(allows(spec, each) for each in ("203.0.113.1", "2001:db8::1"))
+    assert [allows(spec, each) for each in ("203.0.113.1", "2001:db8::1")] == [True, False]
 
     label_namespace(sandboxes, names.ALLOW_INTERNET_LABEL, None)
     wait_for(lambda: policies(sandboxes).keys() == {ISOLATED}, RESTORE_SECONDS, "only the denying policy is left")
@@ -296,6 +296,29 @@ def test_doctor_warns_of_a_network_policy_that_allows_traffic_from_network_isola
     assert (finding["check"], finding["severity"]) == ("network", "warning")
 
 
+@pytest.mark.parametrize("enforces", ["true", "false"])
+def test_doctor_names_pods_that_share_rules_if_amazons_vpc_cni_enforces_policies(sandboxes, objects, cluster, enforces):
+    for name, network in (("job-1", "Isolated"), ("job-2", "Open")):
+        sandboxes.apply(name, network=network)
+    sandboxes.all_run(2)
+    labels, agent = {"app": "aws-node"}, {"name": "agent", "image": "agent"}
+    agent["args"] = [f"--enable-network-policy={enforces}"]
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [agent], "nodeSelector": {"no": "node"}}}
+    plugin = {
+        "apiVersion": "apps/v1",
+        "kind": "DaemonSet",
+        "metadata": {"name": "aws-node", "namespace": "kube-system"},
+    }
+    objects.create(plugin | {"spec": {"selector": {"matchLabels": labels}, "template": template}})
+    try:
+        output = sandberth(cluster, "doctor", "--output=json").stdout
+    finally:
+        objects.delete("DaemonSet", "aws-node", "kube-system")
+
+    pair = f"{sandboxes.namespace}/job-1 (Isolated) and {sandboxes.namespace}/job-2 (Open)"
+    assert any(pair in each["message"] for each in json.loads(output)["findings"]) == (enforces == "true")
+
+
 def test_run_command_passes_its_network_option_to_the_sandbox(sandboxes, namespace, cluster):
     done = sandberth(cluster, "run", "--detach", "--name=box", "--network=isolated", "-n", namespace, "busybox:1.36")
 
@@ -353,6 +376,31 @@ def test_new_leader_restores_deleted_network_policies_with_the_configured_blocke
         first.kill()
         second.stop()
         sandboxes.objects.delete("Lease", names.OPERATOR_LEASE, names.NAMESPACE)
+
+
+def test_internet_policy_gains_ipv6_with_its_blocked_ranges_once_a_pod_has_such_an_address(
+    sandboxes, cluster, tmp_path, stopped_operator
+):
+    objects, namespace = sandboxes.objects, sandboxes.namespace
+    options = ("--network=Internet", "--allow-internet", "--blocked-ranges=2001:db8:1::/48")
+    program = operator_program(cluster, tmp_path, *options)
+    try:
+        program.restart()
+        sandboxes.apply()
+        addresses = [*ready_pod(sandboxes)["status"]["podIPs"], {"ip": "fd00::1"}]
+        assert "::" not in json.dumps(specs(sandboxes))
+
+        objects.patch("Pod", "box", {"status": {"podIPs": addresses}}, namespace, status=True)
+
+        wait_for(lambda: allows(specs(sandboxes)[INTERNET], "2001:db8::1"), RESTORE_SECONDS, "IPv6 is allowed")
+        spec = specs(sandboxes)[INTERNET]
+        blocked = ("2001:db8:1::1", "fd00:ec2::254", "fe80::1", "64:ff9b::a00:1")
+        assert [each for each in (*blocked, "203.0.113.1") if allows(spec, each)] == ["203.0.113.1"]
+    finally:
+        program.stop()
+        # The next operator would otherwise see this address too.
+        objects.delete("Sandbox", "box", namespace)
+        wait_for(lambda: sandboxes.pod() is None, what="the Pod is gone")
 
 
 def test_sandboxes_with_an_open_network_cause_no_api_request_for_namespaces_or_network_policies(

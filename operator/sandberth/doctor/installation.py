@@ -71,6 +71,8 @@ class Installation:
     # The metadata of all network-restricted Pods, which are found by their network label.
     closed_pods: Sequence[Object] | Unread = ()
     network_policies: Sequence[Object] | Unread = ()
+    vpc_cni: Object | Unread = _ABSENT  # The DaemonSet of Amazon's VPC CNI, if that plugin enforces NetworkPolicies.
+    live_pods: Sequence[Object] | Unread = ()  # The metadata of all Pods that have not ended; read only for `vpc_cni`.
 
 
 def condition_of(body: Object, kind: str) -> Object:

@@ -1,4 +1,4 @@
-"""Finds what leaves closed Sandboxes open: other NetworkPolicies, missing ones, and Pods without the network label.
+"""Finds what leaves closed Sandboxes open: other or missing NetworkPolicies, unlabelled Pods, and Amazon's VPC CNI.
 
 Reading cannot show whether the network plugin enforces policies. `probe.py` tries that.
 """
@@ -11,6 +11,7 @@ from sandberth.doctor.installation import Installation, Object, Unread
 from sandberth.doctor.objects import skipped
 from sandberth.kube import names
 from sandberth.kube.names import Network
+from sandberth.kube.resources.network import network_of
 from sandberth.kube.resources.sandboxpool import Selector
 
 CHECK = "network"
@@ -31,6 +32,39 @@ def check_network(installation: Installation) -> Iterator[Finding]:
         yield from _check_policies(policies, pods)
     elif pods:
         yield skipped(CHECK, policies)
+    if pods or (not isinstance(policies, Unread) and any(each["metadata"]["name"] in _OWN for each in policies)):
+        yield from _check_vpc_cni(installation.vpc_cni, installation.live_pods)
+
+
+def _check_vpc_cni(plugin: Object | Unread, pods: Sequence[Object] | Unread) -> Iterator[Finding]:
+    if isinstance(plugin, Unread):
+        if not plugin.is_absent:
+            yield skipped(CHECK, plugin)
+        return
+    containers = plugin["spec"]["template"]["spec"]["containers"]
+    env = {entry["name"]: entry.get("value", "").lower() for each in containers for entry in each.get("env") or ()}
+    if env.get("NETWORK_POLICY_ENFORCING_MODE") != "strict":
+        text = "Amazon's VPC CNI leaves each closed Sandbox open at its start, until it has applied the policies"
+        yield warning(CHECK, text, 'use its strict mode; see "Amazon EKS" in docs/network.md')
+    family, default = ("4", "true") if env.get("ENABLE_IPv6") == "true" else ("6", "false")
+    if env.get(variable := f"ENABLE_V{family}_EGRESS", default) == "true":
+        text = f"closed Sandboxes are open for outgoing IPv{family}, to which Amazon's VPC CNI applies no policy"
+        yield error(CHECK, text, f"set {variable}=false in the DaemonSet kube-system/aws-node")
+    if isinstance(pods, Unread):
+        yield skipped(CHECK, pods)
+    elif mixed := _mixed_networks(pods):
+        text = f"Amazon's VPC CNI may give the same rules to Pods with different networks: {some(mixed)}"
+        yield error(CHECK, text, "create their Sandboxes again, with names that differ before the last hyphen")
+
+
+def _mixed_networks(pods: Sequence[Object]) -> list[str]:
+    """Name one Pod per network, for each group of Pods that Amazon's VPC CNI takes for replicas of one workload."""
+    groups: dict[tuple[str, str], dict[Network, str]] = defaultdict(dict)
+    for pod in pods:
+        metadata, network = pod["metadata"], network_of(_labels(pod))
+        group = groups[metadata["namespace"], metadata["name"].rsplit("-", 1)[0]]
+        group.setdefault(network, f"{_name(pod)} ({network})")
+    return [" and ".join(group.values()) for group in groups.values() if len(group) > 1]
 
 
 def _check_namespace_labels(namespaces: Sequence[Object]) -> Iterator[Finding]:

@@ -28,6 +28,7 @@ T = TypeVar("T")
 
 _ADMISSION = "admissionregistration.k8s.io"
 _UNSCHEDULED = {"fieldSelector": f"spec.schedulerName={names.SCHEDULER_NAME},spec.nodeName="}
+_LIVE = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
 _REVIEWS = path_of("authorization.k8s.io", "v1", "subjectaccessreviews")
 
 
@@ -51,6 +52,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         "unscheduled_pods": list_objects(client, pod_path(), _UNSCHEDULED),
         "ownerless_pods": _ownerless_pods(client),
         "network_policies": list_objects(client, network_policy_path()),
+        "vpc_cni": _vpc_cni(client),
     }
     found: dict[str, Any]
     (server, operator, reporter, api_reporter), found = await asyncio.gather(
@@ -73,7 +75,8 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         pools=await _pools(client, found["definitions"][POOL_CRD]),
         # List the network-restricted Pods after the Sandboxes, so that the list cannot miss the Pod of a Sandbox that
         # just started.
-        closed_pods=await _or_unread(_closed_pods(client)),
+        closed_pods=await _or_unread(_pod_metadata(client, {"labelSelector": names.NETWORK_LABEL})),
+        live_pods=() if isinstance(found["vpc_cni"], Unread) else await _or_unread(_pod_metadata(client, _LIVE)),
         **found,
     )
 
@@ -85,10 +88,18 @@ async def _ownerless_pods(client: Client) -> list[Object]:
     return [pod async for pod in pods if not pod["metadata"].get("ownerReferences")]
 
 
-async def _closed_pods(client: Client) -> list[Object]:
-    """List the metadata of the Pods with the network label."""
-    listed = pages(client, pod_path(), {"labelSelector": names.NETWORK_LABEL}, METADATA_LIST)
+async def _pod_metadata(client: Client, selector: dict[str, str]) -> list[Object]:
+    listed = pages(client, pod_path(), selector, METADATA_LIST)
     return [decoded(bytes(raw)) async for page in listed for raw in page.items or ()]
+
+
+async def _vpc_cni(client: Client) -> Object | Unread:
+    """Return the DaemonSet of Amazon's VPC CNI, unless it leaves NetworkPolicies to another plugin."""
+    found = await client.get(_workload("daemonsets", "kube-system", "aws-node"))
+    containers = found["spec"]["template"]["spec"]["containers"]
+    if any("--enable-network-policy=true" in (each.get("args") or ()) for each in containers):
+        return found
+    return Unread("it does not enforce NetworkPolicies", is_absent=True)
 
 
 async def _pools(client: Client, definition: Object | Unread) -> Sequence[Object] | Unread:

@@ -72,3 +72,57 @@ def test_doctor_warns_about_an_invalid_value_in_a_sandberth_label_of_a_namespace
 def test_doctor_reports_being_unable_to_read_network_policies_only_if_network_restricted_pods_exist():
     assert [each.severity for each in findings(network_policies=FORBIDDEN)] == [Severity.SKIPPED]
     assert findings(network_policies=FORBIDDEN, closed_pods=[]) == []
+
+
+@pytest.mark.parametrize("ip_versions", [(4,), (6,), (4, 6)])
+def test_doctor_accepts_the_internet_policy_with_any_address_families(ip_versions):
+    own = [build_policy("team", name, spec) for name, spec in policy_specs(ip_versions).items()]
+
+    assert [each.severity for each in findings(network_policies=own)] == [Severity.OK]
+
+
+def a_vpc_cni(mode="strict", **env):
+    env = [{"name": name, "value": value} for name, value in {"NETWORK_POLICY_ENFORCING_MODE": mode, **env}.items()]
+    return {"spec": {"template": {"spec": {"containers": [{"env": env}, {"args": []}]}}}}
+
+
+def a_live_pod(name, network=None, namespace="team"):
+    labels = {names.NETWORK_LABEL: network} if network else None
+    return {"metadata": {"name": name, "namespace": namespace, "labels": labels}}
+
+
+@pytest.mark.parametrize(
+    ("other", "is_shared"),
+    [
+        (a_live_pod("job-2", "Internet"), True),
+        (a_live_pod("job-2"), True),
+        (a_live_pod("job"), True),
+        (a_live_pod("job-2", "Isolated"), False),
+        (a_live_pod("job-2", namespace="elsewhere"), False),
+        (a_live_pod("job-1-0"), False),
+    ],
+)
+def test_doctor_names_pods_that_share_rules_but_not_a_network_under_the_vpc_cni(other, is_shared):
+    pods = [a_live_pod("job-1", "Isolated"), other]
+
+    problems = findings(vpc_cni=a_vpc_cni(), live_pods=pods)[1:]
+
+    assert [(each.severity, "team/job-1 (Isolated) and team/job" in each.message) for each in problems] == (
+        [(Severity.ERROR, True)] if is_shared else []
+    )
+    assert findings(live_pods=pods)[1:] == []
+
+
+@pytest.mark.parametrize(
+    ("plugin", "expected"),
+    [
+        (a_vpc_cni("standard"), [Severity.WARNING]),
+        (a_vpc_cni(ENABLE_IPv6="true"), [Severity.ERROR]),
+        (a_vpc_cni(ENABLE_IPv6="true", ENABLE_V4_EGRESS="false"), []),
+        (a_vpc_cni(ENABLE_V6_EGRESS="true"), [Severity.ERROR]),
+        (FORBIDDEN, [Severity.SKIPPED]),
+    ],
+)
+def test_doctor_reports_vpc_cni_settings_that_open_sandboxes_only_if_closed_ones_are_used(plugin, expected):
+    assert [each.severity for each in findings(vpc_cni=plugin, closed_pods=[])[1:]] == expected
+    assert findings(vpc_cni=plugin, closed_pods=[], network_policies=[]) == []
