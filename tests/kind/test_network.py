@@ -274,24 +274,28 @@ def test_starting_an_isolated_sandbox_does_not_reload_network_policy_rules_on_sa
         assert log.count("Syncing nftables rules") == 1
 
 
-def probe_finding(cluster, namespace):
+def probe_findings(cluster, namespace):
     command = [sys.executable, "-m", "sandberth", "doctor", "--kubeconfig", cluster.kind.kubeconfig, "--output=json"]
     command += ["--probe-network", namespace, "--probe-image", IMAGE]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.stdout, done.stderr
     assert cluster.list(names.SANDBOX_KIND, namespace) == []
-    return json.loads(done.stdout)["findings"][-1]
+    findings = json.loads(done.stdout)["findings"]
+    return [(each["severity"], each["message"]) for each in findings if each["check"] == "network probe"]
 
 
 @pytest.mark.timeout(240)
 def test_sandberth_doctor_detects_whether_network_isolation_works(cluster, namespace):
-    enforced = probe_finding(cluster, namespace)
+    without_internet = probe_findings(cluster, namespace)
+    allow_internet(cluster, namespace)
+    enforced = probe_findings(cluster, namespace)
     cluster.apply(DENY_ALL | {"spec": DENY_ALL["spec"] | {"ingress": [{}], "egress": [{}]}}, namespace)
-    opened = probe_finding(cluster, namespace)
+    opened = probe_findings(cluster, namespace)
 
-    assert (enforced["check"], enforced["severity"]) == ("network probe", "ok"), enforced
-    assert opened["severity"] == "error"
-    assert "reached an open one and was reached" in opened["message"]
+    assert [severity for severity, _ in without_internet] == ["ok", "skipped"], without_internet
+    assert [severity for severity, _ in enforced] == ["ok", "ok", "ok"], enforced
+    assert [severity for severity, _ in opened] == ["error", "error", "warning", "ok"], opened
+    assert all("reached an open one and was reached" in message for _, message in opened[:2])
 
 
 def connects_at_once(client, network):

@@ -29,7 +29,7 @@ def examine_installation(
             "--probe-network",
             metavar="NAMESPACE",
             callback=lambda text: text if text is None else namespace_name(text),
-            help="Also try whether NetworkPolicies are enforced, with three short-lived Sandboxes in this namespace.",
+            help="Also try whether NetworkPolicies are enforced, with four short-lived Sandboxes in this namespace.",
         ),
     ] = None,
     probe_image: Annotated[str, typer.Option(help="Image of those Sandboxes; it needs python3.")] = "python:3.12-slim",
@@ -56,14 +56,14 @@ def examine_installation(
     findings = examine(ask(kubeconfig, context, question), wanted, datetime.now(UTC))
     if probe_namespace is not None:
 
-        async def probe(connection: "Client") -> "Finding":
+        async def probe(connection: "Client") -> list["Finding"]:
             from sandberth.client import AsyncClient  # noqa: PLC0415
             from sandberth.doctor.probe import probe_network  # noqa: PLC0415
 
             async with AsyncClient(access=connection.access, namespace=probe_namespace) as client:
                 return await probe_network(client, probe_image)
 
-        findings.append(ask(kubeconfig, context, probe))
+        findings += ask(kubeconfig, context, probe)
     errors = sum(finding.severity is Severity.ERROR for finding in findings)
     document = {
         "errors": errors,
