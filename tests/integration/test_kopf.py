@@ -76,7 +76,7 @@ async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluste
 async def test_kopf_checks_the_server_certificate_against_the_server_name_in_the_kubeconfig(cluster):
     access = replace(cluster_access(cluster.kubeconfig), server_hostname="other.test")
 
-    async with session_for(access, None, {}, Mock()) as session:
+    async with session_for(access, access.login(), {}, Mock()) as session:
         with pytest.raises(aiohttp.ClientConnectorCertificateError, match=r"other\.test"):
             await session.get(f"{access.server}/version")
 
@@ -85,5 +85,8 @@ async def test_kopf_uses_the_proxy_of_the_kubeconfig():
     async with scripted_server() as proxy:
         proxy.answer({"through": "proxy"})
         access = ClusterAccess("http://127.0.0.1:1", proxy=proxy.url)
-        async with session_for(access, None, {}, Mock()) as session, session.get(f"{access.server}/version") as answer:
+        async with (
+            session_for(access, access.login(), {}, Mock()) as session,
+            session.get(f"{access.server}/version") as answer,
+        ):
             assert await answer.json() == {"through": "proxy"}

@@ -161,6 +161,8 @@ def refused(error: "ApiError") -> str:
 
 def _missing_right(user: str, verb: str, resource: str, group: str, namespace: str | None) -> str:
     what = f"{resource}.{group}" if group else resource
+    if verb == "impersonate":  # Of the usual roles only cluster-admin allows this, which is too much to suggest.
+        return f"{user} may not impersonate these {what}; correct the kubeconfig's `as` fields, or ask an administrator"
     where = f"in namespace {namespace}" if namespace else "in the whole cluster"
     role = _role(verb, resource, group, in_namespace=bool(namespace))
     service_account = user.removeprefix("system:serviceaccount:") if user.startswith("system:serviceaccount:") else ""

@@ -9,7 +9,7 @@ import pytest
 from sandberth import __version__
 from sandberth.kube.api import connections
 from sandberth.kube.api.connections import Connections, NoResponse, Response
-from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
 CLOSE = b""  # CLOSE in a scripted response makes the server close the connection.
@@ -73,7 +73,7 @@ async def test_http_response_is_read_completely_for_any_framing_and_chunking(
     pieces: list[bytes], answer: Response
 ) -> None:
     async with connected(RawServer(pieces)) as pool:
-        assert await pool.exchange("GET", "/", {}) == answer
+        assert await pool.exchange("GET", "/", Login(), {}) == answer
 
 
 @pytest.mark.parametrize(
@@ -92,14 +92,14 @@ async def test_http_response_is_read_completely_for_any_framing_and_chunking(
 async def test_truncated_or_malformed_http_response_raises_connection_error(pieces: list[bytes]) -> None:
     async with connected(RawServer(pieces)) as pool:
         with pytest.raises(ConnectionError):
-            await pool.exchange("GET", "/", {})
+            await pool.exchange("GET", "/", Login(), {})
 
 
 async def test_sequential_requests_reuse_one_connection() -> None:
     server = RawServer(*([OK + b"ab"] for _ in range(5)))
     async with connected(server, path="/clusters/one") as pool:
         for _ in range(5):
-            await pool.exchange("POST", "/api?a=b", {"Accept": "x"}, b"{}")
+            await pool.exchange("POST", "/api?a=b", Login(), {"Accept": "x"}, b"{}")
 
     assert server.connections == 1
     assert server.requests[0].startswith(b"POST /clusters/one/api?a=b HTTP/1.1\r\nHost: 127.0.0.1:")
@@ -123,9 +123,9 @@ async def test_http_connection_is_not_reused_if_the_server_asks_to_close_it_or_s
     """The server either announced that it closes the connection, or sent extra bytes after the response."""
     server = RawServer([last], [OK + b"ab"])
     async with connected(server) as pool:
-        await pool.exchange("GET", "/", {})
+        await pool.exchange("GET", "/", Login(), {})
         await asyncio.sleep(0.01)
-        assert (await pool.exchange("GET", "/", {})).content == b"ab"
+        assert (await pool.exchange("GET", "/", Login(), {})).content == b"ab"
 
     assert server.connections == 2
 
@@ -134,10 +134,10 @@ async def test_http_connection_is_not_reused_if_the_server_asks_to_close_it_or_s
 async def test_idempotent_request_is_retried_once_if_a_reused_connection_closes_without_a_response(method: str) -> None:
     server = RawServer([OK + b"ab"], [CLOSE], [OK + b"cd"], [CLOSE], [CLOSE])
     async with connected(server) as pool:
-        await pool.exchange("GET", "/", {})
-        assert (await pool.exchange(method, "/", {})).content == b"cd"
+        await pool.exchange("GET", "/", Login(), {})
+        assert (await pool.exchange(method, "/", Login(), {})).content == b"cd"
         with pytest.raises(NoResponse):
-            await pool.exchange(method, "/", {})
+            await pool.exchange(method, "/", Login(), {})
 
     assert len(server.requests) == 5
 
@@ -146,9 +146,9 @@ async def test_idempotent_request_is_retried_once_if_a_reused_connection_closes_
 async def test_post_and_patch_are_not_retried_if_the_connection_closes_without_a_response(method: str) -> None:
     server = RawServer([OK + b"ab"], [CLOSE], [OK + b"cd"])
     async with connected(server) as pool:
-        await pool.exchange("GET", "/", {})
+        await pool.exchange("GET", "/", Login(), {})
         with pytest.raises(NoResponse):
-            await pool.exchange(method, "/", {})
+            await pool.exchange(method, "/", Login(), {})
 
     assert len(server.requests) == 2
 
@@ -157,9 +157,9 @@ async def test_connection_is_not_reused_after_the_keep_alive_time(monkeypatch: p
     """A proxy or firewall may have silently dropped the idle connection."""
     server = RawServer([OK + b"ab"], [OK + b"cd"])
     async with connected(server) as pool:
-        await pool.exchange("GET", "/", {})
+        await pool.exchange("GET", "/", Login(), {})
         monkeypatch.setattr(connections, "_KEEP_ALIVE_SECONDS", 0.0)
-        await pool.exchange("POST", "/", {})
+        await pool.exchange("POST", "/", Login(), {})
 
     assert server.connections == 2
 
@@ -167,12 +167,12 @@ async def test_connection_is_not_reused_after_the_keep_alive_time(monkeypatch: p
 async def test_response_to_a_timed_out_request_is_not_delivered_to_the_next_request() -> None:
     server = RawServer([OK + b"a"], [OK + b"cd"])
     async with connected(server, limit=1) as pool:
-        first = asyncio.create_task(pool.exchange("GET", "/", {}))
+        first = asyncio.create_task(pool.exchange("GET", "/", Login(), {}))
         while not server.requests:  # noqa: ASYNC110 - The server has no event to wait for.
             await asyncio.sleep(0.01)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(first, 0.05)
-        assert (await pool.exchange("GET", "/", {})).content == b"cd"
+        assert (await pool.exchange("GET", "/", Login(), {})).content == b"cd"
 
     assert server.connections == 2
 
@@ -186,8 +186,8 @@ async def test_http_request_is_not_sent_and_frees_its_connection_if_its_before_s
 
     async with connected(server, limit=1) as pool:
         with pytest.raises(RuntimeError):
-            await pool.exchange("POST", "/", {}, before=refuse)
-        await pool.exchange("POST", "/", {}, before=lambda: held.append(refuse))
+            await pool.exchange("POST", "/", Login(), {}, before=refuse)
+        await pool.exchange("POST", "/", Login(), {}, before=lambda: held.append(refuse))
 
     assert len(server.requests) == len(held) == 1
 
@@ -197,7 +197,7 @@ async def test_header_value_with_a_line_break_is_rejected(end: str) -> None:
     server = RawServer([OK + b"ab"])
     async with connected(server) as pool:
         with pytest.raises(ValueError, match="line break"):
-            await pool.exchange("GET", "/", {"Authorization": f"Bearer x{end}X-Remote-User: admin"})
+            await pool.exchange("GET", "/", Login(), {"Authorization": f"Bearer x{end}X-Remote-User: admin"})
 
     assert not server.requests
 
@@ -206,8 +206,8 @@ async def test_closing_the_connection_pool_aborts_running_and_queued_requests_wi
     """Closing aborts both the request in flight and the requests that wait for its connection."""
     server = RawServer([OK + b"ab"], [b"HTTP/1.1 "])
     async with connected(server, limit=1) as pool:
-        await pool.exchange("GET", "/", {})
-        writes = [asyncio.create_task(pool.exchange(method, "/", {})) for method in ("PUT", "DELETE", "POST")]
+        await pool.exchange("GET", "/", Login(), {})
+        writes = [asyncio.create_task(pool.exchange(method, "/", Login(), {})) for method in ("PUT", "DELETE", "POST")]
         while len(server.requests) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         await pool.close()
@@ -221,15 +221,15 @@ async def test_connection_closed_by_the_server_is_not_reused_for_a_post() -> Non
     """A POST is never retried, so the pool must notice the close even before the event loop reports it."""
     server = RawServer([OK + b"ab", CLOSE], [OK + b"cd"])
     async with connected(server) as pool:
-        await pool.exchange("GET", "/", {})
+        await pool.exchange("GET", "/", Login(), {})
         while not pool._idle[0]._transport.is_closing():  # noqa: ASYNC110
             await asyncio.sleep(0)
-        assert (await pool.exchange("POST", "/", {})).content == b"cd"
+        assert (await pool.exchange("POST", "/", Login(), {})).content == b"cd"
 
 
 async def test_idle_connection_does_not_retain_the_last_response_body() -> None:
     server = RawServer([OK + b"ab"])
     async with connected(server) as pool:
-        await pool.exchange("GET", "/", {})
+        await pool.exchange("GET", "/", Login(), {})
 
         assert pool._idle[0]._pieces == []

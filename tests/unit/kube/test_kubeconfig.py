@@ -301,7 +301,7 @@ async def test_certificate_for_another_host_is_rejected_unless_verification_is_d
 
 def test_concurrent_kubeconfig_loads_leave_no_temporary_key_files(tmp_path, pair, monkeypatch):
     (tmp_path / "memory").mkdir()
-    monkeypatch.setattr(kubeconfig, "_IN_MEMORY", str(tmp_path / "memory"))
+    monkeypatch.setattr("sandberth.kube.api.tls._IN_MEMORY", str(tmp_path / "memory"))
     user = {"client-certificate-data": encoded(pair[0]), "client-key-data": encoded(pair[1]), "token": None}
     cluster = {"server": "https://127.0.0.1:1", "certificate-authority-data": "", "certificate-authority": str(pair[0])}
     file = a_kubeconfig(tmp_path, cluster=cluster, user=user)

@@ -1,12 +1,13 @@
 """Gives the same kubeconfig to kubectl and to Sandberth, and compares what a server on loopback receives from them.
 
-Sandberth reaches the API server by short requests, streams, websockets and kopf. Each must send what kubectl
-sends. Where kubectl rejects a kubeconfig, or Sandberth does not support it, the error must name the cause.
+Sandberth reaches the API server by short requests, streams, websockets, kopf and the reporter. Each must send what
+kubectl sends. Where kubectl rejects a kubeconfig, or Sandberth does not support it, the error must name the cause.
 """
 
 import base64
 import json
 import os
+import re
 import select
 import socket
 import ssl
@@ -28,11 +29,13 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api import kubeconfig
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
+from sandberth.reporter.connection import Connection
 from tests.certificates import self_signed, signed_by_a_ca
 
 V1 = "client.authentication.k8s.io/v1"
 TRUSTED = "server: $https, certificate-authority: ca.crt"
 CERTIFICATE = "client-certificate: alice.crt, client-key: alice.key"
+AS = "as: bob, as-uid: '7', as-groups: [b, a, 'x, y'], as-user-extra: {Scopes: [d, c], 'a.io/b %ü+': [é], none: null}"
 PLUGIN = f"command: ./test-login, apiVersion: {V1}, interactiveMode: Never"
 # The fake login plugin returns a checksum of its input as the token, so equal tokens prove equal input.
 # kubectl passes `config: null` where Sandberth omits the field, so the plugin treats both alike.
@@ -42,6 +45,8 @@ told = json.loads(os.environ["KUBERNETES_EXEC_INFO"])
 told["spec"].get("cluster", dict()).setdefault("config", None)
 token = zlib.crc32(json.dumps([told, sys.argv[1:], os.environ.get("WHO")], sort_keys=True).encode())
 answer = dict(apiVersion=told["apiVersion"], kind="ExecCredential", status=dict(token=f"plugin-{{token}}"))
+for field, file in json.loads(os.environ.get("FILES", "{{}}")).items():
+    answer["status"][field] = file and open(file).read()
 print(json.dumps(answer | json.loads(os.environ.get("CHANGES", "{{}}"))))
 """
 
@@ -59,6 +64,11 @@ def plugin(more="", cluster=TRUSTED):
 
 def plugin_that_prints(**changes):
     return plugin(f"env: [{{name: CHANGES, value: '{json.dumps(changes)}'}}]")
+
+
+def plugin_with_certificate(cluster=TRUSTED, user="", key="alice.key", **files):
+    files |= {"clientCertificateData": "alice.crt", "clientKeyData": key}
+    return config(cluster, f"exec: {{{PLUGIN}, env: [{{name: FILES, value: '{json.dumps(files)}'}}]}}, {user}")
 
 
 # A test case may be a tuple of several kubeconfig files, which are all listed in $KUBECONFIG.
@@ -92,6 +102,14 @@ ACCEPTED = {
     "plugin and tokenFile": config(user=f"tokenFile: token, exec: {{{PLUGIN}}}"),
     "plugin and certificate": config(user=f"{CERTIFICATE}, exec: {{{PLUGIN}}}"),
     "interactive plugin and token": config(user=f"token: a, exec: {{{PLUGIN.replace('Never', 'Always')}}}"),
+    "plugin with a certificate": plugin_with_certificate(token=None),
+    "plugin with a certificate and a token": plugin_with_certificate(),
+    "plugin with a certificate, insecure": plugin_with_certificate("server: $https, insecure-skip-tls-verify: true"),
+    "plugin with a certificate and a proxy": plugin_with_certificate(f"{TRUSTED}, proxy-url: $proxy", AS, token=None),
+    "impersonation": config(user="token: secret, as: bob"),
+    "impersonation with all fields": config(user=f"{CERTIFICATE}, {AS}"),
+    "impersonation over http": config("server: $http", AS),
+    "empty extra": config(user="token: secret, as-user-extra: {}"),
     "http and token": config("server: $http"),
     "http and tokenFile": config("server: $http", "tokenFile: missing"),
     "http and plugin": plugin(cluster="server: $http"),
@@ -152,7 +170,17 @@ REJECTED = {
     "key file and data": (config(user=f"{CERTIFICATE}, client-key-data: $alice_key"), "both client-key and"),
     "password and token": (config(user="token: a, username: me, password: b"), "logs in with 'username'"),
     "empty auth-provider": (config(user="token: a, auth-provider: {}"), "logs in with 'auth-provider'"),
-    "groups without a user": (config(user="token: a, as-groups: [b]"), "impersonates somebody with 'as-groups'"),
+    "groups without a user": (config(user="token: a, as-groups: [b]"), "without naming a user"),
+    "uid without a user": (config(user="token: a, as-uid: b"), "without naming a user"),
+    "extra without a user": (config(user="token: a, as-user-extra: {b: [c]}"), "without naming a user"),
+    "extra as text": (config(user="token: a, as: b, as-user-extra: {c: d}"), "as-user-extra.c must be a list"),
+    "group with a line break": (config(user='token: a, as: b, as-groups: ["c\\nd: e"]'), "has a line break"),
+    "plugin prints a wrong key": (plugin_with_certificate(key="ca.key"), "key that cannot be used"),
+    "plugin prints an encrypted key": (plugin_with_certificate(key="locked.key"), "key is encrypted"),
+    "plugin with a certificate and a wrong authority": (
+        plugin_with_certificate("server: $https, certificate-authority: alice.crt"),
+        "certificate verify failed",
+    ),
     "empty plugin": (config(user="token: a, exec: {}"), "exec.command is missing"),
     "plugin as text": (config(user="exec: ./test-login"), "exec must be a mapping"),
     "plugin without a mode": (
@@ -180,8 +208,7 @@ REJECTED = {
 }
 UNSUPPORTED = {
     "password": (config(user="username: me, password: secret"), "logs in with 'username'"),
-    "impersonation": (config(user="token: secret, as: bob"), "impersonates somebody with 'as'"),
-    "impersonation over http": (config("server: $http", "as: bob"), "impersonates somebody with 'as'"),
+    "blank user to impersonate": (config(user="token: secret, as: ' '"), "without naming a user"),
     "server without a scheme": (config("server: $http_address"), "must start with https:// or http://"),
     "server with a login": (config("server: 'http://me:secret@$http_address'"), "holds a login"),
     "missing user": (config("server: $http", context="cluster: c, user: other"), "there is no user 'other'"),
@@ -194,12 +221,16 @@ class Recorder(BaseHTTPRequestHandler):
     As a proxy it records the proxy login, and connects only to the servers of this test.
     """
 
+    def login(self):
+        names = {name.lower() for name in self.headers if re.search("(?i)authorization|impersonate", name)}
+        return tuple((name, *self.headers.get_all(name)) for name in sorted(names))
+
     def do_GET(self):
         is_tls = isinstance(self.connection, ssl.SSLSocket)
         subject = (self.connection.getpeercert() or {}).get("subject") if is_tls else None
         path = self.path.partition("?")[0]
         if path.endswith("/configmaps"):
-            self.server.seen.add((path, self.headers["Authorization"], subject, self.headers["Proxy-Authorization"]))
+            self.server.seen.add((path, subject, self.login()))
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.send_response(200)
         self.send_header("Content-Length", "2")
@@ -210,7 +241,7 @@ class Recorder(BaseHTTPRequestHandler):
         self.do_GET()
 
     def do_CONNECT(self):
-        self.server.seen.add(("CONNECT", self.path, self.headers["Authorization"], self.headers["Proxy-Authorization"]))
+        self.server.seen.add(("CONNECT", self.path, self.login()))
         with socket.create_connection(self.server.targets[self.path]) as target, suppress(OSError):
             self.send_response(200)
             self.end_headers()
@@ -263,7 +294,7 @@ class Comparison:
         return set(self._seen)
 
     async def sent_by_sandberth(self):
-        """Return what Sandberth sends with a request, a stream, a websocket and kopf's session."""
+        """Return what Sandberth sends with a request, a stream, a websocket, kopf's session and the reporter."""
         access = kubeconfig.cluster_access()
         path = f"/api/v1/namespaces/{access.namespace}/configmaps"
 
@@ -277,11 +308,14 @@ class Comparison:
                     pass
 
         async def kopf():
-            async with session_for(access, access.tokens.reread(), {}, Mock()) as session:
+            async with session_for(access, access.login(), {}, Mock()) as session:
                 await (await session.get(access.server + path)).read()
 
+        ways = {"request": lambda: client.get(path), "stream": stream, "ws": websocket, "kopf": kopf}
+        if not access.proxy:
+            ways["reporter"] = lambda: Connection(access, 60).request("GET", path)
         sent = {}
-        for name, way in {"request": lambda: client.get(path), "stream": stream, "ws": websocket, "kopf": kopf}.items():
+        for name, way in ways.items():
             self._seen.clear()
             async with Client(access) as client:
                 await way()

@@ -16,7 +16,7 @@ from sandberth.client import AsyncClient
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import ClusterAccess, KubeconfigError, cluster_access
 from sandberth.kube.api.kubeconfigfiles import NamedEntry
-from sandberth.kube.api.loginplugin import LoginCommand, LoginError, LoginToken
+from sandberth.kube.api.loginplugin import Issued, LoginCommand, LoginError, LoginToken
 from tests.scripted_server import scripted_server, status
 
 V1 = "client.authentication.k8s.io/v1"
@@ -73,7 +73,7 @@ def test_login_plugin_receives_its_arguments_environment_and_exec_info(tmp_path:
     lines = (f"cd {tmp_path}", *script)
     command = a_command(tmp_path, *lines, args=["get"], env=[{"name": "WHO", "value": "me"}], provideClusterInfo=True)
 
-    assert command.run() == ("t", None)
+    assert command.run() == Issued("t")
 
     told = json.loads((tmp_path / "told").read_text())
     assert (told["apiVersion"], told["kind"]) == (V1, "ExecCredential")
@@ -83,7 +83,9 @@ def test_login_plugin_receives_its_arguments_environment_and_exec_info(tmp_path:
     }
 
 
-def test_login_plugin_runs_again_a_minute_before_its_token_expires(tmp_path: Path) -> None:
+def test_login_plugin_runs_again_a_minute_before_its_token_expires_and_not_for_each_request_after_that(
+    tmp_path: Path,
+) -> None:
     expiring = credential(token="$n", expirationTimestamp="1970-01-01T00:10:00Z").replace('"', '\\"')
     now = 0.0
     command = a_command(tmp_path, f"cd {tmp_path}", *COUNTING, f'echo "{expiring}"')
@@ -94,8 +96,12 @@ def test_login_plugin_runs_again_a_minute_before_its_token_expires(tmp_path: Pat
     seen.append(tokens.token())
     now = 541.0
     seen.append(tokens.token())
+    now = 599.0
+    seen.append(tokens.token())
+    now = 600.0
+    seen.append(tokens.token())
 
-    assert seen == ["1", "1", "2"]
+    assert seen == ["1", "1", "2", "2", "3"]
 
 
 async def test_login_plugin_runs_again_after_a_401_response(tmp_path: Path) -> None:
@@ -143,7 +149,9 @@ async def test_login_plugin_runs_once_for_concurrent_requests_without_blocking_t
         (("echo nonsense",), "printed no ExecCredential"),
         (("echo '[]'",), "printed no ExecCredential"),
         ((f"echo '{credential(token='t', expirationTimestamp='soon')}'",), "printed no ExecCredential"),
-        ((f"echo '{credential(clientCertificateData='x')}'",), "certificates of plugins are not supported"),
+        ((f"echo '{credential(clientCertificateData='x')}'",), "only one of a client certificate and its key"),
+        ((f"echo '{credential(clientCertificateData='x', clientKeyData='y')}'",), "or key that cannot be used"),
+        ((f"echo '{credential(clientCertificateData=['x'], clientKeyData=1)}'",), "must be text"),
     ],
 )
 def test_login_plugin_failure_is_reported_with_its_cause(tmp_path: Path, lines: tuple[str, ...], message: str) -> None:
@@ -169,7 +177,7 @@ async def test_login_plugin_stderr_is_shown_while_the_plugin_still_runs(tmp_path
         await asyncio.sleep(0.01)
     (tmp_path / "go").touch()
 
-    assert await running == ("t", None)
+    assert await running == Issued("t")
 
 
 async def test_first_run_of_the_kubeconfig_login_plugin_does_not_count_towards_the_request_timeout(tmp_path):
@@ -191,12 +199,12 @@ def test_login_plugin_reads_the_terminal_only_if_its_interactive_mode_allows_it(
     lines = ('echo "$KUBERNETES_EXEC_INFO" >&2', "read word || word=x", f"printf '{credential(token='%s')}' $word")
     command = a_command(tmp_path, *lines)
     login = f"LoginCommand({command.argv}, {{}}, {V1!r}, {mode!r})"
-    code = f"from sandberth.kube.api.loginplugin import *; print({login}.run())"
+    code = f"from sandberth.kube.api.loginplugin import *; print({login}.run().token)"
     keyboard, terminal = pty.openpty()
 
     with os.fdopen(keyboard), os.fdopen(terminal):
         os.write(keyboard, b"typed\n")
         done = subprocess.run([sys.executable, "-c", code], stdin=terminal, capture_output=True, text=True, check=True)
 
-    assert done.stdout == f"{(token, None)}\n"
+    assert done.stdout == f"{token}\n"
     assert json.loads(done.stderr)["spec"] == {"interactive": is_interactive}

@@ -7,7 +7,9 @@ import asyncio
 import itertools
 import logging
 import random
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator
+from datetime import UTC, datetime
 from typing import Any
 from weakref import WeakSet
 
@@ -20,7 +22,7 @@ from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
 from sandberth.control.settings import Settings
 from sandberth.kube import names
-from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.listing import PAGE_SIZE
 from sandberth.kube.api.retries import pause_seconds
 
@@ -28,6 +30,9 @@ from sandberth.kube.api.retries import pause_seconds
 IDLE_SECONDS = 70.0
 _ENDING_SECONDS = 1.0
 _ENDING_ROUNDS = 10
+# kopf stops if a new login has already expired, as it can seem to if this machine's clock is ahead.
+_SHORTEST_LOGIN_SECONDS = 10.0
+_LONGEST_LOGIN_SECONDS = 365 * 86_400.0
 
 
 class _Endless:
@@ -129,13 +134,20 @@ async def run(
     # Track the tasks that send requests, so that they can be cancelled: if one watch fails, kopf leaves the others
     # running.
     requesters: WeakSet[Any] = WeakSet()
+    login: Login | None = None
 
     @kopf.on.login(registry=registry)
     async def log_in(**_: Any) -> kopf.AiohttpSession:
-        # kopf closes the HTTP session after a 401 and calls this handler again, so each call builds a new session.
-        token = await asyncio.to_thread(access.tokens.reread)
-        session = session_for(access, token, streams.stores, listed, lambda: requesters.add(asyncio.current_task()))
-        return kopf.AiohttpSession(server=access.server, aiohttp_session=session)
+        # After a 401 or the expiration, kopf closes the HTTP session and calls this handler again. The 401 alone is not
+        # enough, because a proxy may reject an expired client certificate in the TLS handshake.
+        nonlocal login
+        login = await (asyncio.to_thread(access.renewed, login) if login else asyncio.to_thread(access.login))
+        now = time.time()
+        until = min(max(login.renew_at, now + _SHORTEST_LOGIN_SECONDS), now + _LONGEST_LOGIN_SECONDS)
+        session = session_for(access, login, streams.stores, listed, lambda: requesters.add(asyncio.current_task()))
+        return kopf.AiohttpSession(
+            server=access.server, aiohttp_session=session, expiration=datetime.fromtimestamp(until, UTC)
+        )
 
     tasks = await kopf.spawn_tasks(
         registry=registry,

@@ -15,7 +15,7 @@ from yarl import URL
 
 from sandberth import __version__
 from sandberth.kube.api.client import decoded
-from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.listing import decode_page, raw_key
 from sandberth.kube.api.store import Store
 
@@ -59,7 +59,7 @@ class _FilteredWatch:
 
 def session_for(
     access: ClusterAccess,
-    token: str | None,
+    login: Login,
     stores: Mapping[str, Store[Any]],
     listed: Callable[[str], None],
     before_request: Callable[[], None] = lambda: None,
@@ -85,10 +85,11 @@ def session_for(
     async def send(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
         before_request()
         request.server_hostname = access.server_hostname
-        # Add the token to each request, because aiohttp also sends session headers to a proxy, without TLS. Only the
+        # Add the login to each request, because aiohttp also sends session headers to a proxy, without TLS. Only the
         # API server gets the token, not the target of a redirect.
-        if token is not None and (request.url.scheme, request.url.host, request.url.port) == origin:
-            request.headers["Authorization"] = f"Bearer {token}"
+        request.headers.extend(login.headers)
+        if (request.url.scheme, request.url.host, request.url.port) != origin:
+            request.headers.popall("Authorization", None)
         response = await handler(request)
         store = stores.get(request.url.name)
         if store is not None and response.ok and "watch" in request.url.query:
@@ -97,7 +98,7 @@ def session_for(
 
     headers = {"User-Agent": f"sandberth/{__version__} kopf", "Accept-Encoding": "identity"}
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(limit=0, ssl=access.tls or True),
+        connector=aiohttp.TCPConnector(limit=0, ssl=login.tls or True),
         headers=headers,
         proxy=access.proxy,
         middlewares=[send],

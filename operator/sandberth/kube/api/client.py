@@ -1,7 +1,7 @@
 """Client for one API server and one user: requests, watches and websockets.
 
 The client does not cache, and callers decide about retries. The client itself repeats a request once in two cases:
-after a 401 for an expired token, and if a keep-alive connection closes on a GET, PUT or DELETE (never POST or PATCH).
+after a 401 for an expired login, and if a keep-alive connection closes on a GET, PUT or DELETE (never POST or PATCH).
 
 Short requests use `connections`, which needs less CPU. Streams, websockets and proxied requests use aiohttp.
 """
@@ -23,7 +23,7 @@ from yarl import URL
 
 from sandberth.kube.api.connections import COMMON_HEADERS, Connections
 from sandberth.kube.api.errors import ApiError, IdleStream, Unreachable
-from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.paths import JSON, MERGE_PATCH, resource_of
 from sandberth.kube.api.websocket import PingingWebSocket
 
@@ -95,14 +95,14 @@ class Client:
         self._connections: Connections | None = None
         self._session: aiohttp.ClientSession | None = None
         self._streams: set[aiohttp.ClientResponse] = set()
-        self._login = asyncio.Lock()
+        self._logging_in = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         # An asyncio lock belongs to one event loop, and each `async with` on this client may run in a different loop.
-        self._login = asyncio.Lock()
+        self._logging_in = asyncio.Lock()
         self._connections = None if self.access.proxy else Connections(self.access, self._limit)
         self._session = aiohttp.ClientSession(
-            connector=_Connector(self._before_write, limit=self._limit, ssl=self.access.tls or True),
+            connector=_Connector(self._before_write, limit=self._limit),
             cookie_jar=aiohttp.DummyCookieJar(),
             headers=COMMON_HEADERS,
             ws_response_class=PingingWebSocket,
@@ -164,16 +164,14 @@ class Client:
                     warnings += map(_warning_text, proxied.headers.getall("Warning", ()))
                 return await proxied.read()
         target = path + _query(params)
-        token = await self.token()
+        login = await self.login()
         is_renewed = False
         while True:
-            if token is not None:
-                headers["Authorization"] = f"Bearer {token}"
             before = None if method == "GET" else self._before_write
             began = time.monotonic()
             try:
                 async with asyncio.timeout(seconds):
-                    response = await self._connections.exchange(method, target, headers, content, before=before)
+                    response = await self._connections.exchange(method, target, login, headers, content, before=before)
             except (OSError, ValueError) as error:
                 # An invalid host name or bearer token raises ValueError when the request is built or sent.
                 self._record_response(method, path, params, 0, began)
@@ -184,7 +182,7 @@ class Client:
                     warnings += map(_warning_text, response.warnings)
                 return response.content
             rejection = ApiError.from_response(response.status, response.content, response.retry_after)
-            token, is_renewed = await self._next_token(rejection, token, is_renewed=is_renewed), True
+            login, is_renewed = await self._next_login(rejection, login, is_renewed=is_renewed), True
 
     async def get(self, path: str, params: Params | None = None) -> dict[str, Any]:
         """Return one object. Without a resourceVersion in `params` the read is consistent."""
@@ -298,7 +296,7 @@ class Client:
         It sends pings while it is open, and ends with an ERROR message if the peer vanishes; see `PingingWebSocket`.
         """
         session, url = self._open_session(), URL(f"{self.access.server}{path}{_query(query)}", encoded=True)
-        token = await self.token()
+        login = await self.login()
         socket: aiohttp.ClientWebSocketResponse | None = None
         is_renewed = False
         while socket is None:
@@ -306,15 +304,16 @@ class Client:
                 socket = await session.ws_connect(
                     url,
                     protocols=protocols,
-                    headers={} if token is None else {"Authorization": f"Bearer {token}"},
+                    headers=login.headers,
+                    ssl=login.tls or True,
                     autoping=False,
                     timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_SECONDS),
                     proxy=self.access.proxy,
                     server_hostname=self.access.server_hostname,
                 )
             except aiohttp.WSServerHandshakeError as error:
-                if error.status == 401 and not is_renewed and (fresh := await self._renewed(token)) != token:
-                    token, is_renewed = fresh, True
+                if error.status == 401 and not is_renewed and (fresh := await self._renewed(login)) != login:
+                    login, is_renewed = fresh, True
                     continue
                 # Do not chain `error`: it contains the exec URL, whose command may hold secrets.
                 raise await self._upgrade_error(path, query, error.status) from None
@@ -355,17 +354,17 @@ class Client:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request with aiohttp, yield the open response and translate every failure."""
         session, url = self._open_session(), URL(f"{self.access.server}{path}{_query(params)}", encoded=True)
-        token = await self.token()
+        login = await self.login()
         is_renewed = is_answered = False
         began = time.monotonic()
         try:
             while True:
-                login = {} if token is None else {"Authorization": f"Bearer {token}"}
                 async with session.request(
                     method,
                     url,
                     data=content or None,
-                    headers={**headers, **login},
+                    headers=(*headers.items(), *login.headers),
+                    ssl=login.tls or True,
                     timeout=limits,
                     allow_redirects=False,
                     proxy=self.access.proxy,
@@ -379,7 +378,7 @@ class Client:
                     rejection = ApiError.from_response(
                         response.status, await response.read(), response.headers.get("Retry-After")
                     )
-                token, is_renewed = await self._next_token(rejection, token, is_renewed=is_renewed), True
+                login, is_renewed = await self._next_login(rejection, login, is_renewed=is_renewed), True
                 began, is_answered = time.monotonic(), False
         except (aiohttp.ClientError, OSError) as error:
             if not is_answered:
@@ -393,30 +392,22 @@ class Client:
             raise RuntimeError("use the client inside `async with`")
         return self._session
 
-    async def token(self) -> str | None:
-        """Return the token to send. A credential plugin runs in a thread, once for all waiting requests."""
-        tokens = self.access.tokens
-        if not tokens.takes_long():
-            return tokens.token()
-        async with self._login:
-            return await asyncio.to_thread(tokens.token)
+    async def login(self) -> Login:
+        """Return the login for a request. A credential plugin runs in a thread, once for all waiting requests."""
+        if not self.access.tokens.takes_long():
+            return self.access.login()
+        async with self._logging_in:
+            return await asyncio.to_thread(self.access.login)
 
-    async def _next_token(self, rejection: ApiError, token: str | None, *, is_renewed: bool) -> str | None:
-        """Return a renewed token for retrying after a 401. Raise `rejection` if a new token would not help."""
-        if rejection.status != 401 or is_renewed or (fresh := await self._renewed(token)) == token:
+    async def _next_login(self, rejection: ApiError, login: Login, *, is_renewed: bool) -> Login:
+        """Return a renewed login for retrying after a 401. Raise `rejection` if a retry would not help."""
+        if rejection.status != 401 or is_renewed or (fresh := await self._renewed(login)) == login:
             raise rejection
         return fresh
 
-    async def _renewed(self, rejected: str | None) -> str | None:
-        """Return a new token, unless another request has already renewed it."""
-        tokens = self.access.tokens
-
-        def renew() -> str | None:
-            current = tokens.token()
-            return current if current != rejected else tokens.reread()
-
-        async with self._login:
-            return await asyncio.to_thread(renew)
+    async def _renewed(self, rejected: Login) -> Login:
+        async with self._logging_in:
+            return await asyncio.to_thread(self.access.renewed, rejected)
 
     def _record_response(self, method: str, path: str, params: Params | None, status: int, began: float) -> None:
         if self._answered is not None:

@@ -17,7 +17,7 @@ import aiohappyeyeballs
 import httptools
 
 from sandberth import __version__
-from sandberth.kube.api.kubeconfig import ClusterAccess
+from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 
 COMMON_HEADERS: Mapping[str, str] = {
     "Accept-Encoding": "identity",  # Compressing large lists would cost the API server more than it saves.
@@ -57,10 +57,8 @@ class Connections:
         headers = {"Host": url.netloc.rpartition("@")[2], **COMMON_HEADERS}
         self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._address = url.hostname or "", url.port or _DEFAULT_PORTS[url.scheme]
-        self._tls: ssl.SSLContext | bool | None = None
         self._certificate_host: str | None = None
         if url.scheme == "https":
-            self._tls = access.tls or True
             self._certificate_host = (access.server_hostname or url.hostname or "").rstrip(".")
         self._free: AbstractAsyncContextManager[None] = asyncio.Semaphore(limit) if limit else nullcontext()
         self._open: set[_Connection] = set()
@@ -71,6 +69,7 @@ class Connections:
         self,
         method: str,
         path: str,
+        login: Login,
         headers: Mapping[str, str],
         content: bytes = b"",
         *,
@@ -81,22 +80,23 @@ class Connections:
         If the server has just closed a reused connection, a GET, PUT or DELETE is retried once on a new one. `before`
         runs once a connection is available, and can raise to prevent the request.
         """
-        fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        if not fields.count("\r") == fields.count("\n") == len(headers):
+        pairs = (*headers.items(), *login.headers)
+        fields = "".join(f"{name}: {value}\r\n" for name, value in pairs)
+        if not fields.count("\r") == fields.count("\n") == len(pairs):
             raise ValueError("a header contains a line break")
         head = (
             f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}{fields}Content-Length: {len(content)}\r\n\r\n"
         )
         request = head.encode() + content
         async with self._free:
-            connection = self._take_idle()
+            connection = self._take_idle(login.tls)
             if connection is not None:
                 try:
                     return await self._exchange_on(connection, request, before)
                 except NoResponse:
                     if method not in _REPEATABLE:
                         raise
-            return await self._exchange_on(await self._connect(), request, before)
+            return await self._exchange_on(await self._connect(login.tls), request, before)
 
     async def _exchange_on(
         self, connection: "_Connection", request: bytes, before: Callable[[], None] | None
@@ -118,20 +118,22 @@ class Connections:
             connection.abort()
         await asyncio.sleep(0)  # Give the event loop a chance to close the sockets.
 
-    def _take_idle(self) -> "_Connection | None":
-        """Return the most recently used idle connection, closing expired ones."""
+    def _take_idle(self, tls: ssl.SSLContext | None) -> "_Connection | None":
+        """Return the most recently used idle connection, closing those that expired or have another certificate."""
         oldest = asyncio.get_running_loop().time() - _KEEP_ALIVE_SECONDS
         while self._idle:
             connection = self._idle.pop()
-            if connection.is_reusable and connection.idle_since_s > oldest:
+            if connection.is_reusable and connection.idle_since_s > oldest and connection.tls is tls:
                 return connection
             connection.abort()
         return None
 
-    async def _connect(self) -> "_Connection":
+    async def _connect(self, tls: ssl.SSLContext | None) -> "_Connection":
         self._check_open()
         loop = asyncio.get_running_loop()
         connection = _Connection(loop, self._open, self._max_response_bytes)
+        connection.tls = tls
+        context = None if self._certificate_host is None else tls or True
         async with asyncio.timeout(_CONNECT_SECONDS):
             addresses = await loop.getaddrinfo(*self._address, type=socket.SOCK_STREAM)
             connected = await aiohappyeyeballs.start_connection(
@@ -139,7 +141,7 @@ class Connections:
             )
             try:
                 await loop.create_connection(
-                    lambda: connection, sock=connected, ssl=self._tls, server_hostname=self._certificate_host
+                    lambda: connection, sock=connected, ssl=context, server_hostname=self._certificate_host
                 )
                 self._check_open()
             except BaseException:
@@ -160,6 +162,7 @@ class _Connection(asyncio.Protocol):
 
     def __init__(self, loop: asyncio.AbstractEventLoop, open_connections: "set[_Connection]", max_bytes: float) -> None:
         self.idle_since_s = 0.0
+        self.tls: ssl.SSLContext | None = None
         self._loop = loop
         self._open = open_connections
         self._transport: asyncio.Transport | None = None

@@ -1,7 +1,7 @@
 """Finds the API server and credentials in a kubeconfig or the pod's service account.
 
 A kubeconfig is interpreted as kubectl does, and anything that kubectl rejects is rejected. Unsupported settings
-(`auth-provider`, passwords, impersonation, SOCKS) cause an error that names them; they are never ignored.
+(`auth-provider`, passwords, SOCKS) cause an error that names them; they are never ignored.
 
 `kubeconfigfiles.py` reads and merges the files. The official client (`credentials.py`) loads certificates, keys and
 the token. This module chooses among them, because the library's order differs from kubectl's, and reads a token file
@@ -10,32 +10,35 @@ without credentials when one fails.
 """
 
 import os
+import re
 import ssl
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
-from typing import Any, NoReturn, Protocol
-from urllib.parse import SplitResult, urlsplit
+from typing import Any, Protocol
+from urllib.parse import SplitResult, quote, urlsplit
 
 from sandberth.kube.api import credentials
 from sandberth.kube.api.kubeconfigfiles import KubeconfigError as KubeconfigError  # noqa: PLC0414 - offered to callers
 from sandberth.kube.api.kubeconfigfiles import MergedKubeconfig, NamedEntry
 from sandberth.kube.api.loginplugin import LoginCommand, LoginError, LoginToken
 from sandberth.kube.api.proxies import environment_proxy
-from sandberth.kube.api.tls import client_context
+from sandberth.kube.api.tls import client_context, private_folder, reject_passphrase
 from sandberth.kube.documents import text_of
 
 Loader = Callable[[Mapping[str, Any], Mapping[str, Any], str], credentials.Credentials]
+Headers = tuple[tuple[str, str], ...]  # Pairs, because a name may be repeated.
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _REREAD_SECONDS = 10.0
-_IN_MEMORY = "/dev/shm"  # noqa: S108 - /dev/shm keeps keys off the disk, and is writable with a read-only root.
 # Only one thread may load credentials at a time, because `kubernetes.config` shares its temporary files between
 # threads.
 _LOADING = threading.Lock()
-_UNSUPPORTED = ("auth-provider", "username", "password", "as", "as-groups", "as-uid", "as-user-extra")
+_UNSUPPORTED = ("auth-provider", "username", "password")
+_HEADER_NAME_SIGNS = "!#$&'*+^`|"  # Allowed in a header's name, besides what `quote` always keeps.
+_NOT_IN_HEADERS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 
 
 class TokenSource(Protocol):
@@ -104,8 +107,20 @@ def _token_in(file: Path) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class Login:
+    """Everything that decides whom a request acts as. It needs these headers, on a connection made with this `tls`."""
+
+    headers: Headers = field(default=(), repr=False)
+    tls: ssl.SSLContext | None = None
+    renew_at: float = inf  # Unix time.
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterAccess:
-    """The address, TLS settings and credentials for one API server. `tls` is None for plain HTTP."""
+    """The address, TLS settings and credentials for one API server. `tls` is None for plain HTTP.
+
+    Requests must take their headers and TLS context from `login`, or they could act as somebody else.
+    """
 
     server: str
     tls: ssl.SSLContext | None = None
@@ -113,6 +128,24 @@ class ClusterAccess:
     namespace: str = "default"
     server_hostname: str | None = None  # The name expected in the server's certificate, if not the URL's host.
     proxy: str | None = None
+    impersonation: Headers = ()
+    # The plugin behind `tokens`, if its client certificates and their TLS settings are meant for this server.
+    plugin: LoginToken | None = None
+
+    def login(self) -> Login:
+        """Return the login for the next request. This runs a credential plugin if `tokens.takes_long()`."""
+        return self._login_with(self.tokens.token())
+
+    def renewed(self, rejected: Login) -> Login:
+        """Return the login to try after a 401. It equals `rejected` if there is no other."""
+        current = self.login()
+        return current if current != rejected else self._login_with(self.tokens.reread())
+
+    def _login_with(self, token: str | None) -> Login:
+        headers = self.impersonation if token is None else (("Authorization", f"Bearer {token}"), *self.impersonation)
+        if self.plugin is None:
+            return Login(headers, self.tls)
+        return Login(headers, self.plugin.tls or self.tls, self.plugin.renew_at)
 
 
 def cluster_access(
@@ -190,23 +223,25 @@ def _access(merged: MergedKubeconfig, context_name: str | None, load: Loader) ->
     _reject_unsupported(user)
     authority = _file_or_data(cluster, "certificate-authority")
     certificate = _client_certificate(user)
-    plugin = _plugin(user, cluster)
+    command = _login_command(user, cluster)
+    impersonation = _impersonation(user)
 
     # 3. Like kubectl, send no credentials to an http:// server, because anybody on the network could read them.
     if server.startswith("http://"):
-        return ClusterAccess(server, namespace=namespace, proxy=proxy)
+        return ClusterAccess(server, namespace=namespace, proxy=proxy, impersonation=impersonation)
 
     # 4. Load the TLS certificates and the bearer token that the kubeconfig gives for the cluster and the user.
-    tls, loaded = _load(cluster, user, {"server": server, **authority}, certificate, load)
+    tls, loaded, trusted = _load(cluster, user, {"server": server, **authority}, certificate, load)
 
     # 5. Prefer the kubeconfig's `tokenFile` to its `token`. Run a credential plugin only without other credentials.
     tokens: TokenSource = StaticToken(loaded.token)
+    plugin = None
     if user.get("tokenFile"):
         tokens = TokenFile(user.path(user.get("tokenFile")), fallback=loaded.token)
         tokens.reread()
-    elif plugin and not loaded.token and not certificate:
-        tokens = LoginToken(plugin)
-    return ClusterAccess(server, tls, tokens, namespace, loaded.server_name, proxy)
+    elif command and not loaded.token and not certificate:
+        tokens = plugin = LoginToken(command, authority=trusted, verify=loaded.verify)
+    return ClusterAccess(server, tls, tokens, namespace, loaded.server_name, proxy, impersonation, plugin)
 
 
 def _http_url(text: str) -> SplitResult:
@@ -255,11 +290,29 @@ def _proxy(cluster: NamedEntry, server: str) -> str | None:
 def _reject_unsupported(user: NamedEntry) -> None:
     for key in _UNSUPPORTED:
         if key in user.fields:
-            what = f"impersonates somebody with {key!r}" if key.startswith("as") else f"logs in with {key!r}"
             raise user.error(
-                f"{what}, which is not supported; "
+                f"logs in with {key!r}, which is not supported; "
                 "give it a token (`kubectl create token`), a tokenFile or a client certificate instead"
             )
+
+
+def _impersonation(user: NamedEntry) -> Headers:
+    """Return the headers that make the API server treat a request as that of the user in `as`."""
+    name, uid, groups, extra = (user.get(key) for key in ("as", "as-uid", "as-groups", "as-user-extra"))
+    if not (name or uid or groups or extra):
+        return ()
+    # The API server would read a blank name as none, and grant the rights of the real user.
+    if not (name or "").strip():
+        raise user.error("impersonates without naming a user; set 'as', which as-uid, as-groups and as-user-extra need")
+    headers = [("Impersonate-User", name), *([("Impersonate-Uid", uid)] if uid else [])]
+    headers += (("Impersonate-Group", group) for group in groups or ())
+    for key, values in (extra or {}).items():
+        # The API server ignores the case, and aiohttp would keep only one of two names that differ in nothing else.
+        escaped = quote(key, safe=_HEADER_NAME_SIGNS, errors="replace").lower()
+        headers += ((f"Impersonate-Extra-{escaped}", value) for value in values)
+    if any(_NOT_IN_HEADERS.search(value) for _, value in headers):
+        raise user.error("has a line break or a control character in as, as-uid, as-groups or as-user-extra; remove it")
+    return tuple(headers)
 
 
 def _file_or_data(entry: NamedEntry, field: str) -> dict[str, str]:
@@ -287,7 +340,7 @@ def _client_certificate(user: NamedEntry) -> dict[str, str]:
     return {}
 
 
-def _plugin(user: NamedEntry, cluster: NamedEntry) -> LoginCommand | None:
+def _login_command(user: NamedEntry, cluster: NamedEntry) -> LoginCommand | None:
     try:
         return LoginCommand.from_kubeconfig(user, cluster) if "exec" in user.fields else None
     except LoginError as error:
@@ -296,8 +349,8 @@ def _plugin(user: NamedEntry, cluster: NamedEntry) -> LoginCommand | None:
 
 def _load(
     cluster: NamedEntry, user: NamedEntry, server: Mapping[str, str], certificate: Mapping[str, str], load: Loader
-) -> tuple[ssl.SSLContext, credentials.Credentials]:
-    """Load the TLS settings and credentials with the official client. Its temporary files are deleted on return."""
+) -> tuple[ssl.SSLContext, credentials.Credentials, bytes | None]:
+    """Return the TLS context, the official client's result, whose temporary files are gone, and the CA's content."""
     is_insecure = "insecure-skip-tls-verify" in cluster.fields
     if is_insecure and cluster.fields.keys() & {"certificate-authority", "certificate-authority-data"}:
         raise cluster.error("has both a certificate-authority and insecure-skip-tls-verify; remove one")
@@ -305,23 +358,19 @@ def _load(
     if not token.get("token", "").isprintable():
         raise user.error("has a token with a line break or an invisible character; write it on one line")
     checks = {key: cluster.get(key) for key in ("insecure-skip-tls-verify", "tls-server-name") if cluster.get(key)}
-    with _LOADING, tempfile.TemporaryDirectory(dir=_IN_MEMORY if os.access(_IN_MEMORY, os.W_OK) else None) as folder:
+    with _LOADING, private_folder() as folder:
         try:
             loaded = load({**server, **checks}, {**certificate, **token}, folder)
         except (OSError, ValueError) as error:
             raise user.error(f"of cluster {cluster.name!r} cannot be loaded: {error}") from error
         try:
             tls = client_context(loaded.authority, verify=loaded.verify)
+            trusted = Path(loaded.authority).read_bytes() if loaded.authority else None
         except OSError as error:
             raise cluster.error(f"has a certificate-authority that cannot be used: {error}") from error
         try:
             if loaded.certificate:
-                tls.load_cert_chain(loaded.certificate, loaded.key, _reject_passphrase)
+                tls.load_cert_chain(loaded.certificate, loaded.key, reject_passphrase)
         except (OSError, ValueError) as error:
             raise user.error(f"has a client-certificate or client-key that cannot be used: {error}") from error
-    return tls, loaded
-
-
-def _reject_passphrase() -> NoReturn:
-    """Raise an error for an encrypted client key, so that OpenSSL does not ask for a passphrase on the terminal."""
-    raise ValueError("the key is encrypted, which kubectl does not support either")
+    return tls, loaded, trusted

@@ -15,8 +15,8 @@ from typing import Any
 from sandberth.core.errors import SandberthError
 from sandberth.kube.documents import paste_hint, read_documents, text_of
 
-# The constants below describe the kubeconfig schema. A dict lists known fields, a list holds the type of its items, and
-# a class is a scalar type. `bytes` stands for base64 text.
+# The constants below describe the kubeconfig schema. A dict lists known fields, or has the key `str` if any name is
+# allowed. A list holds the type of its items, and a class is a scalar type. `bytes` stands for base64 text.
 _EXTENSIONS = [{"name": str, "extension": object}]
 _CLUSTER = {
     "server": str,
@@ -51,7 +51,7 @@ _USER = {
     "as": str,
     "as-uid": str,
     "as-groups": [str],
-    "as-user-extra": dict,
+    "as-user-extra": {str: [str]},
     "extensions": _EXTENSIONS,
 }
 _CONTEXT = {"cluster": str, "user": str, "namespace": str, "extensions": _EXTENSIONS}
@@ -163,6 +163,8 @@ def _checked(value: Any, expected: Any, where: str) -> Any:
         raise ValueError(f"{where.lstrip('.')} must be {_EXPECTED[kind]}")
     if isinstance(expected, list):
         return [_checked(item, expected[0], f"{where}[{index}]") for index, item in enumerate(value)]
+    if isinstance(expected, dict) and str in expected:
+        return {str(key): _checked(each, expected[str], f"{where}.{key}") for key, each in value.items()}
     if isinstance(expected, dict):
         known = (key for key in expected if value.get(key) is not None)
         fields = {key: _checked(value[key], expected[key], f"{where}.{key}") for key in known}

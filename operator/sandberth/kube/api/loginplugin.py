@@ -1,7 +1,6 @@
 """Runs client-go credential plugins (`user.exec` in a kubeconfig), which cloud providers use for login.
 
 A plugin's error output is shown as it arrives, because it may ask the user to open a page and enter a code.
-Client certificates from plugins are not supported.
 Source: https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins
 """
 
@@ -10,6 +9,7 @@ import codecs
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 import threading
@@ -18,19 +18,22 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from math import inf
 from typing import Any
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.kubeconfigfiles import NamedEntry
+from sandberth.kube.api.tls import presenting_context
 
 _V1, _V1BETA1 = "client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1"
 _MODES = ("Never", "IfAvailable", "Always")
 _EXTENSION = "client.authentication.k8s.io/exec"
 # The time limit for a credential plugin. It is long, because a person may have to log in with a browser.
 _TIMEOUT_SECONDS = 300.0
-_EARLY_SECONDS = 60.0  # Renew a token this long before it expires.
+_EARLY_SECONDS = 60.0  # Renew credentials this long before it expires.
 _SHOWN_OUTPUT = 500
 _STDIN, _STDERR = 0, 2
+_CREDENTIAL_FIELDS = ("token", "clientCertificateData", "clientKeyData")
 _CLUSTER_FIELDS_FOR_PLUGIN = (
     "server",
     "tls-server-name",
@@ -42,7 +45,16 @@ _CLUSTER_FIELDS_FOR_PLUGIN = (
 
 
 class LoginError(SandberthError):
-    """A credential plugin is misconfigured or returned no token."""
+    """A credential plugin is misconfigured or returned no usable credentials."""
+
+
+@dataclass(frozen=True, slots=True)
+class Issued:
+    """What a credential plugin returned: a token, a client certificate and its key as PEM text, or both."""
+
+    token: str | None = field(repr=False)
+    key_pair: tuple[str, str] | None = field(default=None, repr=False)
+    expires_at: float = inf  # Unix time.
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +91,8 @@ class LoginCommand:
             spec.get("installHint", "").strip(),
         )
 
-    def run(self) -> tuple[str, float | None]:
-        """Return a token and its expiry as Unix time, if any. Raises LoginError."""
+    def run(self) -> Issued:
+        """Run the plugin and return its credentials. Raises LoginError."""
         name = self.argv[0]
         is_interactive = self.interactive_mode != "Never" and os.isatty(_STDIN)
         if self.interactive_mode == "Always" and not is_interactive:
@@ -106,31 +118,33 @@ class LoginCommand:
         except (OSError, ValueError) as error:
             raise LoginError(f"{name} cannot be run: {error}") from error
         except subprocess.TimeoutExpired as error:
-            raise LoginError(f"{name} gave no token within {_TIMEOUT_SECONDS:g} s") from error
+            raise LoginError(f"{name} gave no credentials within {_TIMEOUT_SECONDS:g} s") from error
         if done.returncode != 0:
             details = stderr_tail.decode("utf-8", "replace").strip()
             raise LoginError(f"{name} ended with exit code {done.returncode}: {details}".removesuffix(": "))
         return self._read(done.stdout)
 
-    def _read(self, content: bytes) -> tuple[str, float | None]:
+    def _read(self, content: bytes) -> Issued:
         name = self.argv[0]
         try:
             credential = json.loads(content)
             status = credential["status"]
             expiration = status.get("expirationTimestamp")
-            expires_at = None if expiration is None else datetime.fromisoformat(str(expiration)).timestamp()
+            expires_at = inf if expiration is None else datetime.fromisoformat(str(expiration)).timestamp()
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise LoginError(f"{name} printed no ExecCredential") from error
         if (credential.get("apiVersion"), credential.get("kind")) != (self.api_version, "ExecCredential"):
             raise LoginError(f"{name} printed no ExecCredential of {self.api_version}, which exec.apiVersion asks for")
-        if status.get("clientCertificateData") or status.get("clientKeyData"):
-            raise LoginError(f"{name} gave a client certificate, but certificates of plugins are not supported")
-        token = status.get("token")
-        if not isinstance(token, str) or not token:
-            raise LoginError(f"{name} gave no token")
+        token, certificate, key = (status.get(each) or "" for each in _CREDENTIAL_FIELDS)
+        if not all(isinstance(each, str) for each in (token, certificate, key)):
+            raise LoginError(f"{name} printed no ExecCredential: {', '.join(_CREDENTIAL_FIELDS)} must be text")
+        if bool(certificate) != bool(key):
+            raise LoginError(f"{name} gave only one of a client certificate and its key; both are needed")
+        if not token and not certificate:
+            raise LoginError(f"{name} gave no token and no client certificate")
         if not token.isprintable():
             raise LoginError(f"{name} gave a token with a line break or an invisible character")
-        return token, expires_at
+        return Issued(token or None, (certificate, key) if certificate else None, expires_at)
 
 
 def _cluster_info(cluster: NamedEntry) -> dict[str, Any]:
@@ -181,31 +195,60 @@ def _shown_error_output() -> Iterator[tuple[int | None, bytearray]]:
 
 
 class LoginToken:
-    """A plugin's token, renewed when it expires or is rejected."""
+    """A plugin's credentials, renewed when they expire or are rejected.
 
-    def __init__(self, command: LoginCommand, clock: Callable[[], float] = time.time) -> None:
+    If the plugin gave a client certificate, `tls` presents it, and checks the server as `authority` and `verify` say.
+    Each new certificate gets a new context, by which connection pools know that their connections have the old one.
+    """
+
+    def __init__(
+        self,
+        command: LoginCommand,
+        clock: Callable[[], float] = time.time,
+        *,
+        authority: bytes | None = None,
+        verify: bool = True,
+    ) -> None:
+        self.tls: ssl.SSLContext | None = None
+        self.renew_at = -inf  # Unix time.
         self._command = command
         self._clock = clock
-        self._token: str | None = None
-        self._expires_at: float | None = None
-        # kopf and Sandberth's API client share this token. The lock keeps them from both prompting the user to log in.
+        self._authority = authority
+        self._verify = verify
+        self._issued = Issued(None)
+        # kopf and Sandberth's API client share the plugin. The lock keeps them from both prompting the user to log in.
         self._running = threading.Lock()
 
     def token(self) -> str | None:
-        """Return a token that is valid for at least a minute, unless the plugin issues shorter ones."""
+        """Renew the credentials if they are due, and return their token, if they have one."""
         if self.takes_long():
             with self._running:
                 if self.takes_long():
-                    self._token, self._expires_at = self._command.run()
-        return self._token
+                    self._renew()
+        return self._issued.token
 
     def takes_long(self) -> bool:
-        """Return whether the token is missing or needs renewal."""
-        expires_at = self._expires_at
-        return self._token is None or (expires_at is not None and self._clock() >= expires_at - _EARLY_SECONDS)
+        """Return whether the credentials are missing or need renewal."""
+        return self._clock() >= self.renew_at
 
     def reread(self) -> str | None:
-        """Run the plugin and return a new token."""
+        """Run the plugin, and return the token of its new credentials."""
         with self._running:
-            self._token, self._expires_at = self._command.run()
-        return self._token
+            self._renew()
+        return self._issued.token
+
+    def _renew(self) -> None:
+        issued = self._command.run()
+        if issued.key_pair != self._issued.key_pair:
+            self.tls = None if issued.key_pair is None else self._presenting(*issued.key_pair)
+        self._issued = issued
+        # Many plugins return cached credentials until those expire, so asking early again would only slow requests.
+        early = issued.expires_at - _EARLY_SECONDS
+        self.renew_at = early if self._clock() < early else issued.expires_at
+
+    def _presenting(self, certificate: str, key: str) -> ssl.SSLContext:
+        try:
+            return presenting_context(self._authority, certificate, key, verify=self._verify)
+        except (OSError, ValueError) as error:
+            name = self._command.argv[0]
+            raise LoginError(f"{name} gave a client certificate or key that cannot be used: {error}") from error

@@ -1,7 +1,12 @@
 """The TLS settings of every connection to an API server or a kubelet."""
 
+import os
 import ssl
+import tempfile
 from pathlib import Path
+from typing import NoReturn
+
+_IN_MEMORY = "/dev/shm"  # noqa: S108 - /dev/shm keeps keys off the disk, and is writable with a read-only root.
 
 
 def client_context(authority: str | Path | None, *, verify: bool = True) -> ssl.SSLContext:
@@ -18,3 +23,25 @@ def client_context(authority: str | Path | None, *, verify: bool = True) -> ssl.
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def private_folder() -> tempfile.TemporaryDirectory[str]:
+    """Return a temporary folder for keys, in memory where possible. The `ssl` module reads keys only from files."""
+    return tempfile.TemporaryDirectory(dir=_IN_MEMORY if os.access(_IN_MEMORY, os.W_OK) else None)
+
+
+def presenting_context(authority: bytes | None, certificate: str, key: str, *, verify: bool) -> ssl.SSLContext:
+    """Return a `client_context` with a client certificate, all from PEM data. Raises OSError or ValueError."""
+    with private_folder() as folder:
+        ca_file, certificate_file, key_file = (Path(folder, name) for name in ("ca", "certificate", "key"))
+        ca_file.write_bytes(authority or b"")
+        certificate_file.write_bytes(certificate.encode())
+        key_file.write_bytes(key.encode())
+        context = client_context(None if authority is None else ca_file, verify=verify)
+        context.load_cert_chain(certificate_file, key_file, reject_passphrase)
+    return context
+
+
+def reject_passphrase() -> NoReturn:
+    """Raise an error for an encrypted client key, so that OpenSSL does not ask for a passphrase on the terminal."""
+    raise ValueError("the key is encrypted, which kubectl does not support either")
