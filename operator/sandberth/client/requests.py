@@ -189,7 +189,7 @@ class Requests:
         connection = await self.connection()
         # Get the first token before the request's timeout starts, because a credential plugin may wait for user input.
         if not self._has_logged_in:
-            await connection.token()
+            await connection.login()
             self._has_logged_in = True
         loop, failures, began_at = asyncio.get_running_loop(), 0, inf
         while True:

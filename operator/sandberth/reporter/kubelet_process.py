@@ -47,6 +47,11 @@ def main() -> NoReturn:
 async def _run(settings: KubeletSettings) -> int:
     request_seconds = min(_LONGEST_REQUEST_SECONDS, max(1.0, settings.interval_seconds / _REQUESTS_PER_INTERVAL))
     access = cluster_access(settings.kubeconfig or None, load=load_in_child)
+    if access.impersonation:
+        raise SandberthError(
+            "the kubeconfig impersonates a user, but a kubelet would ignore that and grant the real user's rights; "
+            "use --source api, or a token of that user (`kubectl create token`)"
+        )
     api = Connection(access, request_seconds)
     kubelet = Kubelet(Connection(kubelet_access(settings, access.tokens), request_seconds), pod_uid=settings.pod_uid)
     reporter = KubeletReporter(kubelet, ReportApi(api.request), settings, rng=Random())

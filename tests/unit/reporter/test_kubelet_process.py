@@ -108,6 +108,19 @@ def test_reporter_process_exits_on_sigterm_while_the_kubelet_hangs(start: Start,
     assert time.monotonic() - began < 8, "the kubelet has ten seconds to answer"
 
 
+def test_reporter_refuses_impersonation_because_the_kubelet_would_see_the_real_user(
+    tmp_path: Path, pair: Pair, kubelet: HttpFake, api: HttpFake
+) -> None:
+    command = [sys.executable, "-m", "sandberth", *arguments(tmp_path, pair, kubelet, api)]
+    file = tmp_path / "kubeconfig"
+    file.write_text(file.read_text().replace("token: a-token", "token: a-token\n    as: bob"))
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+
+    assert done.returncode == 1
+    assert "a kubelet would ignore that" in done.stderr
+
+
 def test_reporter_does_not_put_its_token_on_the_command_line_when_it_re_executes_itself(
     start: Start, api: HttpFake
 ) -> None:
