@@ -5,9 +5,10 @@ Each node lists 50 out of 5,000 images, under a tag and a digest. In each round 
 
 import argparse
 import asyncio
+from contextlib import ExitStack
 from random import Random
 
-from sandberth.bench.localcluster import ClusterPlan, benchmark_cluster, programs_of_cluster
+from sandberth.bench.localcluster import ClusterPlan, programs_of_cluster, start_cluster
 from sandberth.bench.processes import resident_bytes
 from sandberth.cluster import services
 from sandberth.cluster.display import display_for_stderr
@@ -54,7 +55,8 @@ def main():
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=5)
     given = parser.parse_args()
-    with benchmark_cluster(ClusterPlan("images", given.nodes), display_for_stderr()) as cluster:
+    with ExitStack() as cleanup:
+        cluster = start_cluster(ClusterPlan("images", given.nodes), display_for_stderr(), cleanup)
         asyncio.run(measure(cluster, given.rounds))
 
 

@@ -10,10 +10,10 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import count
 
-from sandberth.bench.localcluster import ClusterPlan, benchmark_cluster, programs_of_cluster
+from sandberth.bench.localcluster import ClusterPlan, programs_of_cluster, start_cluster
 from sandberth.bench.processes import cpu_seconds, resident_bytes
 from sandberth.cluster import services
 from sandberth.cluster.display import display_for_stderr
@@ -178,7 +178,8 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--sandboxes", type=int, default=10_000)
     given = parser.parse_args()
-    with benchmark_cluster(ClusterPlan("scale", given.nodes), display_for_stderr()) as cluster:
+    with ExitStack() as cleanup:
+        cluster = start_cluster(ClusterPlan("scale", given.nodes), display_for_stderr(), cleanup)
         asyncio.run(measure(cluster, given.sandboxes))
     return 0
 

@@ -1,14 +1,13 @@
 """Starts a local cluster for one benchmark, in which kube-scheduler and Sandberth share the same nodes."""
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from sandberth.bench.background import background_millicores, simulate_background
 from sandberth.cluster import services
 from sandberth.cluster.display import Display
-from sandberth.cluster.interrupts import undisturbed
 from sandberth.cluster.kubectl import run_kubectl
 from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.cluster.places import clusters_directory
@@ -35,36 +34,35 @@ class ClusterPlan:
     scores: bool = False  # Whether to also start the optional `sandberth` scheduler.
 
 
-@contextmanager
-def benchmark_cluster(plan: ClusterPlan, display: Display) -> Iterator[LocalCluster]:
-    """Yield a new cluster for a benchmark, and remove it afterwards unless the plan keeps it.
+def start_cluster(plan: ClusterPlan, display: Display, cleanup: ExitStack) -> LocalCluster:
+    """Start a new cluster for a benchmark, and put its removal on `cleanup`.
 
     Raises ClusterError, also if a cluster of that name exists. That cluster is not touched.
     """
     cluster = LocalCluster.up(
-        plan.name, nodes=plan.nodes, node_cpu=plan.node_cpu, scheduler=True, audit=False, new=True, progress=display
+        plan.name,
+        nodes=plan.nodes,
+        node_cpu=plan.node_cpu,
+        scheduler=True,
+        audit=False,
+        new=True,
+        progress=display,
+        cleanup=cleanup,
     )
-    completed = False
-    try:
-        with display.step("installing Sandberth, and starting the operator and the reporter"):
-            services.install(cluster)
-            if plan.background is not None:
-                simulate_background(cluster, background_millicores(plan.nodes, *plan.background, plan.seed))
-            usage = "requests" if plan.background is None else "metrics"
-            services.start_operator(cluster, "--seed", str(plan.seed))
-            services.start_reporter(cluster, interval=f"{plan.interval_seconds:g}s", usage=usage)
-            services.wait_until_reported(cluster)
-            if plan.flags:
-                services.set_flags(cluster, plan.flags)
-        if plan.scores:
-            with display.step("starting the scheduler sandberth"):
-                services.start_scheduler(cluster)
-        yield cluster
-        completed = True
-    finally:
-        if not (completed and plan.keep):
-            with undisturbed(), display.step("taking the cluster down"):
-                cluster.down(keep_logs=not completed)
+    with display.step("installing Sandberth, and starting the operator and the reporter"):
+        services.install(cluster)
+        if plan.background is not None:
+            simulate_background(cluster, background_millicores(plan.nodes, *plan.background, plan.seed))
+        usage = "requests" if plan.background is None else "metrics"
+        services.start_operator(cluster, "--seed", str(plan.seed))
+        services.start_reporter(cluster, interval=f"{plan.interval_seconds:g}s", usage=usage)
+        services.wait_until_reported(cluster)
+        if plan.flags:
+            services.set_flags(cluster, plan.flags)
+    if plan.scores:
+        with display.step("starting the scheduler sandberth"):
+            services.start_scheduler(cluster)
+    return cluster
 
 
 def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:

@@ -7,6 +7,7 @@ import json
 import os
 import re
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import asdict
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
@@ -151,27 +152,26 @@ def up(
     interval = f"{duration_seconds(report_interval):g}s"
     with one_line_errors(), interruptible():
         from sandberth.cluster import services  # noqa: PLC0415
-        from sandberth.cluster.interrupts import undisturbed  # noqa: PLC0415
+        from sandberth.cluster.interrupts import run_with_cleanup  # noqa: PLC0415
         from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
         from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
         from sandberth.cluster.state import ClusterOptions  # noqa: PLC0415
 
         progress = progress_for_stderr()
-        was_there = LocalCluster(name).is_complete()
         asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
-        if was_there:
+        if LocalCluster(name).is_complete():
             asked = _existing_options(LocalCluster(name), asked, context)
-        cluster = LocalCluster.up(name, **asdict(asked), progress=progress)
-        if operator:
-            try:
+
+        def start(cleanup: ExitStack) -> LocalCluster:
+            cluster = LocalCluster.up(name, **asdict(asked), progress=progress, cleanup=cleanup)
+            if operator:
                 services.start_all(
                     cluster, interval=interval, usage=usage.value, scheduler=asked.scheduler, progress=progress
                 )
-            except BaseException:
-                if not was_there:
-                    with undisturbed():
-                        cluster.down(keep_logs=True)
-                raise
+            cleanup.pop_all()
+            return cluster
+
+        cluster = run_with_cleanup(start)
         sandberth_runs = bool(services.running(cluster))
         page = cluster.status().get("page")
     selector = "" if name == "default" else f" --name {name}"

@@ -44,19 +44,12 @@ def one_line_errors() -> Iterator[None]:
 @contextmanager
 def interruptible() -> Iterator[None]:
     """Treat SIGTERM and a closed terminal as Ctrl-C, so that a half-started cluster is stopped in all cases."""
-    from sandberth.cluster.interrupts import endings, leave_terminal  # noqa: PLC0415
+    from sandberth.cluster.interrupts import endings, handled_by  # noqa: PLC0415
 
-    def interrupt(number: int, frame: FrameType | None) -> None:
-        # Identify SIGHUP by its name, because the constant signal.SIGHUP does not exist on Windows.
-        if signal.Signals(number).name == "SIGHUP":
-            leave_terminal()
+    def interrupt(_: int, frame: FrameType | None) -> None:
         # Call the current Ctrl-C handler, because asyncio installs its own, which cancels the main task cleanly.
         handler = signal.getsignal(signal.SIGINT)
         (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
-    previous = {number: signal.signal(number, interrupt) for number in endings()}
-    try:
+    with handled_by(interrupt, endings()):
         yield
-    finally:
-        for number, handler in previous.items():
-            signal.signal(number, handler)

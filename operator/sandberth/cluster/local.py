@@ -4,7 +4,8 @@ A cluster lives in a folder of the user's cache and outlives the command that st
 `stages.yaml` for what happens to them instead. kwok does not enforce a node's capacity.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Self
@@ -45,12 +46,13 @@ class LocalCluster(Cluster):
         audit: bool = True,
         new: bool = False,
         progress: Progress | None = None,
+        cleanup: ExitStack | None = None,
     ) -> Self:
         """Return a cluster with Ready nodes, building and starting it if needed.
 
         An existing cluster of this name is reused, and differing options are reported to `progress`. Stopped programs
         are started. If that fails, the cluster is recreated. With `new`, an existing cluster is an error. Raises
-        ClusterError, leaving only the logs.
+        ClusterError, leaving only the logs. Before a cluster is created, its removal is put on `cleanup`.
         """
         options = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
         progress = progress or QuietProgress()
@@ -66,6 +68,8 @@ class LocalCluster(Cluster):
             if cluster._try_restart(progress):
                 cluster._report_reuse(options, progress)
                 return cluster
+            if cleanup is not None:
+                cluster.down_on(cleanup, progress)
             if cluster.directory.exists():
                 progress.say(f"removing what is left of cluster {name}")
                 cluster._remove()
@@ -157,6 +161,16 @@ class LocalCluster(Cluster):
             with locked(self.lock):
                 self._remove(keep_logs=keep_logs)
                 self.lock.unlink()
+
+    def down_on(self, cleanup: ExitStack, progress: Progress, has_failed: Callable[[], bool] = lambda: False) -> None:
+        """Take the cluster down when `cleanup` unwinds. Its logs are kept after an exception, or if `has_failed`."""
+        cleanup.push(lambda error, *_: self.down(keep_logs=error is not None or has_failed()))
+
+        def announce() -> None:
+            with suppress(OSError):  # Ctrl-C also ends a program that reads this output, such as `tee`.
+                progress.say("taking the cluster down")
+
+        cleanup.callback(announce)
 
     def stop_program(self, name: str, *, crash: bool = False) -> None:
         """Stop one control plane program gracefully, or kill it if `crash` is set."""

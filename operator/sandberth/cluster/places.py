@@ -3,8 +3,7 @@
 import os
 import re
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from types import ModuleType
 
@@ -54,19 +53,26 @@ def is_cluster_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None
 
 
-@contextmanager
-def locked(path: Path) -> Iterator[None]:
-    """Wait for the lock file at `path` and hold it. The lock is released even if the process is killed."""
+def locked(path: Path) -> AbstractContextManager[object]:
+    """Wait for the lock file at `path`, and hold it for a `with` block or until the process dies.
+
+    The file itself is returned, because a signal can skip an `__exit__` written in Python. The cleanup after that
+    signal would then wait for this lock forever.
+    """
     fcntl = _fcntl()
     path.parent.mkdir(parents=True, exist_ok=True)
     while True:
         # Child processes do not inherit the lock file's descriptor, so they cannot keep the lock.
-        with path.open("w") as file:
+        file = path.open("w")
+        try:
             fcntl.flock(file, fcntl.LOCK_EX)
             # Lock again if the previous holder has deleted the lock file, as `sandberth cluster down` does.
             if _is_file_at(path, file.fileno()):
-                yield
-                return
+                return file
+        except BaseException:
+            file.close()
+            raise
+        file.close()
 
 
 def is_locked(path: Path) -> bool:

@@ -10,6 +10,7 @@ from sandberth.cluster import processes
 from sandberth.cluster.api import ClusterApi
 from sandberth.cluster.controlplane import PORT_NAMES, START_ORDER, ClusterFolder, arguments, write_client_configs
 from sandberth.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
+from sandberth.cluster.interrupts import postponed
 from sandberth.cluster.packages import PACKAGE_FLAGS, is_packaged
 from sandberth.cluster.places import clusters_directory
 from sandberth.cluster.polling import wait_until
@@ -126,8 +127,9 @@ class RunningPrograms:
         if is_packaged(program):
             flags += PACKAGE_FLAGS.get(name, ())
         argv = [str(program), *flags]
-        self.state.processes[name] = processes.start(argv, self._folder.log(name), environment)
-        self.state.write(self._folder.state)
+        with postponed():  # Nothing would stop a program that is missing from the state file.
+            self.state.processes[name] = processes.start(argv, self._folder.log(name), environment)
+            self.state.write(self._folder.state)
 
     def _wait_until_it_answers(self, name: str) -> None:
         if name == "etcd":

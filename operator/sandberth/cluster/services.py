@@ -19,6 +19,7 @@ from sandberth.cluster import processes
 from sandberth.cluster.assets import LOCAL_OVERLAY, SCHEDULER_COMPONENT, assets_directory
 from sandberth.cluster.controlplane import ClusterFolder
 from sandberth.cluster.errors import ClusterApiError, ClusterError, ProgramFailedError
+from sandberth.cluster.interrupts import postponed
 from sandberth.cluster.kubectl import run_kubectl
 from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.cluster.places import locked
@@ -236,9 +237,10 @@ def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str],
     if "PYTHONPATH" in os.environ:
         environment["PYTHONPATH"] = os.environ["PYTHONPATH"]
     held.release()
-    service = Service(processes.start(argv, folder.log(name), environment), port, arguments, page_port)
-    state.services[name] = service
-    state.write(folder.state)
+    with postponed():  # Nothing would stop a program that is missing from the state file.
+        service = Service(processes.start(argv, folder.log(name), environment), port, arguments, page_port)
+        state.services[name] = service
+        state.write(folder.state)
     return service
 
 

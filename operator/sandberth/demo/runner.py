@@ -1,13 +1,14 @@
 """Runs the demo: starts a local cluster, runs one burst per accounting mode, and removes the cluster."""
 
-import asyncio
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
 
 from sandberth.cluster import services
 from sandberth.cluster.display import Display
 from sandberth.cluster.errors import ClusterError
-from sandberth.cluster.interrupts import undisturbed
+from sandberth.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.cluster.local import LocalCluster
 from sandberth.cluster.places import clusters_directory, is_locked, locked
 from sandberth.demo import burst
@@ -31,25 +32,28 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
     lock = clusters_directory() / f".{parameters.bed}.demo.lock"
     if is_locked(lock):
         raise ClusterError(f"another demo is running in cluster {parameters.bed}")
+    cluster = LocalCluster(parameters.bed)
+    wrong: list[str] = []
+
+    def run(cleanup: ExitStack) -> list[Outcome]:
+        cluster.down_on(cleanup, display, lambda: bool(wrong))
+        if cluster.directory.exists():
+            with display.step(f"removing cluster {cluster.name} of an earlier run"):
+                cluster.down()
+        outcomes = list(_run_all(parameters, display, show))
+        if parameters.check:
+            wrong.extend(failures(outcomes))
+        if parameters.keep:
+            with display.step("switching the reporter to report requests as usage"):
+                report_usage(cluster, parameters)
+            cleanup.pop_all()
+        return outcomes
+
     with locked(lock):
-        if LocalCluster(parameters.bed).directory.exists():
-            with display.step(f"removing cluster {parameters.bed} of an earlier run"):
-                LocalCluster(parameters.bed).down()
-        wrong: list[str] = []
-        completed = False
         try:
-            outcomes = list(_run_all(parameters, display, show))
-            wrong = failures(outcomes) if parameters.check else []
-            if parameters.keep:
-                with display.step("switching the reporter to report requests as usage"):
-                    report_usage(LocalCluster(parameters.bed), parameters)
-            completed = True
+            return run_with_cleanup(run), wrong
         finally:
-            if not (completed and parameters.keep):
-                with undisturbed(), display.step("taking the cluster down"):
-                    LocalCluster(parameters.bed).down(keep_logs=not completed or bool(wrong))
             lock.unlink(missing_ok=True)
-    return outcomes, wrong
 
 
 def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[Outcome]:
@@ -58,11 +62,11 @@ def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[O
         with display.step(f"{setting}: setting the flags and refreshing all reports"):
             services.set_flags(cluster, SETTINGS[setting])
             refresh_reports(cluster)
-        outcome = asyncio.run(_burst(cluster, parameters, setting, display))
+        outcome = run_cancellable(partial(_burst, cluster, parameters, setting, display))
         show(outcome)
         yield outcome
         if position + 1 < len(parameters.settings):
-            asyncio.run(_clear(cluster, setting, display))
+            run_cancellable(partial(_clear, cluster, setting, display))
 
 
 async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display) -> Outcome:

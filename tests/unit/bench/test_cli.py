@@ -25,7 +25,9 @@ def recorded_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Param
     """Record the parameters of each benchmark run and return fixed results. With seed 13, an object is never ready."""
     found: list[Parameters] = []
 
-    def run(parameters: Parameters, _access: Any, _display: Any, show: Any, _pids: Any, *, clean: bool) -> Surroundings:
+    async def run(
+        _access: Any, parameters: Parameters, _display: Any, show: Any, _pids: Any, *, clean: bool
+    ) -> Surroundings:
         assert not clean
         found.append(parameters)
         for each in GOOD if parameters.seed != 13 else [a_run([a_record(ready=None)])]:
@@ -37,7 +39,7 @@ def recorded_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Param
     context = {"name": "c", "context": {"cluster": "c"}}
     kubeconfig.write_text(json.dumps({"current-context": "c", "clusters": [cluster], "contexts": [context]}))
     monkeypatch.setenv("KUBECONFIG", str(kubeconfig))
-    monkeypatch.setattr(measuring, "_run", run)
+    monkeypatch.setattr(measuring, "run_benchmark", run)
     return found
 
 

@@ -1,14 +1,14 @@
 import ssl
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 import yaml
 
-from sandberth.bench.localcluster import ClusterPlan, benchmark_cluster
+from sandberth.bench.localcluster import ClusterPlan, start_cluster
 from sandberth.cluster import local
 from sandberth.cluster.display import QuietDisplay
 from sandberth.cluster.errors import ClusterError
@@ -106,11 +106,8 @@ def test_bench_does_not_delete_a_same_named_cluster_that_another_process_has_jus
     monkeypatch.setattr(local, "locked", locked_after_another)
     monkeypatch.setattr(local, "ensure_programs", nothing_is_built)
 
-    with (
-        pytest.raises(ClusterError, match="cluster mine already exists"),
-        benchmark_cluster(ClusterPlan("mine"), QuietDisplay()),
-    ):
-        pass
+    with pytest.raises(ClusterError, match="cluster mine already exists"), ExitStack() as cleanup:
+        start_cluster(ClusterPlan("mine"), QuietDisplay(), cleanup)
 
     assert state.exists()
 
@@ -127,11 +124,8 @@ def test_local_cluster_commands_refuse_to_touch_a_kind_cluster_of_the_same_name(
         LocalCluster("real").down()
     with pytest.raises(ClusterError, match="real is a kind cluster"):
         run_bursts(Parameters(bed="real"), QuietDisplay(), lambda _outcome: None)
-    with (
-        pytest.raises(ClusterError, match="real is a kind cluster"),
-        benchmark_cluster(ClusterPlan("real"), QuietDisplay()),
-    ):
-        pass
+    with pytest.raises(ClusterError, match="real is a kind cluster"), ExitStack() as cleanup:
+        start_cluster(ClusterPlan("real"), QuietDisplay(), cleanup)
 
     assert (folder / "kind.json").exists()
 
