@@ -8,10 +8,11 @@ import asyncio
 from contextlib import ExitStack
 from random import Random
 
-from sandberth.bench.localcluster import ClusterPlan, programs_of_cluster, start_cluster
+from sandberth.bench.localcluster import ClusterPlan, start_cluster
 from sandberth.bench.processes import resident_bytes
 from sandberth.cluster import services
 from sandberth.cluster.display import display_for_stderr
+from sandberth.cluster.running import programs_of_cluster
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.listing import list_objects

@@ -13,11 +13,12 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from itertools import count
 
-from sandberth.bench.localcluster import ClusterPlan, programs_of_cluster, start_cluster
+from sandberth.bench.localcluster import ClusterPlan, start_cluster
 from sandberth.bench.processes import cpu_seconds, resident_bytes
 from sandberth.cluster import services
 from sandberth.cluster.display import display_for_stderr
 from sandberth.cluster.local import LocalCluster
+from sandberth.cluster.running import programs_of_cluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import Client

@@ -10,9 +10,6 @@ from sandberth.cluster import services
 from sandberth.cluster.display import Display
 from sandberth.cluster.kubectl import run_kubectl
 from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
-from sandberth.cluster.places import clusters_directory
-from sandberth.cluster.processes import is_running
-from sandberth.cluster.state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +71,3 @@ def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
     binding = ("--clusterrole=cluster-admin", f"--serviceaccount={namespace}:{account}")
     run_kubectl(cluster, "create", "clusterrolebinding", account, *binding)
     return service_account_kubeconfig(cluster, namespace, account, cluster.directory / f"{account}.kubeconfig")
-
-
-def programs_of_cluster(server: str) -> dict[str, int]:
-    """Return the PIDs, by program name, of the local cluster at this URL. Any other cluster has none."""
-    for path in clusters_directory().glob("*/state.json"):
-        state = ClusterState.read(path)
-        if state is None or "kube-apiserver" not in state.ports:
-            continue
-        if server.endswith(f":{state.ports['kube-apiserver']}") and "127.0.0.1" in server:
-            found = dict(state.processes) | {name: each.process for name, each in state.services.items()}
-            return {name: process.pid for name, process in found.items() if is_running(process)}
-    return {}

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from sandberth.bench import results
-from sandberth.bench.localcluster import ClusterPlan, kubeconfig_of, programs_of_cluster, start_cluster
+from sandberth.bench.localcluster import ClusterPlan, kubeconfig_of, start_cluster
 from sandberth.bench.parameters import Parameters
 from sandberth.bench.processes import find_processes
 from sandberth.bench.session import Surroundings, run_benchmark
@@ -14,6 +14,7 @@ from sandberth.bench.statistics import rounded
 from sandberth.bench.summary import Run, failures, summarize
 from sandberth.cluster.display import Display
 from sandberth.cluster.interrupts import run_cancellable, run_with_cleanup
+from sandberth.cluster.running import programs_of_cluster
 from sandberth.kube.api.kubeconfig import cluster_access
 
 

@@ -164,6 +164,17 @@ class RunningPrograms:
         return True
 
 
+def programs_of_cluster(server: str) -> dict[str, int]:
+    """Return the PIDs, by name, of the running programs of the local cluster at this URL. Other clusters have none."""
+    if not server.startswith(f"https://{LOOPBACK}:"):
+        return {}
+    for state in map(ClusterState.read, clusters_directory().glob("*/state.json")):
+        if state is not None and server.endswith(f":{state.ports.get('kube-apiserver')}"):
+            found = state.processes | {name: each.process for name, each in state.services.items()}
+            return {name: process.pid for name, process in found.items() if processes.is_running(process)}
+    return {}
+
+
 def ports_of_all_clusters() -> set[int]:
     """Return the ports assigned to any local cluster, including those of stopped programs."""
     states = map(ClusterState.read, clusters_directory().glob("*/state.json"))
