@@ -1,7 +1,7 @@
 """The cluster state that the checks of `sandberth doctor` examine."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -59,6 +59,7 @@ class Installation:
     capacities: Sequence[Object] | Unread
     sandboxes: Sequence[Object] | Unread
     rights: Mapping[Right, bool] | Unread
+    local_pids: Mapping[str, int] = field(default_factory=dict)  # The running programs of a local cluster, by name.
     stray_flags: Sequence[str] = ()  # Namespaces other than the operator's that contain a flags ConfigMap.
     installed_flags: str = ""  # The flag values chosen at installation, as lines of KEY=VALUE.
     namespaces: Sequence[Object] = ()

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from sandberth.cluster.running import programs_of_cluster
 from sandberth.doctor.installation import Installation, Object, Right, Unread
 from sandberth.doctor.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
@@ -68,6 +69,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         operator=operator,
         reporter=reporter,
         api_reporter=api_reporter,
+        local_pids=programs_of_cluster(client.access.server),
         rights=await _rights(client, namespace, shipped.rights(*accounts)),
         installed_flags=await read_installed_flags(client, namespace, flags),
         stray_flags=await read_stray_flags(client, namespace),
