@@ -67,6 +67,8 @@ def test_cluster_up_starts_a_working_installation_and_cluster_down_removes_all_o
     running = programs(spare_name)
     assert running["operator"]["running"]
     assert running["reporter"]["running"]
+    doctor = sandberth("doctor", "--kubeconfig", str(local_cluster.kubeconfig), "--output", "json")
+    assert [each for each in json.loads(doctor.stdout)["findings"] if each["severity"] != "ok"] == []
     state = ClusterState.read(local_cluster.directory / "state.json")
     assert state is not None
 

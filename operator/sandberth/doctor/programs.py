@@ -21,13 +21,9 @@ def check_operator(installation: Installation, now: datetime) -> Iterator[Findin
         if not operator.is_absent:
             yield skipped(check, operator)
         elif isinstance(installation.lease, Unread):
-            yield warning(
-                check,
-                f"there is neither a Deployment nor a Lease {names.OPERATOR_SERVICE_ACCOUNT} in {where}: cannot "
-                "determine whether an operator runs",
-                f"{INSTALL}; use --namespace if it is installed elsewhere; on a local cluster it is a process: "
-                "sandberth cluster status",
-            )
+            missing = f"there is neither a Deployment nor a Lease {names.OPERATOR_SERVICE_ACCOUNT} in {where}"
+            fix = f"{INSTALL}; use --namespace if it is installed elsewhere"
+            yield _check_process(check, installation, f"{missing}: cannot determine whether an operator runs", fix)
             return
     else:
         yield check_replicas(check, operator, f"kubectl -n {where} get pods; {logs}")
@@ -36,6 +32,16 @@ def check_operator(installation: Installation, now: datetime) -> Iterator[Findin
             yield from _sole_leader(operator)
             return
     yield check_lease("leader", installation.lease, "operator", now, f"{logs}; its /readyz says why")
+
+
+def _check_process(program: str, installation: Installation, missing: str, fix: str) -> Finding:
+    """Check a program that has no workload. That is normal only on a local cluster, where it is a process."""
+    if not installation.local_pids:
+        return warning(program, missing, fix)
+    if program in installation.local_pids:
+        return ok(program, f"it runs as process {installation.local_pids[program]} of the local cluster")
+    start = "start it with sandberth cluster up, and --name unless the cluster is the default one"
+    return warning(program, f"the local cluster runs no {program}", start)
 
 
 def check_replicas(check: str, workload: Object, fix: str) -> Finding:
@@ -96,11 +102,7 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
     daemons, api = installation.reporter, installation.api_reporter
     if isinstance(daemons, Unread) and isinstance(api, Unread):
         if daemons.is_absent and api.is_absent:
-            yield warning(
-                "reporter",
-                f"there is no reporter in {where}",
-                f"{INSTALL}; on a local cluster it is a process: sandberth cluster status",
-            )
+            yield _check_process("reporter", installation, f"there is no reporter in {where}", INSTALL)
         else:
             yield skipped("reporter", daemons if daemons.is_forbidden else api)
         return

@@ -21,6 +21,7 @@ NAMESPACE = names.NAMESPACE
 SHIPPED = shipped(NAMESPACE)
 ABSENT = Unread("not found", is_absent=True)
 FORBIDDEN = Unread("eve may not", is_forbidden=True)
+LOCAL = {"operator": ABSENT, "lease": ABSENT, "reporter": ABSENT}
 
 
 def a_workload(image: str = f"r.example.com/sandberth:{__version__}", wanted: int = 2, ready: int = 2) -> Object:
@@ -103,6 +104,10 @@ def test_doctor_reports_every_check_as_ok_for_a_healthy_installation() -> None:
     }
 
 
+def test_doctor_finds_no_problem_on_a_local_cluster_whose_programs_run_as_processes() -> None:
+    assert findings(**LOCAL, local_pids={"etcd": 1, "operator": 2, "reporter": 3}) == []
+
+
 def without(mapping: Any, name: str, value: Any) -> dict[str, Any]:
     return {**mapping, name: value}
 
@@ -167,6 +172,8 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
             "logs",
         ),
         ({"reporter": ABSENT}, "warning", "reporter", "there is no reporter", "apply"),
+        (LOCAL | {"local_pids": {"etcd": 1, "operator": 2}}, "warning", "reporter", "runs no reporter", "cluster up"),
+        (LOCAL | {"local_pids": {"etcd": 1, "reporter": 3}}, "warning", "operator", "runs no operator", "cluster up"),
         ({"reporter": a_workload(wanted=3)}, "warning", "reporter", "ready on 2 of 3 nodes", "docs/reporter.md"),
         (
             {"flags": SHIPPED_FLAGS | {"data": {"best-of-k-alpha": "x"}}},
