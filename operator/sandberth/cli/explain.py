@@ -15,6 +15,7 @@ from sandberth.cli.snapshot import query_snapshot
 from sandberth.cli.what_if import example, obstacle_entry, print_starts, starts_entry
 from sandberth.core.constraints import Rejection
 from sandberth.core.quantity import format_cpu
+from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:
@@ -195,7 +196,8 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         typer.echo(f"Now: warm Pods hold the room for {who}")
     else:
         typer.echo(
-            f"Now: {len(now.candidates)} of {total} nodes could take {who} ({snapshot.parameters.view.value} mode)"
+            f"Now: {len(now.candidates)} of {counted(total, 'node')} could take {who} "
+            f"({snapshot.parameters.view.value} mode)"
         )
     if snapshot.uses_pools:
         print_starts(now.starts, now.giving_way, "  ")

@@ -39,7 +39,7 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
     yield from findings
     if not findings:
         taking = sum(condition_of(capacity, "Schedulable").get("status") == "True" for capacity in owned.values())
-        yield ok(_CHECK, f"all {counted(len(nodes), 'node')} are reported, {taking} take Sandboxes")
+        yield ok(_CHECK, f"{counted(len(nodes), 'node')}, all reported; Sandboxes can go to {taking}")
 
 
 def check_orphans(installation: Installation) -> Iterator[Finding]:

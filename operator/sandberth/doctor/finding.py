@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from sandberth.core.wording import counted as counted  # noqa: PLC0414 - offered to the checks
+
 _SHOWN = 5
 
 
@@ -39,11 +41,6 @@ def warning(check: str, message: str, fix: str) -> Finding:
 def error(check: str, message: str, fix: str) -> Finding:
     """Return a finding for a problem that stops Sandberth from working."""
     return Finding(Severity.ERROR, check, message, fix)
-
-
-def counted(count: int, one: str, many: str = "") -> str:
-    """Return a number with its noun: `1 node`, `3 nodes`."""
-    return f"{count} {one if count == 1 else many or one + 's'}"
 
 
 def some(names: Sequence[str]) -> str:

@@ -10,6 +10,7 @@ from sandberth.core.fit import Requirements, divided_cpu
 from sandberth.core.fleet import Node
 from sandberth.core.parameters import Parameters
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.wording import counted
 from sandberth.inspection.nodes import natural
 
 _EXAMPLES = 3
@@ -133,19 +134,21 @@ def _amount(taken: int, asked: int, limit: int, formats: _Formats, what: str) ->
 
 def _pods(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
     limit = node.facts.allocatable.pods
-    return Lack(len(node.account.allocations) - limit, f"has {len(node.account.allocations)} Pods of {limit}")
+    count = len(node.account.allocations)
+    return Lack(count - limit, f"has {counted(count, 'Pod')} of {limit}")
 
 
 def _sandboxes(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
     limit = node.settings.max_sandboxes or 0
     count = node.account.sandboxes + node.account.warm
-    kinds = "Sandboxes and warm Pods" if node.account.warm else "Sandboxes"
-    return Lack(count - limit, f"has {count} {kinds}, its maxSandboxes is {limit}")
+    kinds = ("warm Pod", "Sandboxes and warm Pods") if node.account.warm else ("Sandbox", "Sandboxes")
+    return Lack(count - limit, f"has {counted(count, *kinds)}, its maxSandboxes is {limit}")
 
 
 def _starting(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
     limit = node.settings.max_starting or parameters.starting_cap or 0
-    return Lack(node.account.starting - limit, f"has {node.account.starting} starting Sandboxes, its limit is {limit}")
+    starting = counted(node.account.starting, "starting Sandbox", "starting Sandboxes")
+    return Lack(node.account.starting - limit, f"has {starting}, its limit is {limit}")
 
 
 def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:

@@ -1,0 +1,6 @@
+"""Helpers for the text of messages."""
+
+
+def counted(count: int, one: str, many: str = "") -> str:
+    """Return a number with its noun: `1 node`, `3 nodes`."""
+    return f"{count} {one if count == 1 else many or one + 's'}"
