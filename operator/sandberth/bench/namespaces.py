@@ -13,6 +13,7 @@ from sandberth.bench.errors import BenchError
 from sandberth.bench.sending import delete_object
 from sandberth.bench.target import PODS, Resource, Target
 from sandberth.core.errors import SandberthError
+from sandberth.core.wording import counted
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.listing import list_all
@@ -126,8 +127,8 @@ async def _reject_or_clean(client: Client, namespace: str, targets: Sequence[Tar
             )
     if left_over and not clean:
         raise BenchError(
-            f"namespace {namespace} holds {left_over} objects of another benchmark, which may still be running; "
-            "add --clean to delete them first"
+            f"namespace {namespace} holds {counted(left_over, 'object')} of another benchmark, "
+            "which may still be running; add --clean to delete them first"
         )
 
 

@@ -12,6 +12,7 @@ from sandberth.bench.parameters import Parameters
 from sandberth.bench.target import Body, Target, size_field
 from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Display
+from sandberth.core.wording import counted
 from sandberth.kube.api.client import Client
 
 _POLL_SECONDS = 0.5
@@ -44,7 +45,7 @@ class Pool:
         yield
         with display.step(f"{target.name}: deleting the pool"):
             if left := await empty(self.client, parameters.namespace, [target], parameters.concurrency):
-                raise BenchError(f"{target.source}: {left} objects or Pods are left after the pool was deleted")
+                raise BenchError(f"{target.source}: deleting the pool left {counted(left, 'object')} behind")
 
     async def until_full(self) -> None:
         """Wait until the pool's Pods and its status both show it as full. Call this only while no Pod is claimed."""
@@ -59,7 +60,7 @@ class Pool:
                 return
             if time.monotonic() > deadline:
                 raise BenchError(
-                    f"{self.target.source}: pool {sized.name} has {ready} of {parameters.pool} ready Pods "
+                    f"{self.target.source}: pool {sized.name} has {ready} of {counted(parameters.pool, 'ready Pod')} "
                     f"({_reasons(status)}); lower --pool or raise --deadline"
                 )
             await asyncio.sleep(_POLL_SECONDS)

@@ -19,6 +19,7 @@ from sandberth.bench.target import Target, check_accepted, find_targets
 from sandberth.bench.watching import Watches
 from sandberth.cluster.display import Display
 from sandberth.core.errors import SandberthError
+from sandberth.core.wording import counted
 from sandberth.flags import read_configmap
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -125,7 +126,9 @@ async def _read_surroundings(client: Client, access: ClusterAccess) -> Surroundi
     load = tuple(round(each, 2) for each in os.getloadavg())
     surroundings = Surroundings(str(version.get("gitVersion", "")), flags, cpus, load)
     if load[0] > 0.5 * cpus:
-        surroundings.notes.append(f"this machine is busy (load {load[0]:g} on {cpus} CPUs): the figures are unreliable")
+        surroundings.notes.append(
+            f"this machine is busy (load {load[0]:g} on {counted(cpus, 'CPU')}): the figures are unreliable"
+        )
     return surroundings
 
 
@@ -136,7 +139,7 @@ async def _clean_up(
     problem, interrupted = "", False
     try:
         if left := await empty(client, namespace, targets, parameters.concurrency):
-            problem = f"{left} objects are left"
+            problem = f"{counted(left, 'object')} left"
     except asyncio.CancelledError:
         problem, interrupted = "interrupted", True
     except SandberthError as error:

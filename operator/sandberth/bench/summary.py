@@ -8,6 +8,7 @@ from sandberth.bench.apirequests import Requests, claim_writes, per_object
 from sandberth.bench.milestones import Milestones
 from sandberth.bench.nodeload import Census, node_figures
 from sandberth.bench.statistics import rate, spread
+from sandberth.core.wording import counted
 
 # Maps the name of each latency to the two timestamps in `Milestones` that mark its start and its end.
 LATENCIES = {
@@ -125,7 +126,7 @@ def failures(figures: Mapping[str, Any]) -> list[str]:
     if figures["doubled"]:
         found.append(f"{figures['doubled']} had two Pods at once")
     if figures["left"]:
-        found.append(f"{figures['left']} objects or Pods were still there two minutes after their deletion")
+        found.append(f"{counted(figures['left'], 'object')} remained two minutes after their deletion")
     return [f"{kind}: {each}" for each in found]
 
 

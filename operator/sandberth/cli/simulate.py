@@ -15,6 +15,7 @@ from sandberth.cli.outcome import interruptible
 from sandberth.cli.output import TableOrJson
 from sandberth.core.errors import SandberthError
 from sandberth.core.sampling import Sampler
+from sandberth.core.wording import counted
 from sandberth.reporter.settings import Phase
 from sandberth.sim import options
 from sandberth.sim.distributions import parse_times
@@ -254,7 +255,7 @@ def _simulate(
         raise typer.BadParameter("has no effect without a pool; add --pool", param_hint="'--claim-latency'")
     _check_images(settings, changes)
     runs = settings.repeat * len(settings.accounting) * len(settings.variants)
-    with interruptible(), progress_bar(f"{scenario}, {runs} runs") as progress:
+    with interruptible(), progress_bar(f"{scenario}, {counted(runs, 'run')}") as progress:
         outcomes = run_all(settings, workers, progress)
     results = as_json(settings, outcomes)
     if output is TableOrJson.JSON:

@@ -11,7 +11,7 @@ from sandberth.cli.output import Cell, Column, Output, OutputOption, Styled, pri
 from sandberth.cli.question import Context, Kubeconfig, OperatorNamespace
 from sandberth.cli.snapshot import query_snapshot
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
-from sandberth.doctor.finding import counted
+from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:

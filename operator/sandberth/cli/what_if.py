@@ -12,7 +12,7 @@ from sandberth.cli.output import Column, Output, OutputOption, print_answer, pri
 from sandberth.cli.question import Context, Kubeconfig, Namespace, OperatorNamespace
 from sandberth.cli.snapshot import query_snapshot
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
-from sandberth.doctor.finding import counted
+from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:

@@ -24,6 +24,7 @@ from sandberth.cluster.programs import ensure_programs
 from sandberth.cluster.progress import Progress, QuietProgress
 from sandberth.cluster.running import READY_SECONDS, RunningPrograms, programs_of
 from sandberth.cluster.state import ClusterOptions, ClusterState
+from sandberth.core.wording import counted
 
 
 class LocalCluster(Cluster):
@@ -215,7 +216,7 @@ class LocalCluster(Cluster):
             with progress.step(f"starting the control plane of cluster {self.name}"):
                 RunningPrograms(self._folder, state).start_all()
             if options.nodes:
-                with progress.step(f"adding {options.nodes} nodes"):
+                with progress.step(f"adding {counted(options.nodes, 'node')}"):
                     size = NodeSize(options.node_cpu, options.node_memory, options.node_pods)
                     self._add_nodes([node_object(f"node-{number}", size) for number in range(options.nodes)])
             state.complete = True

@@ -7,6 +7,7 @@ from typing import Any
 
 from sandberth.cluster.api import ClusterApi
 from sandberth.cluster.errors import ClusterError
+from sandberth.core.wording import counted
 
 NOT_READY_TAINT = "node.kubernetes.io/not-ready"
 _POLL_SECONDS = 0.1
@@ -83,6 +84,7 @@ def wait_until_usable(api: ClusterApi, names: Sequence[str], timeout_seconds: fl
         check()
         if time.monotonic() > deadline:
             raise ClusterError(
-                f"{len(waiting)} of {len(names)} nodes are not Ready after {timeout_seconds:.0f} s, {waiting[0]} first"
+                f"{len(waiting)} of {counted(len(names), 'node')} not Ready after {timeout_seconds:.0f} s, "
+                f"{waiting[0]} first"
             )
         time.sleep(_POLL_SECONDS)

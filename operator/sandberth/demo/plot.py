@@ -5,6 +5,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
+from sandberth.core.wording import counted
 from sandberth.demo.parameters import Parameters
 from sandberth.demo.statistics import Outcome
 from sandberth.sim.figures import AXIS_COLOUR, TEXT_COLOUR, label_bars, saved_figure, style_axes
@@ -31,7 +32,8 @@ def save_plot(parameters: Parameters, outcomes: Sequence[Outcome], directory: Pa
 def _headline(parameters: Parameters) -> str:
     seconds = parameters.count / parameters.rate
     return (
-        f"{parameters.count} Sandboxes started within {seconds:g} s on {parameters.nodes} equal nodes, "
+        f"{counted(parameters.count, 'Sandbox', 'Sandboxes')} started within {seconds:g} s "
+        f"on {counted(parameters.nodes, 'equal node')}, "
         f"whose load is reported every {parameters.interval_seconds:g} s"
     )
 

@@ -11,6 +11,7 @@ from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.cluster.local import LocalCluster
 from sandberth.cluster.places import clusters_directory, is_locked, locked
+from sandberth.core.wording import counted
 from sandberth.demo import burst
 from sandberth.demo.localcluster import refresh_reports, report_usage, start_cluster
 from sandberth.demo.parameters import SETTINGS, Parameters
@@ -72,7 +73,9 @@ def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[O
 async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display) -> Outcome:
     async with Client(cluster_access(cluster.kubeconfig)) as client:
         began = time.monotonic()
-        label = f"{setting}: applying {parameters.count} Sandboxes, {parameters.rate:g} per second"
+        label = (
+            f"{setting}: applying {counted(parameters.count, 'Sandbox', 'Sandboxes')}, {parameters.rate:g} per second"
+        )
         with display.count(label, parameters.count) as advance:
             late = await burst.apply_all(client, parameters, advance)
         with display.count(f"{setting}: waiting until all are Running", parameters.count) as advance:

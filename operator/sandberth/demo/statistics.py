@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sandberth.core.evenness import coefficient_of_variation
+from sandberth.core.wording import counted
 
 UNEVEN_CV_COUNT = 0.4
 EVEN_CV_COUNT = 0.05
@@ -61,7 +62,7 @@ def failures(outcomes: Iterable[Outcome]) -> list[str]:
     for outcome in outcomes:
         name, spread, allocated = outcome.setting, outcome.cv_count, outcome.cv_allocated
         if outcome.running != outcome.asked:
-            found.append(f"{name}: {outcome.running} of {outcome.asked} Sandboxes are Running")
+            found.append(f"{name}: {outcome.running} of {counted(outcome.asked, 'Sandbox', 'Sandboxes')} Running")
         found += [f"{name}: {fault}" for fault in outcome.faults]
         if name == "off":
             if spread < UNEVEN_CV_COUNT:

@@ -62,10 +62,10 @@ def _faults(sandboxes: Sequence[Object], owned: Sequence[tuple[Object, str]]) ->
             elsewhere.append(name)
     orphans = [pod["metadata"]["name"] for left in pods.values() for pod in left]
     found = {
-        "have no running Pod": lost,
-        "have more than one Pod": doubled,
-        "are not on the node that their status names": elsewhere,
-        "are Pods without their Sandbox": orphans,
+        "without a running Pod": lost,
+        "with more than one Pod": doubled,
+        "on another node than the status names": elsewhere,
+        "without a Sandbox": orphans,
     }
     return [f"{len(these)} {what}, {min(these)} first" for what, these in found.items() if these]
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from sandberth import __version__
+from sandberth.core.wording import counted
 from sandberth.doctor.finding import Finding, error, ok, warning
 from sandberth.doctor.installation import Installation, Object, Unread, image_of, image_version, instant
 from sandberth.doctor.objects import INSTALL, skipped
@@ -52,10 +53,10 @@ def check_replicas(check: str, workload: Object, fix: str) -> Finding:
     if wanted == 0:
         return error(check, f"it is scaled to 0 replicas ({image})", "kubectl scale it up again")
     if ready == 0:
-        return error(check, f"none of {wanted} replicas is ready ({image})", fix)
+        return error(check, f"0 of {counted(wanted, 'replica')} ready ({image})", fix)
     if ready < wanted:
-        return warning(check, f"{ready} of {wanted} replicas are ready ({image})", fix)
-    return ok(check, f"{ready} of {wanted} replicas are ready ({image})")
+        return warning(check, f"{ready} of {counted(wanted, 'replica')} ready ({image})", fix)
+    return ok(check, f"{ready} of {counted(wanted, 'replica')} ready ({image})")
 
 
 def _version(check: str, workload: Object) -> Iterator[Finding]:
@@ -109,7 +110,7 @@ def check_reporters(installation: Installation) -> Iterator[Finding]:
     if not isinstance(daemons, Unread):
         status = daemons.get("status") or {}
         wanted, ready = int(status.get("desiredNumberScheduled") or 0), int(status.get("numberReady") or 0)
-        message = f"the DaemonSet is ready on {ready} of {wanted} nodes ({image_of(daemons)})"
+        message = f"the DaemonSet is ready on {ready} of {counted(wanted, 'node')} ({image_of(daemons)})"
         fix = f"kubectl -n {where} get pods -l app.kubernetes.io/name=sandberth-reporter -o wide; docs/reporter.md"
         yield ok("reporter", message) if ready >= wanted else warning("reporter", message, fix)
         yield from _version("reporter", daemons)

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from sandberth.core.views import View
+from sandberth.core.wording import counted
 from sandberth.sim.engine import Outcome
 from sandberth.sim.figures import AXIS_COLOUR, TEXT_COLOUR, label_bars, saved_figure, style_axes
 from sandberth.sim.runs import image_result
@@ -51,7 +52,8 @@ def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> No
 def _headline(settings: Settings) -> str:
     reports = "no reports" if settings.heartbeat is None else f"reports every {settings.heartbeat} s"
     compared = settings.sample_size or "all"
-    return f"{settings.scenario}: {settings.nodes} nodes, {settings.duration:g} s, {reports}, K={compared}"
+    nodes = counted(settings.nodes, "node")
+    return f"{settings.scenario}: {nodes}, {settings.duration:g} s, {reports}, K={compared}"
 
 
 def _colour(outcome: Outcome) -> str:

@@ -91,8 +91,8 @@ def test_bench_reports_a_forbidden_namespace_creation() -> None:
         ([{}], [], "contains other pods"),
         ([OWNED], [], "contains other pods"),
         ([], [{}], "contains other sandboxes"),
-        ([OWNED], [OURS], "holds 1 objects of another benchmark"),
-        ([OURS], [], "holds 1 objects of another benchmark"),
+        ([OWNED], [OURS], "holds 1 object of another benchmark"),
+        ([OURS], [], "holds 1 object of another benchmark"),
     ],
 )
 def test_bench_rejects_a_namespace_that_already_contains_pods_or_sandboxes(

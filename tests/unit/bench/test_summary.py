@@ -64,7 +64,7 @@ def test_bench_failure_message_names_the_startup_step_at_which_objects_are_stuck
 
 
 def test_bench_reports_a_failure_if_objects_remain_after_cleanup() -> None:
-    assert "3 objects or Pods were still there" in failures(summarize(a_run([a_record()], left=3)))[0]
+    assert "3 objects remained" in failures(summarize(a_run([a_record()], left=3)))[0]
 
 
 def test_bench_summary_counts_a_running_object_as_started_if_the_readiness_check_is_off() -> None:

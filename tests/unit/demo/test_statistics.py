@@ -58,8 +58,8 @@ def test_demo_passes_if_the_load_is_uneven_with_load_accounting_off_and_balanced
             an_outcome("reconciled", allocated_fractions=(0.24, 0.26)),
             "reconciled: the CV of what is allocated is 0.0400, above 0.025",
         ),
-        (an_outcome(running=199), "reconciled: 199 of 200 Sandboxes are Running"),
-        (an_outcome(faults=("1 have more than one Pod, a first",)), "reconciled: 1 have more than one Pod, a first"),
+        (an_outcome(running=199), "reconciled: 199 of 200 Sandboxes Running"),
+        (an_outcome(faults=("1 with more than one Pod, a first",)), "reconciled: 1 with more than one Pod, a first"),
     ],
 )
 def test_demo_prints_exactly_one_failure_message_for_each_check_that_fails(outcome: Outcome, failure: str) -> None:

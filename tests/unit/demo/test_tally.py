@@ -45,26 +45,26 @@ def test_demo_computes_node_load_from_the_declared_size_of_sandboxes_and_the_req
 def test_demo_reports_a_fault_if_a_sandbox_has_no_running_pod() -> None:
     found = tally(NODES, [a_sandbox("a"), a_sandbox("b")], [a_pod("b", phase="Failed")])
 
-    assert found.faults == ("2 have no running Pod, a first",)
+    assert found.faults == ("2 without a running Pod, a first",)
     assert found.counts["node-0"] == 0
 
 
 def test_demo_reports_a_fault_if_a_sandbox_has_two_pods() -> None:
     found = tally(NODES, [a_sandbox("a")], [a_pod("a"), a_pod("a", "node-1")])
 
-    assert found.faults == ("1 have more than one Pod, a first",)
+    assert found.faults == ("1 with more than one Pod, a first",)
 
 
 def test_demo_reports_a_fault_if_a_pod_is_not_on_the_node_given_in_the_status_of_its_sandbox() -> None:
     found = tally(NODES, [a_sandbox("a", "node-1")], [a_pod("a", "node-0")])
 
-    assert found.faults == ("1 are not on the node that their status names, a first",)
+    assert found.faults == ("1 on another node than the status names, a first",)
 
 
 def test_demo_reports_a_fault_if_the_sandbox_of_a_pod_is_missing() -> None:
     found = tally(NODES, [], [a_pod("a")])
 
-    assert found.faults == ("1 are Pods without their Sandbox, a first",)
+    assert found.faults == ("1 without a Sandbox, a first",)
 
 
 def test_demo_does_not_count_a_starting_sandbox_as_running() -> None:

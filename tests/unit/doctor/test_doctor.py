@@ -158,7 +158,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ({"bindings": without(BINDINGS, REPORTS, AUDITING)}, "error", "admission", "not deny", "apply"),
         ({"rights": FEWER_RIGHTS}, "error", "rights", "sandberth-operator may not create pods", "rbac-operator.yaml"),
         ({"rights": FORBIDDEN}, "skipped", "rights", "eve may not", "sandberth-inspector"),
-        ({"operator": a_workload(ready=0)}, "error", "operator", "none of 2 replicas is ready", "logs"),
+        ({"operator": a_workload(ready=0)}, "error", "operator", "0 of 2 replicas ready", "logs"),
         ({"operator": a_workload(ready=1)}, "warning", "operator", "1 of 2 replicas", "logs"),
         ({"operator": a_workload("sandberth:0.0.9")}, "warning", "operator", "has version 0.0.9", "upgrade"),
         ({"operator": ABSENT, "lease": ABSENT}, "warning", "operator", "neither a Deployment nor a Lease", "apply"),

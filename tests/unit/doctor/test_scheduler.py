@@ -51,7 +51,7 @@ def test_doctor_reports_no_problem_if_the_sandberth_scheduler_works_or_is_not_in
 @pytest.mark.parametrize(
     ("changes", "severity", "message", "fix"),
     [
-        (installed(ready=0), "error", "none of 2", "logs"),
+        (installed(ready=0), "error", "0 of 2", "logs"),
         (installed(lease=ABSENT), "error", "no scheduler leads", "logs"),
         (installed(lease=EXPIRED), "error", "has not renewed", "logs"),
         (installed(lease=FORBIDDEN), "skipped", "may not", "Role sandberth-scheduler-inspector"),

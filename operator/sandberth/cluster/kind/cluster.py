@@ -34,6 +34,7 @@ from sandberth.cluster.places import (
 )
 from sandberth.cluster.programs import ensure_programs
 from sandberth.cluster.progress import Progress, QuietProgress
+from sandberth.core.wording import counted
 
 _LABEL = "io.x-k8s.kind.cluster"
 _LONGEST_NAME = 39  # "sandberth-NAME-control-plane" is a host name, so it is limited to 63 characters.
@@ -200,7 +201,7 @@ class KindCluster(Cluster):
             self.kubectl.parent.mkdir()
             self.kubectl.symlink_to(programs["kubectl"])
             self._create_network(state, progress)
-            with progress.step(f"starting cluster {self.name}: a control plane, {workers} workers"):
+            with progress.step(f"starting cluster {self.name}: a control plane, {counted(workers, 'worker')}"):
                 self._run_kind(programs["kind"], state)
             self._fence_nodes(state)
             state.server = self._write_credentials()

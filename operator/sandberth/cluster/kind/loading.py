@@ -8,6 +8,7 @@ from pathlib import Path
 from sandberth.cluster.errors import ClusterError
 from sandberth.cluster.kind.docker import Docker
 from sandberth.cluster.progress import Progress
+from sandberth.core.wording import counted
 
 _CTR = ("ctr", "--namespace=k8s.io", "images")
 _DEFAULT_REGISTRY = "docker.io"
@@ -28,7 +29,8 @@ def load_images(docker: Docker, nodes: Sequence[str], images: Sequence[str], pro
         ]
         if not lacking:
             continue
-        with progress.step(f"loading {image} into {len(lacking)} nodes"), tempfile.TemporaryDirectory() as folder:
+        label = f"loading {image} into {counted(len(lacking), 'node')}"
+        with progress.step(label), tempfile.TemporaryDirectory() as folder:
             archive = Path(folder) / "image.tar"
             docker.run("save", "--output", str(archive), image)
             with ThreadPoolExecutor(len(lacking)) as pool:
