@@ -57,6 +57,7 @@ class UpgradeCluster:
         own = {
             "sandberth-operator",
             names.FLAGS_STATUS_CONFIGMAP,
+            names.INTERNET_POLICY,  # `assert_policy_was_migrated` checks this write.
             released.OTHER_NODE,
             *(f"new-{number + 1}" for number in range(self.new)),
         }
@@ -66,8 +67,8 @@ class UpgradeCluster:
 
     def versions(self):
         """Return the version of every object that an operator may write to."""
-        kinds = ("SandboxPool", "Sandbox", "Pod", "NetworkPolicy")
-        kept = [body for kind in kinds for body in self.objects.list(kind)]
+        kept = [body for kind in ("SandboxPool", "Sandbox", "Pod") for body in self.objects.list(kind)]
+        kept += self.objects.list("NetworkPolicy", field_selector=f"metadata.name={names.ISOLATED_POLICY}")
         kept.append(self.objects.get("NodeCapacity", released.NODE))
         return {body["metadata"]["uid"]: body["metadata"]["resourceVersion"] for body in kept}
 
@@ -101,6 +102,15 @@ def assert_warm_pod_is_claimed(claims):
     used = claims.status("claimed")["podName"]
     claims.delete("claimed")
     claims.is_gone(used)
+
+
+def assert_policy_was_migrated(upgrade_cluster, folder):
+    """Check that the Internet policy has lost only its IPv6 rule, in one write. The cluster has only IPv4."""
+    (old,) = (each for each in released.stored(folder, "networkpolicies") if "egress" in each["spec"])
+    new = upgrade_cluster.objects.get("NetworkPolicy", names.INTERNET_POLICY, old["metadata"]["namespace"])
+    assert old["spec"]["egress"][1]["to"].pop()["ipBlock"]["cidr"] == "::/0"
+    assert new["spec"] == old["spec"]
+    assert upgrade_cluster.audit.count()["patch", "networkpolicies"] == 1
 
 
 def networks_still_work(objects):
@@ -146,6 +156,7 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
         if released.stored(folder, "sandboxpools"):
             pools_and_suspension_still_work(sandboxes)
         if released.stored(folder, "networkpolicies"):
+            assert_policy_was_migrated(upgrade_cluster, folder)
             networks_still_work(upgrade_cluster.objects)
     finally:
         program.kill()
