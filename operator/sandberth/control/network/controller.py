@@ -55,7 +55,7 @@ class NetworkController:
         self._is_active = False
         self._failures: dict[str, int] = {}  # Counts each namespace's failed reconciles in a row.
         self._forbidden = ""  # The API server's message if it forbade the first list of namespaces or NetworkPolicies.
-        self.queue: WorkQueue[str] = WorkQueue(self.reconcile)
+        self.queue: WorkQueue[str] = WorkQueue(self.reconcile, lambda namespace: ("", namespace))
         informer: Callable[..., Informer[Any]] = partial(Informer, state.api.client, idle_seconds=IDLE_SECONDS)
         self._informers: list[Informer[Any]] = [
             informer(path_of("", "v1", "namespaces"), networks.namespaces, decode_namespace)
