@@ -17,7 +17,8 @@ from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.pods import PodFacts
 
 # Registries and runtimes word it differently that an image does not exist.
-_NO_SUCH_IMAGE = re.compile("ErrImagePull: .*(not found|manifest unknown|does not exist)", re.IGNORECASE | re.DOTALL)
+_NO_SUCH_IMAGE = re.compile("not ?found|manifest unknown|does not exist|no such (image|manifest)", re.IGNORECASE)
+_PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff")
 # That leaves time for the kubelet's second pull, in case the image or its pull secret was about to be created.
 _NO_SUCH_IMAGE_SECONDS = 20.0
 
@@ -54,8 +55,8 @@ class FailedStarts:
 
     def _judge_missing_image(self, work: Work, pod: PodFacts) -> Finish | None:
         memory = work.memory.pod
-        # The registry's answer must be remembered, because ImagePullBackOff soon replaces it.
-        if _NO_SUCH_IMAGE.match(pod.start_failure):
+        # The registry's answer must be remembered, because an older kubelet omits it from ImagePullBackOff.
+        if pod.start_failure.startswith(_PULL_FAILURES) and _NO_SUCH_IMAGE.search(pod.start_failure):
             memory.no_such_image.start(pod.uid, work.now_s)
             memory.registry_answer = pod.start_failure
         if not pod.start_failure or memory.no_such_image.pod_uid != pod.uid:
