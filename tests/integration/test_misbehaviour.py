@@ -3,6 +3,7 @@
 import itertools
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pytest
@@ -16,7 +17,7 @@ from tests.integration.harness import wait_for
 from tests.integration.kubelets import kubelets
 from tests.integration.node_group import PENDING, VIEW_SECONDS, condition, node_group_in
 from tests.integration.pools import Pool
-from tests.integration.sandboxes import Sandboxes
+from tests.integration.sandboxes import Sandboxes, attempt_of, simulate
 from tests.integration.webhook import mutating_webhook
 
 pytestmark = pytest.mark.integration
@@ -200,3 +201,17 @@ def test_creates_that_hang_in_every_slot_do_not_stop_another_namespace(objects, 
         other.has_phase("Running")
 
         assert value_of(operator.metrics(), "sandberth_pod_creates_total", outcome="refused") == errors, "none gave up"
+
+
+@pytest.mark.parametrize(("fault", "pods"), [("StartError", 2), ("ErrImagePull", 2), ("StartError everywhere", 3)])
+def test_client_waits_for_the_exit_of_the_pod_that_a_sandbox_ends_up_with(cluster, objects, client, fault, pods):
+    def fault_of(pod):
+        return fault.split()[0] if "everywhere" in fault or attempt_of(pod) == 1 else None
+
+    annotations = PENDING | simulate(exit="7", exit_after="100ms")
+    sandbox = client.create(name="box", image="busybox", cpu="100m", memory="64Mi", annotations=annotations)
+    wait_for(lambda: objects.get("Pod", "box", sandbox.namespace), what="the first Pod")
+    with ThreadPoolExecutor(1) as thread:
+        ended = thread.submit(sandbox.wait_exit, timeout=60)
+        with kubelets(cluster, objects, sandbox.namespace, fault_of) as played:
+            assert (ended.result().code, played.pods.total()) == (128 if "everywhere" in fault else 7, pods)

@@ -5,8 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sandberth.client.channels import start_error_code
-
-_NOT_STARTED = frozenset({"StartError", "ContainerCannotRun"})
+from sandberth.kube.names import START_ERRORS
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +22,6 @@ def exit_of(pod: Mapping[str, Any], container: str) -> Exit | None:
     for status in pod["status"].get("containerStatuses") or ():
         if status["name"] == container and (ended := status["state"].get("terminated")):
             reason, message = ended.get("reason", ""), ended.get("message", "")
-            code = start_error_code(message) if reason in _NOT_STARTED else None
+            code = start_error_code(message) if reason in START_ERRORS else None
             return Exit(code or ended["exitCode"], reason, message)
     return None

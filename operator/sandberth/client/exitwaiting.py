@@ -9,8 +9,9 @@ from sandberth.client import endings
 from sandberth.client.errors import SandboxFailed, SandboxNotFound
 from sandberth.client.exits import Exit, exit_of
 from sandberth.client.locating import Locator
+from sandberth.client.snapshot import Snapshot
 from sandberth.kube.api.retries import backoff_seconds
-from sandberth.kube.names import Phase
+from sandberth.kube.names import START_ERRORS, Phase, PlacedReason, SandboxCondition
 
 _OPERATOR_SECONDS = 15.0
 _POLL_SECONDS = 0.1
@@ -18,15 +19,8 @@ _POLL_SECONDS = 0.1
 
 async def wait_for_exit(locator: Locator, container: str) -> Exit:
     """Return how a container's program ended. Raises SandboxFailed if it never ran or was stopped by Kubernetes."""
-    tries = 0
-    # Poll the Pod, because its container status shows the exit code before the Sandbox's phase changes.
-    while True:
-        pod = await locator.read_pod()
-        ended, has_failed = exit_of(pod, container), pod["status"].get("phase") == "Failed"
-        if ended or has_failed:
-            break
-        tries += 1
-        await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=1.0))
+    pod = await _wait_for_last_pod(locator, container)
+    ended = exit_of(pod, container)
     cause = endings.of_disruption(pod)
     if cause is None and ended and ended.code == 0 and _may_hide_eviction(pod):
         cause = await _ask_operator(locator, pod)
@@ -36,6 +30,36 @@ async def wait_for_exit(locator: Locator, container: str) -> Exit:
     raise SandboxFailed(
         sandbox.namespace, sandbox.name, f"failed: {cause.text}", reason=cause.reason, message=cause.text
     )
+
+
+async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, Any]:
+    """Return the Pod once the container has ended. If it could not start, follow the Sandbox to its next node."""
+    has_run, is_final, tries = locator.last_read().status.started_at is not None, False, 0
+    # Poll the Pod, because its container status shows the exit code before the Sandbox's phase changes.
+    while True:
+        try:
+            pod = await locator.read_pod()
+        except SandboxNotFound:
+            if has_run or is_final:
+                raise
+            is_final = not _is_moving(await locator.read_sandbox())
+        else:
+            ended, phase = exit_of(pod, container), pod["status"].get("phase")
+            has_run |= phase == "Running"
+            if ended and ended.reason in START_ERRORS and not has_run and not is_final:
+                is_final = bool((await locator.read_sandbox()).ending)
+            elif ended or phase == "Failed":
+                return pod
+        tries += 1
+        await asyncio.sleep(backoff_seconds(tries, first=0.05, longest=1.0))
+
+
+def _is_moving(sandbox: Snapshot) -> bool:
+    """Return whether a Sandbox is leaving a node that could not start it, or may have just reached the next."""
+    placed = sandbox.status.condition(SandboxCondition.PLACED)
+    if sandbox.status.phase is Phase.PENDING:
+        return placed is not None and placed.reason == PlacedReason.NODES_REFUSED
+    return sandbox.status.phase in {Phase.STARTING, Phase.RUNNING}
 
 
 def _may_hide_eviction(pod: Mapping[str, Any]) -> bool:

@@ -75,6 +75,8 @@ NON_ROOT_HOME: Final = "/home/sandberth"
 ROOT_CAPABILITIES: Final = ("CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID")
 # Changing this annotation in a pool's template replaces all warm Pods of the pool.
 RESTARTED_ANNOTATION = "kubectl.kubernetes.io/restartedAt"
+# A container ends for one of these reasons if the runtime could not start its program.
+START_ERRORS: Final = frozenset({"StartError", "ContainerCannotRun"})
 # Sandberth's provider for Inspect marks its Sandboxes with labels and annotations that have this prefix.
 INSPECT_PREFIX: Final = f"inspect.{PREFIX}"
 

@@ -51,8 +51,6 @@ ORDINARY_WAITS: Final = frozenset({"ContainerCreating", "PodInitializing", ""})
 # A container has one of these exit reasons if containerd found it dead after a node restart, or the kubelet did not
 # find it. Its exit code is then a placeholder.
 UNSEEN_EXITS: Final = frozenset({"ContainerStatusUnknown", "Unknown"})
-# A container ends for one of these reasons if the runtime could not start its program.
-START_ERRORS: Final = frozenset({"StartError", "ContainerCannotRun"})
 # A container waits for one of these reasons after a failure that another node may not have.
 _FAILED_WAITS: Final = frozenset(
     {
@@ -465,11 +463,11 @@ def _has_run(container: ContainerStatus) -> bool:
     """Return whether a container's program may have run. The status does not say how all earlier restarts went."""
     if container.restart_count > 0 or (container.state is not None and container.state.running is not None):
         return True
-    return (ended := _last_exit(container)) is not None and ended.reason not in START_ERRORS
+    return (ended := _last_exit(container)) is not None and ended.reason not in names.START_ERRORS
 
 
 def _start_failure(container: ContainerStatus) -> str:
-    if (ended := _last_exit(container)) is not None and ended.reason in START_ERRORS:
+    if (ended := _last_exit(container)) is not None and ended.reason in names.START_ERRORS:
         return f"{ended.reason}: {ended.message}".rstrip(": ")
     waiting = container.state.waiting if container.state else None
     # In a burst the kubelet postpones pulls with the error "pull QPS exceeded".
