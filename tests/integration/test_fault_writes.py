@@ -229,8 +229,8 @@ def test_a_webhook_that_is_down_or_slow_delays_a_sandbox_and_does_not_fail_it(
             wait_for(is_called, what="the API server calls the webhook")
             before = faulty.posts()
             sandboxes.apply()
-            history.wait_for_reason("Placed", "CreateUnanswered", "failed calling webhook", seconds=REPORTED_SECONDS)
-            sandboxes.has_reason("Placed", "CreateUnanswered")
+            history.wait_for_reason("Placed", "RefusedByPolicy", "failed calling webhook", seconds=REPORTED_SECONDS)
+            sandboxes.has_reason("Placed", "RefusedByPolicy")
             assert faulty.posts() - before <= MOST_POSTS
         finally:
             objects.delete(kind, name)

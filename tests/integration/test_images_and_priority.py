@@ -87,10 +87,12 @@ def test_warm_pods_start_on_the_node_that_has_their_image(node_group, busier_nod
 def test_placement_prefers_a_node_that_is_pulling_the_image_but_not_one_that_failed_to_pull_it(
     node_group, objects, unique_name
 ):
-    node_group.add_nodes(2, cpu="16")
+    node = node_group.add_node(cpu="16", labels={"first": "here"})
+    node_group.add_node(cpu="16")
     spec = an_image_spec(image=unique_name)
-    node_group.apply("first", spec, annotations=PENDING)
-    node = node_group.placed("first")["nodeName"]
+    # With no other node to move to, it keeps the Pod that fails to pull.
+    node_group.apply("first", spec | {"placement": {"nodeSelector": {"first": "here"}}}, annotations=PENDING)
+    node_group.placed("first")
 
     node_group.apply("second", spec, annotations=PENDING)
     assert f"{node} is pulling the image" in condition(node_group.placed("second"), "Placed")["message"]

@@ -61,11 +61,14 @@ class Api:
     async def create_pod(self, body: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
         """Create a Pod; return it with the server's warnings. An unknown field is rejected, not dropped."""
         warnings: list[str] = []
-        request = self._send_owned(body, lambda pod: self._post_pod(pod, {}, warnings))
-        return await self._write("create", "pods", request), tuple(warnings)
+
+        async def create(pod: dict[str, Any]) -> dict[str, Any]:
+            return whole_object(await self._post_pod(pod, {}, warnings), "POST", pod_path(pod["metadata"]["namespace"]))
+
+        return await self._write("create", "pods", self._send_owned(body, create)), tuple(warnings)
 
     async def try_pod(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Create a Pod as a dry run, and return it as it would be stored."""
+        """Create a Pod as a dry run, and return it as it would be stored, but without a resource version."""
         return await self._send_owned(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
 
     async def delete_pod(
@@ -181,11 +184,11 @@ class Api:
         body = {"metadata": {"resourceVersion": str(resource_version)}, **patch}
         return await self._write("patch", resource, self._patch(path, body))
 
-    async def _post_pod(self, pod: dict[str, Any], params: Params, warnings: list[str] | None = None) -> dict[str, Any]:
+    async def _post_pod(self, pod: dict[str, Any], params: Params, warnings: list[str] | None = None) -> Any:
         namespace = pod["metadata"]["namespace"]
         path, params = pod_path(namespace), {**params, "fieldValidation": "Strict"}
         request = self.client.request("POST", path, params=params, body=pod, warnings=warnings)
-        return whole_object(await _paced(request, self.creates, namespace), "POST", path)
+        return await _paced(request, self.creates, namespace)
 
     async def _post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         return whole_object(await self.client.post(path, body), "POST", path)
@@ -221,12 +224,14 @@ class Api:
 async def _paced(request: Awaitable[R], limiter: Limiter, namespace: str) -> R:
     """Await a request, and adjust a limiter to how it went."""
     began = time.monotonic()
-    is_busy = webhook_failed = False
+    is_busy, webhook_failure = False, ""
     try:
         return await request
     except SandberthError as error:
-        webhook_failed = isinstance(error, ApiError) and error.webhook_failed
-        is_busy = not webhook_failed and failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
+        if isinstance(error, ApiError) and error.webhook_failed:
+            webhook_failure = error.message
+        else:
+            is_busy = failure_of(error) in {Failure.BUSY, Failure.UNANSWERED}
         raise
     finally:
-        limiter.adjust(namespace, time.monotonic() - began, busy=is_busy, webhook_failed=webhook_failed)
+        limiter.adjust(namespace, time.monotonic() - began, busy=is_busy, webhook_failure=webhook_failure)

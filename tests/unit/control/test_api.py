@@ -54,6 +54,12 @@ async def test_operator_api_client_returns_a_fetched_object_unchanged(server: Sc
     assert await api.get(pod_path("team", "box")) == pod
 
 
+async def test_dry_run_returns_the_pod_although_it_has_no_resource_version(server: ScriptedServer, api: Api) -> None:
+    server.answer(POD)
+
+    assert await api.try_pod(POD) == POD
+
+
 async def test_api_error_metric_uses_the_status_code_as_label_if_the_reason_is_unknown(server: ScriptedServer) -> None:
     metrics = Metrics()
     async with Client(server.access) as client:

@@ -91,7 +91,7 @@ def test_work_that_hangs_leaves_its_slots_to_other_tenants_up_to_three_times_the
 def test_tenant_whose_webhook_fails_is_blocked_for_a_while_and_lowers_no_other_limit(clock, until):
     limiter = Limiter(8, clock=clock)
 
-    limiter.adjust("team", 10, webhook_failed=True)
+    limiter.adjust("team", 10, webhook_failure="failed calling webhook")
 
     assert (limiter.is_blocked("team"), limiter.is_blocked("other"), limiter.limit) == (True, False, 8)
     if until == "time passes":

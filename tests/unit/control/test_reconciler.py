@@ -630,7 +630,7 @@ async def test_create_that_a_webhook_fails_frees_its_capacity_unless_an_earlier_
 
 
 async def test_namespace_whose_webhook_fails_reserves_nothing_until_a_dry_run_passes(harness):
-    harness.api.creates.adjust("team", 10, webhook_failed=True)
+    harness.api.creates.adjust("team", 10, webhook_failure="failed calling webhook")
     harness.api.refusals = [WEBHOOK_FAILS]
 
     await harness.step(harness.apply())
@@ -639,3 +639,21 @@ async def test_namespace_whose_webhook_fails_reserves_nothing_until_a_dry_run_pa
     await harness.step("uid-box")
 
     assert harness.api.verbs()[2:4] == ["dry run", "create"]
+
+
+async def test_sandboxes_do_not_queue_up_behind_a_dry_run_that_hangs(harness):
+    harness.api.creates.adjust("team", 10, webhook_failure="failed calling webhook")
+    asked = asyncio.Event()
+
+    async def hang(_):
+        asked.set()
+        await asyncio.Event().wait()
+
+    harness.api.try_pod = hang
+    hanging = asyncio.create_task(harness.step(harness.apply("first")))
+    await asked.wait()
+
+    await asyncio.wait_for(harness.step(harness.apply("second")), 30)
+
+    assert placed_reason(harness, "second") == PlacedReason.REFUSED_BY_POLICY
+    hanging.cancel()

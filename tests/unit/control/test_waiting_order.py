@@ -125,7 +125,7 @@ async def test_namespace_whose_webhook_fails_holds_nobody_up_even_with_a_higher_
     async with leading(api, 0) as leader:
         await leader.submit("stuck", "failing", priority="high")
         await leader.submit("healthy")
-        api.creates.adjust("failing", 10, webhook_failed=True)
+        api.creates.adjust("failing", 10, webhook_failure="failed calling webhook")
         hang = asyncio.Event()
         api.try_pod = lambda body: answer_after(hang, body)
 

@@ -25,7 +25,7 @@ _FORGOTTEN_SECONDS = 120.0
 class _Limit:
     value: float
     lowered_s: float = -inf
-    has_failing_webhook: bool = False
+    webhook_failure: str = ""
 
     def lower(self, factor: float, least: int, now_s: float) -> None:
         if now_s - self.lowered_s >= _ONE_STEP_SECONDS:
@@ -68,14 +68,14 @@ class Limiter:
         """Return whether a tenant is below its own limit."""
         return tenant not in self._running or self._running[tenant].count < int(self._limit_of(tenant))
 
-    def has_failing_webhook(self, tenant: str) -> bool:
-        """Return whether the tenant's last request ended in a webhook that could not be called."""
+    def webhook_failure(self, tenant: str) -> str:
+        """Return the error of a webhook that has failed the tenant's last request, or "" if there is no recent one."""
         own = self._lowered.get(tenant)
-        return own is not None and own.has_failing_webhook and self._clock() - own.lowered_s < _FORGOTTEN_SECONDS
+        return own.webhook_failure if own is not None and self._clock() - own.lowered_s < _FORGOTTEN_SECONDS else ""
 
     def is_blocked(self, tenant: str) -> bool:
         """Return whether a tenant's new work would fail, or wait behind work that hangs."""
-        return self.has_failing_webhook(tenant) or (not self.admits(tenant) and self._hangs(self._running[tenant]))
+        return bool(self.webhook_failure(tenant)) or (not self.admits(tenant) and self._hangs(self._running[tenant]))
 
     def begin(self, tenant: str) -> None:
         """Take a slot."""
@@ -90,14 +90,14 @@ class Limiter:
         if not running.count:
             del self._running[tenant]
 
-    def adjust(self, tenant: str, seconds: float, *, busy: bool = False, webhook_failed: bool = False) -> None:
+    def adjust(self, tenant: str, seconds: float, *, busy: bool = False, webhook_failure: str = "") -> None:
         """Adjust the limits to a request's duration. `busy` means overload or no response."""
         now_s, own = self._clock(), self._lowered.get(tenant)
-        if not busy and not webhook_failed and seconds <= SLOW_SECONDS:
+        if not busy and not webhook_failure and seconds <= SLOW_SECONDS:
             self._shared.increase(self.most)
             if own is not None:
                 own.increase(self.most)
-                own.has_failing_webhook = False
+                own.webhook_failure = ""
                 if own.value == self.most:
                     del self._lowered[tenant]
             return
@@ -105,8 +105,8 @@ class Limiter:
             recent = {name: each for name, each in self._lowered.items() if now_s - each.lowered_s < _FORGOTTEN_SECONDS}
             own = _Limit(float(self.most))
             self._lowered = recent | {tenant: own}
-        own.has_failing_webhook = webhook_failed
-        own.lower(0.0 if webhook_failed else _BUSY if busy else _SLOWER, self._least, now_s)
+        own.webhook_failure = webhook_failure
+        own.lower(0.0 if webhook_failure else _BUSY if busy else _SLOWER, self._least, now_s)
         if busy:
             self._shared.lower(_BUSY, self._least, now_s)
 

@@ -1,6 +1,6 @@
 """Chooses a warm Pod or a node for a Sandbox, or reports why none fits. `creates.py` then creates the Pod."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -53,6 +53,7 @@ class Placer:
     _writer: StatusWriter
     _waits: Waits
     _claims: Claims
+    _asking: set[str] = field(default_factory=set)  # The namespaces in which a dry run is testing a failing webhook.
 
     async def place(self, work: Work) -> bool:
         """Claim a warm Pod, prepare a new Pod, or let the Sandbox wait. Return whether a Pod must now be created."""
@@ -173,14 +174,22 @@ class Placer:
         await self._writer.write_waiting(work, PlacedReason.QUOTA_EXCEEDED, message, requirements=requirements)
 
     async def _reject_if_webhook_fails(self, work: Work, requirements: Requirements) -> bool:
-        """While a namespace's webhook fails, ask with a dry run, which needs no node. Return whether it still does."""
-        if not self._state.api.creates.has_failing_webhook(work.sandbox.namespace):
-            return False
-        error = await self._dry_run(work, requirements)
-        if error is None or not error.webhook_failed:
-            return False
-        await self._reject(work, error, requirements)
-        return True
+        """While a namespace's webhook fails, ask with a dry run, which needs no node. Return whether it still does.
+
+        Only one Sandbox asks at a time. The others take the last answer, so that they need not queue up behind it.
+        """
+        namespace = work.sandbox.namespace
+        failure = self._state.api.creates.webhook_failure(namespace)
+        if failure and namespace not in self._asking:
+            self._asking.add(namespace)
+            try:
+                error = await self._dry_run(work, requirements)
+            finally:
+                self._asking.remove(namespace)
+            failure = error.message if error is not None and error.webhook_failed else ""
+        if failure:
+            await self._reject(work, PlacedReason.REFUSED_BY_POLICY, failure, requirements)
+        return bool(failure)
 
     async def _dry_run(self, work: Work, requirements: Requirements) -> ApiError | None:
         try:
@@ -188,9 +197,9 @@ class Placer:
         except PodSpecError:
             return None  # No node can match contradictory node selectors, so the Sandbox takes room from nobody.
 
-    async def _reject(self, work: Work, error: ApiError, requirements: Requirements) -> None:
-        self._waits.back_off(work, rejection_reason(error), error.message)
-        await self._writer.write_waiting(work, rejection_reason(error), error.message, requirements=requirements)
+    async def _reject(self, work: Work, reason: PlacedReason, message: str, requirements: Requirements) -> None:
+        self._waits.back_off(work, reason, message)
+        await self._writer.write_waiting(work, reason, message, requirements=requirements)
 
     async def _reject_if_never_admitted(self, work: Work, requirements: Requirements) -> bool:
         """Try a Sandbox's Pod with a dry run before it may displace warm Pods. Return whether it was rejected."""
@@ -203,7 +212,7 @@ class Placer:
         warm_pods = [pod for pod in state.warm.pods.values() if pod.namespace == sandbox.namespace] if error else []
         if error is None or quota_victims([error.message], warm_pods):
             return False
-        await self._reject(work, error, requirements)
+        await self._reject(work, rejection_reason(error), error.message, requirements)
         return True
 
     async def _wait_for_node(
