@@ -13,7 +13,7 @@ from sandberth.doctor.programs import check_operator, check_reporters
 from sandberth.doctor.scheduler import check_scheduler
 from sandberth.doctor.settings import check_flags, check_host_features, check_node_settings
 from sandberth.doctor.shipped import Shipped
-from sandberth.doctor.waiting import check_waiting
+from sandberth.doctor.waiting import check_stranded, check_waiting
 
 
 def examine(installation: Installation, shipped: Shipped, now: datetime) -> list[Finding]:
@@ -34,5 +34,6 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_orphans(installation),
         *check_ownerless_pods(installation),
         *check_waiting(installation, now),
+        *check_stranded(installation),
         *check_pools(installation, now),
     ]

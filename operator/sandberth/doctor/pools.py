@@ -19,7 +19,7 @@ _FIXES: dict[str, str] = {
     PoolReason.PODS_FAILING: "check the image and the command in spec.template",
     PlacedReason.NO_ELIGIBLE_NODE: "add a node that suits spec.template, or lower spec.ready",
     PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or lower spec.ready",
-    PlacedReason.REFUSED_BY_POLICY: "the message names the policy; correct spec.template or the policy",
+    PlacedReason.REFUSED_BY_POLICY: "correct spec.template, or repair the policy or webhook that the message names",
     PlacedReason.INTERNET_NOT_ALLOWED: "enable Internet for the namespace as the message says, or use Isolated",
     PlacedReason.NETWORK_POLICY_MISSING: "the message says why; see also the findings about permissions",
     PlacedReason.CREATE_UNANSWERED: "check the API server and its admission webhooks",

@@ -1,19 +1,19 @@
-"""Finds Sandboxes that have been pending for over a minute, and reports why."""
+"""Finds Sandboxes that have been pending for over a minute or wait for a dead node, and reports why."""
 
 from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime
 
-from sandberth.doctor.finding import Finding, counted, error, ok, warning
+from sandberth.doctor.finding import Finding, counted, error, ok, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.doctor.objects import skipped
-from sandberth.kube.names import Phase, PlacedReason
+from sandberth.kube.names import Phase, PlacedReason, ReadyReason
 
 LONG_SECONDS = 60
 _UNSEEN = "not seen"
 _FIXES: dict[str, str] = {
     PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or delete Sandboxes in it",
-    PlacedReason.REFUSED_BY_POLICY: "the message names the policy; correct the Sandbox or the policy",
+    PlacedReason.REFUSED_BY_POLICY: "correct the Sandbox, or repair the policy or webhook that the message names",
     PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
     PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
     PlacedReason.INTERNET_NOT_ALLOWED: "enable Internet for the namespace as the message says, or use Isolated",
@@ -47,6 +47,20 @@ def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding
         yield warning(check, f"{subject} Pending for over a minute, {reason}; {longest}", fix)
     if not by_reason:
         yield ok(check, f"none of {counted(len(sandboxes), 'Sandbox', 'Sandboxes')} has waited for over a minute")
+
+
+def check_stranded(installation: Installation) -> Iterator[Finding]:
+    """Report the Sandboxes on nodes that are not ready. Only an admin can tell whether their programs still run."""
+    sandboxes = () if isinstance(installation.sandboxes, Unread) else installation.sandboxes
+    found = [each for each in sandboxes if condition_of(each, "Ready").get("reason") == ReadyReason.NODE_UNREACHABLE]
+    if found:
+        nodes = sorted({str(each["status"].get("nodeName")) for each in found})
+        yield warning(
+            "sandboxes",
+            f"{counted(len(found), 'Sandbox', 'Sandboxes')} on a node that is not ready: {some(nodes)}",
+            "repair the node, or make sure that it is off and then: "
+            f"kubectl taint node {nodes[0]} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+        )
 
 
 def _waits_seconds(sandbox: Object, now: datetime) -> float:

@@ -27,7 +27,7 @@ _READY: Mapping[str, str] = {
     ReadyReason.CRASH_LOOP: "a container keeps exiting",
     ReadyReason.CONTAINER_ENDED: "a container has exited; others are still running",
     ReadyReason.POD_LOST: "its Pod is gone or being deleted",
-    ReadyReason.NODE_UNREACHABLE: "its node is not ready; it counts as alive there and is not replaced",
+    ReadyReason.NODE_UNREACHABLE: "its node is not ready; it may still run there, so it stays; see sandberth doctor",
     ReadyReason.SUSPENDED: "it was suspended; sandberth resume starts it again",
     ReadyReason.FINISHED: "it has ended",
 }

@@ -389,6 +389,17 @@ def test_doctor_warns_about_a_pool_only_if_it_cannot_create_its_warm_pods() -> N
     ]
 
 
+def test_doctor_names_a_dead_node_that_holds_sandboxes_and_the_taint_that_frees_them() -> None:
+    def on(node, reason):
+        status = {"phase": "Running", "nodeName": node, "conditions": [{"type": "Ready", "reason": reason}]}
+        return {"metadata": {"name": "box", "namespace": "team", "uid": node}, "status": status}
+
+    [found] = findings(sandboxes=[on("a", "PodNotReady"), on("b", "NodeUnreachable"), on("b", "NodeUnreachable")])
+
+    assert found.message == "2 Sandboxes on a node that is not ready: b"
+    assert "kubectl taint node b node.kubernetes.io/out-of-service=" in found.fix
+
+
 def test_doctor_does_not_report_warm_pods_of_an_existing_pool_as_orphaned_sandboxes() -> None:
     warm = [a_capacity(name, sandboxes=["pool-uid.7 1000 1024"]) for name in "ab"]
 
