@@ -159,7 +159,7 @@ async def test_invalid_image_name_fails_at_once_and_frees_its_node():
 
     await cluster.report(waits("InvalidImageName", "must be lower case"))
 
-    assert cluster.message("Finished") == "InvalidImageName: must be lower case"
+    assert cluster.message("Finished") == "cannot pull its image: InvalidImageName: must be lower case"
     assert [account.held_cpu for account in cluster.state.ledger.accounts()] == [0] * 5
 
 

@@ -34,7 +34,7 @@ class FailedStarts:
         if pod.ran or pod.deleting:
             return None
         if pod.waiting_reason == "InvalidImageName":
-            return decisions.failure(f"{pod.waiting_reason}: {pod.waiting_message}")
+            return decisions.failure(f"cannot pull its image: {pod.waiting_reason}: {pod.waiting_message}")
         excluded = work.memory.excluded
         if pod.start_failure:
             excluded.count_failed_start(pod.uid, self._state.fleet.by_name(pod.node_name), work.now_s)
