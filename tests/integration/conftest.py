@@ -18,6 +18,7 @@ from tests.integration.applying import wait_for_policies
 from tests.integration.faulty import Faulty, faulty_operator
 from tests.integration.harness import AuditLog, Objects, OperatorProgram, operator_program, wait_for
 from tests.integration.history import History, history_of
+from tests.integration.node_group import node_group_in
 
 ROOT = Path(__file__).parents[2]
 NODES = 10
@@ -181,3 +182,9 @@ def faulty(cluster: LocalCluster, no_operator: None, tmp_path_factory: pytest.Te
     with faulty_operator(cluster, tmp_path_factory.mktemp("faulty")) as program:
         program.program.restart()
         yield program
+
+
+@pytest.fixture
+def node_group(cluster, objects, operator, namespace):
+    with node_group_in(cluster, objects, namespace, operator) as made:
+        yield made

@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.history import History
-from tests.integration.node_group import NodeGroup, a_sized_template, node_group_in
+from tests.integration.node_group import NodeGroup, a_sized_template
 from tests.integration.sandboxes import Sandboxes, simulate, wait_until_views_match_pods
 from tests.integration.webhook import mutating_webhook
 
@@ -24,14 +23,6 @@ Hook = Callable[[Object], AbstractContextManager[None]]
 @pytest.fixture
 def sandboxes(objects: Objects, namespace: str, operator: OperatorProgram) -> Sandboxes:
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 @pytest.fixture

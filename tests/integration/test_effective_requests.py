@@ -1,26 +1,17 @@
 """Tests how init containers, LimitRanges, RuntimeClasses and extended resources affect a Pod's requests."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from tests.integration.applying import a_template_spec, an_image_spec
-from tests.integration.harness import Object, Objects, OperatorProgram
-from tests.integration.node_group import NodeGroup, a_sized_template, node_group_in
+from tests.integration.harness import Object, Objects
+from tests.integration.node_group import NodeGroup, a_sized_template
 
 pytestmark = pytest.mark.integration
 Flags = Callable[..., None]
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def test_init_containers_of_a_pod_template_count_towards_the_size_of_the_sandbox(

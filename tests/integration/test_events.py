@@ -1,28 +1,17 @@
 """The operator records Events for problems that need a person's attention, and for nothing else."""
 
-from collections.abc import Iterator
-
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import NodeGroup, node_group_in
+from tests.integration.node_group import NodeGroup
 
 pytestmark = pytest.mark.integration
 
 PATIENCE_SECONDS = 60  # The operator records an Event after a Sandbox has waited for 30 seconds.
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def operator_events(objects: Objects, namespace: str, **about: str) -> list[Object]:

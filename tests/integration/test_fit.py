@@ -1,24 +1,15 @@
 """Tests how many Sandboxes fit on a node: CPU is overcommitted, memory is not, and other Pods count too."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from tests.integration.applying import an_image_spec
-from tests.integration.harness import Objects, OperatorProgram, wait_for
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, a_sized_template, node_group_in
+from tests.integration.harness import Objects, wait_for
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup, a_sized_template
 
 pytestmark = pytest.mark.integration
 Flags = Callable[..., None]
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 # --- CPU ---

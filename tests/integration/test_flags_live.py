@@ -4,7 +4,7 @@ import itertools
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,18 +15,10 @@ from sandberth.flags import Flags as FlagValues
 from sandberth.flags import read_configmap
 from sandberth.kube import names
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import NodeGroup, node_group_in, pod_creates
+from tests.integration.node_group import NodeGroup, pod_creates
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.main_path]
 Flags = Callable[..., None]
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 class FlagEvents:

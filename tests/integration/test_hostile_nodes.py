@@ -1,27 +1,17 @@
 """Unusual or broken Nodes are either used normally or never chosen, and do not affect other nodes."""
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from kubernetes.client.exceptions import ApiException
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, condition, node_group_in
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup, condition
 
 pytestmark = pytest.mark.integration
 ALLOCATABLE = {"cpu": "4", "memory": "16Gi", "pods": "110"}
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def _add(node_group: NodeGroup, objects: Objects, name: str, status: Object | None = None, **metadata: Any) -> None:

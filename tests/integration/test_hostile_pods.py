@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, node_group_in
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup
 
 pytestmark = pytest.mark.integration
 RECONCILED = "sandbox_placement_id_reconciliation"
@@ -28,14 +27,6 @@ MARKS: dict[str, tuple[dict[str, str], dict[str, str]]] = {
     "unicode": ({"attempt": "a.1"}, {"nominal-cpu": "٣", "nominal-memory": "½Gi", "generation": "٣", "node-uid": "雨"}),
     "long": ({"attempt": "a" * 63}, {"nominal-cpu": "1" * 100_000, "node-name": "n" * 100_000}),
 }
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

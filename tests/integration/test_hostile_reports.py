@@ -1,32 +1,23 @@
 """Invalid or false node reports are rejected or logged with the faulty field, and do not affect other nodes."""
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import pytest
 from kubernetes.client.exceptions import ApiException
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import Kubectl, an_image_spec
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, node_group_in
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup
 from tests.integration.stored import schema_disabled
 
 pytestmark = [pytest.mark.integration, pytest.mark.versions]
 Flags = Callable[..., None]
 LARGEST = 2**63 - 1
 RECONCILED = "sandbox_placement_id_reconciliation"
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

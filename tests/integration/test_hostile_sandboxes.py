@@ -1,16 +1,15 @@
 """Huge, unusual or invalid Sandboxes either run or report an error, and never block other Sandboxes."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import CONTAINERS, Kubectl, a_sandbox, a_template_spec, an_image_spec, refusal_of
 from tests.integration.harness import AuditLog, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import NodeGroup, condition, node_group_in
+from tests.integration.node_group import NodeGroup, condition
 from tests.integration.sandboxes import Sandboxes
 from tests.integration.stored import schema_disabled
 
@@ -21,14 +20,6 @@ UNICODE = "naïve – 雨 👩‍🚀 \u202eמימין לשמאל\u202c \t\n end
 @pytest.fixture
 def sandboxes(operator: OperatorProgram, objects: Objects, namespace: str) -> Sandboxes:
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 # --- size ---

@@ -9,17 +9,11 @@ from sandberth.kube import names
 from tests.exposition import value_of
 from tests.integration.applying import an_image_spec, pod_refusal, refusal
 from tests.integration.harness import wait_for
-from tests.integration.node_group import PENDING, a_sized_template, condition, node_group_in
+from tests.integration.node_group import PENDING, a_sized_template, condition
 from tests.integration.pools import Pool
 from tests.integration.test_network import OPERATOR
 
 pytestmark = pytest.mark.integration
-
-
-@pytest.fixture
-def node_group(cluster, objects, operator, namespace):
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

@@ -16,20 +16,12 @@ from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import PENDING, VIEW_SECONDS, NodeGroup, a_sized_template, condition, node_group_in
+from tests.integration.node_group import PENDING, VIEW_SECONDS, NodeGroup, a_sized_template, condition
 
 pytestmark = pytest.mark.integration
 RBAC = "rbac.authorization.k8s.io/v1"
 Flags = Callable[..., None]
 Ask = Callable[..., Any]
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

@@ -4,11 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Object, Objects, OperatorProgram
 from tests.integration.history import History
-from tests.integration.node_group import NodeGroup, a_sized_template, node_group_in
+from tests.integration.node_group import NodeGroup, a_sized_template
 from tests.integration.sandboxes import Sandboxes, attempt_of, ready_pod, simulate
 
 pytestmark = pytest.mark.integration
@@ -30,14 +29,6 @@ ENDED_BY_THE_KUBELET: dict[str, Object] = {
 @pytest.fixture
 def sandboxes(objects: Objects, namespace: str, operator: OperatorProgram) -> Sandboxes:
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 def two_on_one_of_two_nodes(sandboxes: Sandboxes, node_group: NodeGroup) -> str:

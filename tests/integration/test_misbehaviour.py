@@ -15,19 +15,13 @@ from tests.integration.applying import an_image_spec
 from tests.integration.conftest import temporary_namespace
 from tests.integration.harness import wait_for
 from tests.integration.kubelets import kubelets
-from tests.integration.node_group import PENDING, VIEW_SECONDS, condition, node_group_in
+from tests.integration.node_group import PENDING, VIEW_SECONDS, condition
 from tests.integration.pools import Pool
 from tests.integration.sandboxes import Sandboxes, attempt_of, simulate
 from tests.integration.webhook import mutating_webhook
 
 pytestmark = pytest.mark.integration
 SMALL = an_image_spec("100m", "64Mi")
-
-
-@pytest.fixture
-def node_group(cluster, objects, operator, namespace):
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

@@ -3,28 +3,18 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from datetime import UTC, datetime
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, a_sized_template, node_group_in
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup, a_sized_template
 
 pytestmark = pytest.mark.integration
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def _status(node_group: NodeGroup, node: str) -> Object:

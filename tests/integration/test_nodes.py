@@ -1,24 +1,13 @@
 """Tests that placement reacts at once to Node changes: taints, cordons, readiness, and added or recreated Nodes."""
 
-from collections.abc import Iterator
-
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from tests.integration.applying import a_template_spec, an_image_spec
 from tests.integration.harness import Objects, OperatorProgram, wait_for
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, condition, node_group_in
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup, condition
 
 pytestmark = [pytest.mark.integration, pytest.mark.main_path]
 NOT_READY = "kwok.sandberth.test/ready"
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.mark.parametrize("effect", ["NoSchedule", "NoExecute"])

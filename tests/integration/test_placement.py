@@ -1,27 +1,18 @@
 """Tests which node a Sandbox gets on a real API server, and how its status explains the choice."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from tests.integration.applying import a_template_spec, an_image_spec
 from tests.integration.conftest import NODES, Kubectl
-from tests.integration.harness import Objects, OperatorProgram
-from tests.integration.node_group import NodeGroup, condition, node_group_in
+from tests.integration.harness import Objects
+from tests.integration.node_group import NodeGroup, condition
 
 pytestmark = [pytest.mark.integration, pytest.mark.main_path]
 Flags = Callable[..., None]
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 # --- Best-of-K and its record ---

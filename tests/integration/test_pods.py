@@ -2,28 +2,18 @@
 
 import json
 import time
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import CONTAINERS, a_sandbox, a_template_spec, an_image_spec
 from tests.integration.conftest import Kubectl
-from tests.integration.harness import AuditLog, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import NodeGroup, node_group_in, pod_creates
+from tests.integration.harness import AuditLog, Objects, wait_for
+from tests.integration.node_group import NodeGroup, pod_creates
 from tests.unit.kube.test_run_as import ROOT
 
 pytestmark = pytest.mark.integration
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def test_sandbox_without_a_pod_template_gets_a_pod_with_secure_defaults_and_its_command_env_and_ports(

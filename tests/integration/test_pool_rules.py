@@ -10,7 +10,7 @@ from sandberth.kube import names
 from sandberth.kube.defaults import EARLIER_IDLE, IDLE
 from tests.integration.applying import a_template_spec, an_image_spec, set_pod_security
 from tests.integration.harness import wait_for
-from tests.integration.node_group import a_sized_template, node_group_in
+from tests.integration.node_group import a_sized_template
 from tests.integration.pools import SMALL, Pool, settled_pod
 from tests.integration.sandboxes import Sandboxes
 from tests.integration.test_scheduler_path import HOSTNAME, REQUIRED, a_volume
@@ -22,12 +22,6 @@ ALONE = {"labels": {"alone": "yes"}}
 @pytest.fixture
 def sandboxes(objects, namespace):
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(cluster, objects, namespace, operator):
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 def on(node_group, memory="1Gi"):

@@ -10,7 +10,6 @@ from sandberth.kube.podbuilding import launcher
 from tests.integration.applying import a_template_spec, an_image_spec, refusal
 from tests.integration.conftest import ROOT
 from tests.integration.harness import wait_for
-from tests.integration.node_group import node_group_in
 from tests.integration.pools import SMALL, Pool, pods_of, pool_body, settled_pod
 from tests.integration.sandboxes import Sandboxes, simulate
 
@@ -20,12 +19,6 @@ pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("operator")]
 @pytest.fixture
 def sandboxes(objects, namespace):
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(cluster, objects, namespace, operator):
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 def on(node_group, memory="1Gi"):

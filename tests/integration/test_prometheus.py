@@ -3,20 +3,18 @@
 import json
 import re
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
-from sandberth.cluster.local import LocalCluster
 from tests.exposition import labels_by_metric, value_of
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import NodeGroup, node_group_in
+from tests.integration.node_group import NodeGroup
 from tests.integration.prometheus import program, prometheus
 
 pytestmark = pytest.mark.integration
@@ -36,14 +34,6 @@ def promtool(*arguments: str, text: str = "") -> str:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

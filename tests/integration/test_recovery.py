@@ -1,15 +1,13 @@
 """Tests what happens to a Sandbox whose Pod is lost, is rejected by its kubelet, or fails before it runs."""
 
 import time
-from collections.abc import Iterator
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.exposition import value_of
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import NodeGroup, condition, node_group_in, pod_creates
+from tests.integration.node_group import NodeGroup, condition, pod_creates
 from tests.integration.sandboxes import Sandboxes, attempt_of, ready_pod, simulate, wait_until_views_match_pods
 
 pytestmark = pytest.mark.integration
@@ -21,14 +19,6 @@ EVICTED = {"phase": "Failed", "reason": "Evicted", "message": "The node was low 
 @pytest.fixture
 def sandboxes(objects: Objects, namespace: str, operator: OperatorProgram) -> Sandboxes:
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 def uid_of(item: Object | None) -> str:

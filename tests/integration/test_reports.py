@@ -1,27 +1,18 @@
 """Tests which node reports the operator accepts, in which order, and how they affect a node's score."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import NodeGroup, condition, node_group_in
+from tests.integration.node_group import NodeGroup, condition
 
 pytestmark = pytest.mark.integration
 Flags = Callable[..., None]
 OPTIMISTIC = "sandbox_placement_optimistic_resource_accounting"
 RECONCILED = "sandbox_placement_id_reconciliation"
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 @pytest.fixture

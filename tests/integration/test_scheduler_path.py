@@ -20,7 +20,6 @@ from tests.integration.node_group import (
     NodeGroup,
     a_sized_template,
     condition,
-    node_group_in,
     pod_creates,
     slow_creates,
 )
@@ -36,14 +35,6 @@ LABELS = {"example.com/app": "web"}
 @pytest.fixture
 def sandboxes(objects: Objects, namespace: str, operator: OperatorProgram) -> Sandboxes:
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 @contextmanager

@@ -4,11 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube.names import Phase
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.integration.history import History
-from tests.integration.node_group import PENDING, NodeGroup, condition, node_group_in
+from tests.integration.node_group import PENDING, NodeGroup, condition
 from tests.integration.sandboxes import Sandboxes, ready_pod, simulate
 
 pytestmark = pytest.mark.integration
@@ -20,14 +19,6 @@ STUCK = simulate(terminate_after="1h")  # A dead kubelet never confirms that its
 @pytest.fixture
 def sandboxes(objects: Objects, namespace: str, operator: OperatorProgram) -> Sandboxes:
     return Sandboxes(objects, namespace)
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, namespace: str, operator: OperatorProgram
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as node_group:
-        yield node_group
 
 
 @pytest.fixture

@@ -1,26 +1,17 @@
 """Pending Sandboxes report why they wait, cause few writes, and are placed when capacity becomes free."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import NODES
-from tests.integration.harness import AuditLog, Objects, OperatorProgram, wait_for
-from tests.integration.node_group import PENDING, NodeGroup, node_group_in, pod_creates
+from tests.integration.harness import AuditLog, Objects, wait_for
+from tests.integration.node_group import PENDING, NodeGroup, pod_creates
 
 pytestmark = pytest.mark.integration
 Flags = Callable[..., None]
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def _let_start(node_group: NodeGroup, objects: Objects, name: str) -> None:

@@ -1,25 +1,14 @@
 """Zombies are Sandboxes that a node still runs after their Pods are gone. The operator counts and logs them."""
 
-from collections.abc import Iterator
-
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from tests.integration.applying import an_image_spec
 from tests.integration.harness import Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
-from tests.integration.node_group import VIEW_SECONDS, NodeGroup, node_group_in
+from tests.integration.node_group import VIEW_SECONDS, NodeGroup
 
 pytestmark = pytest.mark.integration
-
-
-@pytest.fixture
-def node_group(
-    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, namespace: str
-) -> Iterator[NodeGroup]:
-    with node_group_in(cluster, objects, namespace, operator) as made:
-        yield made
 
 
 def zombies(operator: OperatorProgram) -> float:
