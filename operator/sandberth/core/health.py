@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 V = TypeVar("V")
 
 FAILURES_THAT_CLOSE = 2
-NAMESPACES_THAT_CLOSE_FOR_ALL = 2
+_NAMESPACES_THAT_CLOSE_FOR_ALL = 2
 FIRST_PAUSE_SECONDS = 10.0
 LONGEST_PAUSE_SECONDS = 60.0
 FORGOTTEN_SECONDS = 900.0
@@ -47,11 +47,14 @@ class Health:
     _try_at_s: float = 0.0
     _pause_seconds: float = 0.0
 
+    @property
+    def fails_for_all(self) -> bool:
+        """Whether every namespace must avoid the node."""
+        return self.is_failing and len(self.namespaces) >= _NAMESPACES_THAT_CLOSE_FOR_ALL
+
     def fails_for(self, namespace: str) -> bool:
         """Return whether the starts of a namespace are expected to fail here."""
-        return self.is_failing and (
-            namespace in self.namespaces or len(self.namespaces) >= NAMESPACES_THAT_CLOSE_FOR_ALL
-        )
+        return self.is_failing and (namespace in self.namespaces or self.fails_for_all)
 
     def is_closed_to(self, namespace: str) -> bool:
         """Return whether a namespace must not use the node now."""
@@ -66,7 +69,7 @@ class Health:
         """Count a failure that was the node's fault."""
         if len(self._failed_pods) < FAILURES_THAT_CLOSE:
             self._failed_pods.add(start.pod_uid)
-        if len(self.namespaces) < NAMESPACES_THAT_CLOSE_FOR_ALL:
+        if len(self.namespaces) < _NAMESPACES_THAT_CLOSE_FOR_ALL:
             self.namespaces |= {start.namespace}
         self._forgotten_at_s = now_s + FORGOTTEN_SECONDS
         if self.is_failing or len(self._failed_pods) == FAILURES_THAT_CLOSE:

@@ -4,7 +4,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
-from sandberth.doctor.finding import Finding, counted, error, ok, some, warning
+from sandberth.core.wording import counted
+from sandberth.doctor.finding import Finding, error, ok, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread, condition_of, instant
 from sandberth.doctor.objects import skipped
 from sandberth.kube.names import SchedulableReason

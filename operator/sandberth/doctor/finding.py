@@ -4,8 +4,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from sandberth.core.wording import counted as counted  # noqa: PLC0414 - offered to the checks
-
 _SHOWN = 5
 
 

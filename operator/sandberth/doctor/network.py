@@ -6,7 +6,8 @@ Reading cannot show whether the network plugin enforces policies. `probe.py` tri
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from sandberth.doctor.finding import Finding, counted, error, ok, some, warning
+from sandberth.core.wording import counted
+from sandberth.doctor.finding import Finding, error, ok, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread
 from sandberth.doctor.objects import skipped
 from sandberth.kube import names

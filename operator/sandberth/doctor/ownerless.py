@@ -7,7 +7,8 @@ are unclaimed warm Pods. It leaves the others alone, because they may hold someb
 from collections import defaultdict
 from collections.abc import Iterator
 
-from sandberth.doctor.finding import Finding, counted, some, warning
+from sandberth.core.wording import counted
+from sandberth.doctor.finding import Finding, some, warning
 from sandberth.doctor.installation import Installation, Object, Unread, condition_of
 from sandberth.doctor.objects import skipped
 from sandberth.kube import names

@@ -4,7 +4,8 @@ import re
 from collections.abc import Iterator
 from datetime import datetime
 
-from sandberth.doctor.finding import Finding, Severity, counted, error, ok, some
+from sandberth.core.wording import counted
+from sandberth.doctor.finding import Finding, Severity, error, ok, some
 from sandberth.doctor.installation import Installation, Object, Unread, image_version, instant
 from sandberth.doctor.objects import skipped
 from sandberth.doctor.programs import check_lease, check_replicas

@@ -10,7 +10,7 @@ from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection
 from sandberth.core.errors import SandberthError
 from sandberth.core.fleet import Node
-from sandberth.core.health import NAMESPACES_THAT_CLOSE_FOR_ALL, Health
+from sandberth.core.health import Health
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.report import Freshness
 from sandberth.core.views import View
@@ -143,8 +143,7 @@ def view_of(node: Node, view: View, now_s: float) -> NodeCapacityView:
 
 def failing_message(health: Health) -> str:
     """Return why a node is failing, and who avoids it."""
-    is_for_all = len(health.namespaces) >= NAMESPACES_THAT_CLOSE_FOR_ALL
-    who = "all namespaces" if is_for_all else f"namespace {', '.join(health.namespaces)}"
+    who = "all namespaces" if health.fails_for_all else f"namespace {', '.join(health.namespaces)}"
     return f"Pods that start elsewhere fail here, so it gets only an occasional try from {who}; last: {health.cause}"
 
 

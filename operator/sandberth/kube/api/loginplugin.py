@@ -30,7 +30,7 @@ _MODES = ("Never", "IfAvailable", "Always")
 _EXTENSION = "client.authentication.k8s.io/exec"
 # The time limit for a credential plugin. It is long, because a person may have to log in with a browser.
 _TIMEOUT_SECONDS = 300.0
-_EARLY_SECONDS = 60.0  # Renew credentials this long before it expires.
+_EARLY_SECONDS = 60.0  # Renew credentials this long before they expire.
 _SHOWN_OUTPUT = 500
 _STDIN, _STDERR = 0, 2
 _CREDENTIAL_FIELDS = ("token", "clientCertificateData", "clientKeyData")
