@@ -39,7 +39,7 @@ $(VENV)/.complete: pyproject.toml hack/pins/constraints.txt hack/pins/constraint
 	$(BIN)/pip install --quiet --disable-pip-version-check --require-hashes -r hack/pins/constraints.txt || \
 		{ echo "make venv downloads packages from PyPI: check the network, HTTPS_PROXY and PIP_INDEX_URL" >&2; exit 1; }
 	$(BIN)/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
-	$(BIN)/python -m sandberth.cluster.toolchain || \
+	$(BIN)/python -m sandberth.lab.cluster.toolchain || \
 		$(BIN)/pip install --quiet --disable-pip-version-check --require-hashes -r hack/pins/constraints-go.txt
 	touch $@
 
@@ -48,8 +48,8 @@ programs: ## download and build what a local cluster runs (once; 2 minutes)
 	@$(BIN)/sandberth cluster build
 
 go-%: # Go builds this program while pip fills .venv. Without Go it is built afterwards, with the Go in .venv
-	@export PYTHONPATH=operator; ! $(PYTHON) -P -m sandberth.cluster.toolchain 2>/dev/null || \
-		$(PYTHON) -P -m sandberth.cluster.programs $* >/dev/null || true
+	@export PYTHONPATH=operator; ! $(PYTHON) -P -m sandberth.lab.cluster.toolchain 2>/dev/null || \
+		$(PYTHON) -P -m sandberth.lab.cluster.programs $* >/dev/null || true
 
 demo: programs ## compare three accounting modes in a burst on a local cluster (KEEP=1 leaves it up)
 	$(BIN)/sandberth demo $(if $(KEEP),--keep) $(DEMO_OPTIONS)
@@ -75,7 +75,7 @@ docker: # as root on Debian, installs and starts Docker if missing; otherwise ch
 
 .PHONY: chart install-yaml release
 chart: reference ## the Helm chart: lint, and the package build/sandberth-VERSION.tgz
-	helm=$$($(BIN)/python -m sandberth.cluster.programs helm) && $$helm lint --strict charts/sandberth && \
+	helm=$$($(BIN)/python -m sandberth.lab.cluster.programs helm) && $$helm lint --strict charts/sandberth && \
 		$$helm package charts/sandberth --destination build
 
 install-yaml: venv ## everything in one file, for kubectl apply -f: build/install.yaml (IMAGE=sandberth:dev)
@@ -118,13 +118,13 @@ test-page: programs chromium ## test the dashboard in a real browser: build/scre
 test-programs: ## build and install the programs that integration tests need
 	@$(MAKE) --no-print-directory --jobs=3 venv go-kwok kubespawner
 	@$(MAKE) --no-print-directory programs chromium prometheus
-	$(BIN)/python -m sandberth.cluster.programs helm
+	$(BIN)/python -m sandberth.lab.cluster.programs helm
 
 test-integration: test-programs ## all tests against a real API server (FILES_AT_ONCE=4)
 	$(PARALLEL_PYTEST) -m "not soak" tests/integration
 
 test-newest: test-programs ## tests that depend on the API server, on the newest supported version (Go builds it once: 9 minutes)
-	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.cluster.programs kube-apiserver
+	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver
 	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
 coverage: test-programs ## line and branch coverage of core/ and control/ by the unit and integration tests

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from sandberth import __version__
-from sandberth.cluster.errors import ClusterError
-from sandberth.cluster.programs import ensure_programs
-from sandberth.cluster.progress import progress_for_stderr
+from sandberth.lab.cluster.errors import ClusterError
+from sandberth.lab.cluster.programs import ensure_programs
+from sandberth.lab.cluster.progress import progress_for_stderr
 
 ROOT = Path(__file__).parents[1]
 _IMAGE = re.compile(

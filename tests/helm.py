@@ -9,9 +9,9 @@ from typing import Any
 
 import yaml
 
-from sandberth.cluster.programs import ensure_programs
-from sandberth.cluster.progress import PlainProgress
 from sandberth.kube import names
+from sandberth.lab.cluster.programs import ensure_programs
+from sandberth.lab.cluster.progress import PlainProgress
 
 Object = dict[str, Any]
 

@@ -26,7 +26,7 @@ jobs:
             ~/.cache/sandberth/programs
             ~/.cache/go-build
             ~/go/pkg/mod
-          key: "control-plane-${{ runner.os }}-${{ hashFiles('operator/sandberth/cluster/gomod/**') }}"
+          key: "control-plane-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**') }}"
           restore-keys: "control-plane-${{ runner.os }}-"
       - run: make check
       - run: make test
@@ -49,7 +49,7 @@ jobs:
             ~/.cache/sandberth/programs
             ~/.cache/go-build
             ~/go/pkg/mod
-          key: "kind-${{ runner.os }}-${{ hashFiles('operator/sandberth/cluster/gomod/**') }}"
+          key: "kind-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**') }}"
           restore-keys: "kind-${{ runner.os }}-"
       - run: make test-kind
       - run: make check-frameworks

@@ -7,8 +7,8 @@ from typing import Any
 
 import yaml
 
-from sandberth.cluster.display import display_for_stderr
-from sandberth.cluster.local import LocalCluster
+from sandberth.lab.cluster.display import display_for_stderr
+from sandberth.lab.cluster.local import LocalCluster
 
 
 @contextmanager

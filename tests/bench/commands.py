@@ -8,7 +8,7 @@ import time
 import kubernetes
 
 from sandberth import Client
-from sandberth.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.kind.cluster import KindCluster
 from tests.kind.driver import IMAGE
 
 LIMIT = 1.3

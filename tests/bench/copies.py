@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from sandberth import Client
-from sandberth.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.kind.cluster import KindCluster
 from tests.kind.driver import IMAGE
 from tests.trees import describe
 

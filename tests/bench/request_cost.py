@@ -17,13 +17,13 @@ from typing import Any
 
 import yaml
 
-from sandberth.bench.processes import cpu_seconds
-from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import path_of
 from sandberth.kube.names import SANDBOX_KIND
+from sandberth.lab.bench.processes import cpu_seconds
+from sandberth.lab.cluster.local import LocalCluster
 from tests.bench.bare_cluster import bare_cluster
 
 NAMESPACE = "request-cost"

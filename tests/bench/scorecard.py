@@ -19,17 +19,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from sandberth.bench import namespaces
-from sandberth.bench.background import simulate_background
-from sandberth.bench.errors import BenchError
-from sandberth.bench.parameters import SANDBOX_TARGET, SCORED_POD_TARGET
-from sandberth.bench.target import PODS, SANDBOXES
-from sandberth.bench.tasks import in_background
 from sandberth.cli.outcome import interruptible
-from sandberth.cluster import services
-from sandberth.cluster.display import Display, display_for_stderr
-from sandberth.cluster.interrupts import undisturbed
-from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
@@ -42,6 +32,16 @@ from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.lab.bench import namespaces
+from sandberth.lab.bench.background import simulate_background
+from sandberth.lab.bench.errors import BenchError
+from sandberth.lab.bench.parameters import SANDBOX_TARGET, SCORED_POD_TARGET
+from sandberth.lab.bench.target import PODS, SANDBOXES
+from sandberth.lab.bench.tasks import in_background
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.display import Display, display_for_stderr
+from sandberth.lab.cluster.interrupts import undisturbed
+from sandberth.lab.cluster.local import LocalCluster
 from tests.bench import scorecard_cases as cases
 from tests.bench.scorecard_cases import CASES, NODES, Start, Workload
 from tests.bench.scorecard_table import CONTENDERS, Results, table, verdicts

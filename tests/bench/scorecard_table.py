@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from math import inf
 from typing import Any, NamedTuple
 
-from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET
+from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET
 from tests.bench.gate import Verdict
 from tests.bench.scorecard_cases import LONGEST_WAIT_SECONDS
 

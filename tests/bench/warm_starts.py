@@ -23,21 +23,21 @@ from pathlib import Path
 
 import uvloop
 
-from sandberth.bench.errors import BenchError
-from sandberth.bench.namespaces import empty, prepare, remove
-from sandberth.bench.parameters import Parameters
-from sandberth.bench.pools import Pool
-from sandberth.bench.sending import delete_object
-from sandberth.bench.statistics import percentile
-from sandberth.bench.target import SANDBOXES, Body, Target, with_sandbox_pool
-from sandberth.bench.watching import Watches
-from sandberth.cluster.display import QuietDisplay
-from sandberth.cluster.kind.cluster import KindCluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import pod_path
+from sandberth.lab.bench.errors import BenchError
+from sandberth.lab.bench.namespaces import empty, prepare, remove
+from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.pools import Pool
+from sandberth.lab.bench.sending import delete_object
+from sandberth.lab.bench.statistics import percentile
+from sandberth.lab.bench.target import SANDBOXES, Body, Target, with_sandbox_pool
+from sandberth.lab.bench.watching import Watches
+from sandberth.lab.cluster.display import QuietDisplay
+from sandberth.lab.cluster.kind.cluster import KindCluster
 from tests.chaos.waiting import until
 from tests.kind.driver import GREETING, IMAGE, ClusterDriver
 

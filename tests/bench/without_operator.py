@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer
@@ -23,6 +22,7 @@ from sandberth.kube.api.paths import path_of, pod_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.names import SANDBOX_KIND
 from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.lab.cluster.local import LocalCluster
 from tests.bench.bare_cluster import bare_cluster
 from tests.bench.request_cost import SERVER, SPEC, STATUS, Meter, crd_of
 

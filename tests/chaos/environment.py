@@ -16,14 +16,14 @@ from typing import Any
 
 import aiohttp
 
-from sandberth.cluster import services
-from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.nodes import NodeSize
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import path_of
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.nodes import NodeSize
 from tests.chaos.history import History
 from tests.chaos.load import Load
 from tests.chaos.programs import Availability, Replica, Supervised, elects_leaders, replica, reporter

@@ -14,11 +14,11 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from sandberth.cluster.nodes import node_object
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import configmap_path, node_path, pod_path
+from sandberth.lab.cluster.nodes import node_object
 from tests.chaos.environment import NAMESPACE, Environment
 from tests.chaos.programs import Replica
 from tests.chaos.rules import Fault, Rule

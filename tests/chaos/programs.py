@@ -15,9 +15,9 @@ import aiohttp
 import yaml
 
 from sandberth.cli.operator import run_operator
-from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
-from sandberth.cluster.ports import HeldPorts
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
+from sandberth.lab.cluster.ports import HeldPorts
 from tests.chaos.calls import WRITES
 from tests.chaos.proxy import LOOPBACK, Proxy
 from tests.chaos.waiting import until

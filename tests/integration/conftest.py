@@ -11,9 +11,9 @@ import pytest
 
 from hack.generate.flags import installed
 from sandberth import Client
-from sandberth.cluster import services
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.applying import wait_for_policies
 from tests.integration.faulty import Faulty, faulty_operator
 from tests.integration.harness import AuditLog, Objects, OperatorProgram, operator_program, wait_for

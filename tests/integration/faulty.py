@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
-from sandberth.cluster.local import LocalCluster
+from sandberth.lab.cluster.local import LocalCluster
 from tests.chaos.programs import kubeconfig_through
 from tests.chaos.proxy import Proxy, ProxyThread
 from tests.integration.harness import OperatorProgram, operator_program, wait_for

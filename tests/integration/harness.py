@@ -20,9 +20,9 @@ from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
 from kubernetes.dynamic import DynamicClient
 
-from sandberth.cluster.controlplane import START_ORDER
-from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.kube import names
+from sandberth.lab.cluster.controlplane import START_ORDER
+from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 
 Object = dict[str, Any]
 T = TypeVar("T")

@@ -5,8 +5,8 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import Object, wait_for
 from tests.integration.node_group import condition
 from tests.watching import watched

@@ -9,8 +9,8 @@ from typing import Any
 
 from kubernetes.dynamic.exceptions import NotFoundError
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.exposition import value_of
 from tests.integration.applying import a_template_spec, an_image_spec
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, wait_for

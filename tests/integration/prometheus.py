@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.cluster.places import cache_directory
+from sandberth.lab.cluster.places import cache_directory
 from tests.integration.harness import wait_for
 
 

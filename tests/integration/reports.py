@@ -6,9 +6,9 @@ from typing import Any
 
 from kubernetes.client.exceptions import ApiException
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import StoredReport
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import Objects, wait_for
 
 TAINT = {"key": "test/reporter", "value": "only", "effect": "NoSchedule"}

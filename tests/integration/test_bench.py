@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from sandberth.bench.milestones import STAGES
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.bench.milestones import STAGES
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.conftest import NODES
 from tests.integration.harness import Objects, OperatorProgram, wait_for
 from tests.integration.node_group import slow_creates

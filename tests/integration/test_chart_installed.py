@@ -16,9 +16,9 @@ import pytest
 import yaml
 
 from sandberth import __version__
-from sandberth.cluster.kind.image import DEFAULT_TAG
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.kind.image import DEFAULT_TAG
+from sandberth.lab.cluster.local import LocalCluster
 from tests.helm import CHART, RELEASE, ROOT, Helm, kustomize
 from tests.integration.applying import a_sandbox, an_image_spec, wait_for_policies
 from tests.integration.harness import Objects, operator_program, wait_for

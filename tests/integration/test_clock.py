@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter
 from tests.integration.node_group import NodeGroup, condition, node_group_in

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Objects, OperatorProgram, wait_for

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster import processes, services
-from sandberth.cluster.display import QuietDisplay
-from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.state import ClusterState
-from sandberth.demo.parameters import Parameters
-from sandberth.demo.results import results
-from sandberth.demo.runner import run_bursts
-from sandberth.demo.statistics import Outcome, failures
+from sandberth.lab.cluster import processes, services
+from sandberth.lab.cluster.display import QuietDisplay
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.state import ClusterState
+from sandberth.lab.demo.parameters import Parameters
+from sandberth.lab.demo.results import results
+from sandberth.lab.demo.runner import run_bursts
+from sandberth.lab.demo.statistics import Outcome, failures
 from tests.integration.applying import a_sandbox, an_image_spec
 from tests.integration.harness import wait_for
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.cluster.places import cache_directory
+from sandberth.lab.cluster.places import cache_directory
 from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference
 
 pytestmark = pytest.mark.integration

@@ -13,8 +13,8 @@ from threading import Thread
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, operator_program, wait_for
 from tests.integration.node_group import node_group_in
 from tests.integration.relay import relayed

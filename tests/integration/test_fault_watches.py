@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.chaos.rules import Fault, Rule
 from tests.integration.conftest import Kubectl
 from tests.integration.faulty import STREAMS, Faulty, faulty_operator

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from hack.generate.flags import installed
-from sandberth.cluster.local import LocalCluster
 from sandberth.flags import Flags as FlagValues
 from sandberth.flags import read_configmap
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.integration.node_group import NodeGroup, pod_creates
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from tests.integration.applying import an_image_spec
 from tests.integration.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.manual_reporter import ManualReporter

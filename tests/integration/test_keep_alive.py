@@ -11,7 +11,7 @@ import pytest
 
 from sandberth import Client, Forbidden, InvalidSandbox, SandboxNotFound
 from sandberth.client import keepalive
-from sandberth.cluster.local import service_account_kubeconfig
+from sandberth.lab.cluster.local import service_account_kubeconfig
 from tests.integration.harness import wait_for
 from tests.integration.sandboxes import simulate
 from tests.integration.test_python_client import SMALL

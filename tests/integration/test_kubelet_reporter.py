@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.cluster.kubeconfig import write_kubeconfig
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.kubeconfig import write_kubeconfig
+from sandberth.lab.cluster.local import LocalCluster
 from tests.certificates import Pair, self_signed
 from tests.http_fake import HttpFake, Reply, http_fake
 from tests.integration.conftest import Kubectl

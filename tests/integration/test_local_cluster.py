@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster import controlplane, running
-from sandberth.cluster.errors import ClusterApiError, ProgramFailedError
-from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
-from sandberth.cluster.nodes import is_usable
-from sandberth.cluster.ports import HeldPorts
-from sandberth.cluster.state import ClusterState
+from sandberth.lab.cluster import controlplane, running
+from sandberth.lab.cluster.errors import ClusterApiError, ProgramFailedError
+from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
+from sandberth.lab.cluster.nodes import is_usable
+from sandberth.lab.cluster.ports import HeldPorts
+from sandberth.lab.cluster.state import ClusterState
 from tests.integration.harness import wait_for
 
 pytestmark = pytest.mark.integration

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.conftest import ROOT, Kubectl
 from tests.integration.harness import Object, Objects, OperatorProgram, operator_program, wait_for
 from tests.integration.sandboxes import Sandboxes

@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from sandberth.client import AsyncClient
-from sandberth.cluster.kubeconfig import client_credentials, write_kubeconfig
 from sandberth.control.cache import kopfrunner
 from sandberth.control.cache.kopfsession import session_for
 from sandberth.control.cache.streams import Streams
@@ -27,6 +26,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api import tls
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.lab.cluster.kubeconfig import client_credentials, write_kubeconfig
 from sandberth.reporter.connection import Connection
 from tests.integration.harness import wait_for
 from tests.integration.sandboxes import Sandboxes

@@ -8,8 +8,8 @@ from threading import Event
 
 import pytest
 
-from sandberth.cluster import services
 from sandberth.kube import names
+from sandberth.lab.cluster import services
 from tests.exposition import value_of
 from tests.integration.applying import an_image_spec
 from tests.integration.conftest import temporary_namespace

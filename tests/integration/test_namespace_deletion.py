@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import AuditLog, Objects, OperatorProgram, wait_for
 from tests.integration.history import History, history_of
 from tests.integration.node_group import condition, pod_creates

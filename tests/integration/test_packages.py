@@ -8,7 +8,7 @@ import tarfile
 import pytest
 import yaml
 
-from sandberth.cluster.local import LocalCluster
+from sandberth.lab.cluster.local import LocalCluster
 from tests.helm import ROOT, Helm, by_name
 from tests.integration.release import CHART_PACKAGE, IMAGE, SOURCE_ARCHIVE, WHEEL, make_release
 

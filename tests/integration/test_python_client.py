@@ -27,8 +27,8 @@ from sandberth import (
     SandboxNotFound,
     SandboxNotPlaced,
 )
-from sandberth.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from tests.integration.conftest import NODES
 from tests.integration.harness import Objects, OperatorProgram, wait_for
 from tests.integration.sandboxes import KWOK_PREFIX, simulate

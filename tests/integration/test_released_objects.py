@@ -12,9 +12,9 @@ import pytest
 
 from hack.generate.flags import installed
 from sandberth import Client, InvalidSandbox, SandboxNotPlaced
-from sandberth.cluster import services
-from sandberth.cluster.kubectl import run_kubectl
 from sandberth.kube import names
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.kubectl import run_kubectl
 from tests.integration.harness import AuditLog, Objects, operator_program, wait_for
 from tests.integration.pools import Pool, settled_pod
 from tests.integration.sandboxes import Sandboxes

@@ -11,11 +11,11 @@ from random import Random
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import StoredReport
 from sandberth.kube.resources.reportlines import parse_line
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import Objects, Program, reporter_program, wait_for
 from tests.integration.reports import ReporterSetup
 

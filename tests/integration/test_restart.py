@@ -9,8 +9,8 @@ from threading import Thread
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import Objects, OperatorProgram, operator_program, restart_control_plane, wait_for
 from tests.integration.sandboxes import Sandboxes, attempt_of, ready_pod, simulate, wait_until_views_match_pods

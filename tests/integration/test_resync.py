@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.control.api import Api
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
@@ -16,6 +15,7 @@ from sandberth.control.telemetry.metrics import Metrics
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
 from sandberth.kube.api.paths import pod_path, sandbox_path
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.harness import Objects, OperatorProgram
 from tests.integration.sandboxes import Sandboxes
 

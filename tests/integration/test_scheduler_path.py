@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.applying import a_sandbox, a_template_spec
 from tests.integration.conftest import Kubectl
 from tests.integration.harness import AuditLog, Object, Objects, OperatorProgram, wait_for

@@ -13,9 +13,9 @@ import pytest
 import yaml
 from playwright.sync_api import expect
 
-from sandberth.cluster import services
-from sandberth.cluster.kubectl import run_kubectl
-from sandberth.cluster.local import LocalCluster
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.kubectl import run_kubectl
+from sandberth.lab.cluster.local import LocalCluster
 from tests.exposition import labels_by_metric
 from tests.integration.browser import chromium, visit
 from tests.integration.harness import wait_for

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.cluster import services
-from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.places import cache_directory
 from sandberth.kube import names
 from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.places import cache_directory
 from tests.exposition import value_of
 from tests.integration.conftest import ROOT, Kubectl, temporary_namespace
 from tests.integration.harness import Object, Objects, operator_program, wait_for

@@ -10,9 +10,9 @@ from random import Random
 import pytest
 from playwright.sync_api import Browser, expect
 
-from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.ports import HeldPorts
 from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.ports import HeldPorts
 from tests.integration.browser import PHONE, Visitor, chromium, visit
 from tests.integration.conftest import NODES
 from tests.integration.harness import Objects, OperatorProgram, operator_program, reporter_program, wait_for

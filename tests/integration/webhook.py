@@ -10,7 +10,7 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import ClassVar
 
-from sandberth.cluster.pki import Authority
+from sandberth.lab.cluster.pki import Authority
 from tests.integration.harness import Object, Objects
 
 _LOOPBACK = "127.0.0.1"

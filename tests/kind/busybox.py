@@ -4,10 +4,10 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from sandberth.cluster.kind.loading import load_images
-from sandberth.cluster.kind.pulling import pull_or_build
-from sandberth.cluster.places import cache_directory, locked
-from sandberth.cluster.progress import QuietProgress
+from sandberth.lab.cluster.kind.loading import load_images
+from sandberth.lab.cluster.kind.pulling import pull_or_build
+from sandberth.lab.cluster.places import cache_directory, locked
+from sandberth.lab.cluster.progress import QuietProgress
 
 BUSYBOX, WITHOUT_SHELL = "sandberth-test-busybox:1", "sandberth-test-without-shell:1"
 _OFFICIAL, _SELF_BUILT = "busybox:1.37-musl", "sandberth-bed/busybox:1"  # Both BusyBox images are statically linked.

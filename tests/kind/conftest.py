@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from sandberth import Client
-from sandberth.cluster.kind.cluster import KindCluster
-from sandberth.cluster.kind.deploy import deploy
-from sandberth.cluster.places import locked
-from sandberth.cluster.progress import PlainProgress
+from sandberth.lab.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.kind.deploy import deploy
+from sandberth.lab.cluster.places import locked
+from sandberth.lab.cluster.progress import PlainProgress
 from tests.kind.driver import ClusterDriver, new_namespace
 from tests.kind.installation import FlagsMap
 from tests.kind.resources import wait_until_quiet

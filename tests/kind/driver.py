@@ -14,11 +14,11 @@ from typing import Any, TypeVar
 
 import yaml
 
-from sandberth.cluster.api import ClusterApi
-from sandberth.cluster.errors import ClusterApiError, ClusterUnreachableError
-from sandberth.cluster.kind.cluster import KindCluster
-from sandberth.cluster.kind.docker import Docker
 from sandberth.kube import names
+from sandberth.lab.cluster.api import ClusterApi
+from sandberth.lab.cluster.errors import ClusterApiError, ClusterUnreachableError
+from sandberth.lab.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.kind.docker import Docker
 
 Object = dict[str, Any]
 T = TypeVar("T")

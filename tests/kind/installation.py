@@ -4,12 +4,12 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sandberth.cluster.errors import ClusterApiError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ZERO, Resources
 from sandberth.kube import names
 from sandberth.kube.resources.nodecapacity import NodeCapacityStatus, StoredReport
 from sandberth.kube.resources.pods import convert_pod
+from sandberth.lab.cluster.errors import ClusterApiError
 from tests.kind.driver import ClusterDriver, Object
 
 OPERATOR = "sandberth-operator"

@@ -7,9 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from sandberth.cluster.kind.docker import Docker
-from sandberth.cluster.kind.image import OFFICIAL_BASE, ensure_base
-from sandberth.cluster.progress import QuietProgress
+from sandberth.lab.cluster.kind.docker import Docker
+from sandberth.lab.cluster.kind.image import OFFICIAL_BASE, ensure_base
+from sandberth.lab.cluster.progress import QuietProgress
 
 ROOT = Path(__file__).parents[2]
 BUILDKIT = {"DOCKER_BUILDKIT": "1", "BUILDKIT_PROGRESS": "plain"}

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from sandberth.cluster.kind import hostsettings
 from sandberth.kube import names
+from sandberth.lab.cluster.kind import hostsettings
 from tests.kind.driver import ClusterDriver, ForeignClusterError, a_sandbox, own_context
 
 # RFC 5737 reserves this address, so a packet that gets past the firewall reaches nobody.

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.cluster.kind import hostsettings
-from sandberth.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.kind import hostsettings
+from sandberth.lab.cluster.kind.cluster import KindCluster
 from tests.kind.driver import ClusterDriver
 
 NAME = "kindtest-down"

@@ -22,10 +22,10 @@ from xml.etree import ElementTree as ET
 import pytest
 import yaml
 
-from sandberth.cluster.kind.image import ensure_base
-from sandberth.cluster.places import cache_directory, locked
-from sandberth.cluster.progress import QuietProgress
 from sandberth.kube import names
+from sandberth.lab.cluster.kind.image import ensure_base
+from sandberth.lab.cluster.places import cache_directory, locked
+from sandberth.lab.cluster.progress import QuietProgress
 from tests.kind.busybox import BUSYBOX, load_busybox_images
 from tests.kind.driver import ClusterDriver
 

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
-from sandberth.cluster.kind.image import remove_if_untagged
 from sandberth.kube import names
+from sandberth.lab.cluster.kind.image import remove_if_untagged
 from tests.kind.driver import IMAGE, ClusterDriver
 from tests.kind.installation import OPERATOR, REPORTER, pods_of
 
@@ -52,7 +52,9 @@ for module in pkgutil.walk_packages(sandberth.__path__, "sandberth."):
 
     imported = cluster.docker.lines("run", "--rm", "--network=none", "--entrypoint=python3", IMAGE, "-c", code)
 
-    assert {"sandberth.cli.doctor", "sandberth.bench.measuring", "sandberth.cluster.kind.cluster"} <= set(imported)
+    assert {"sandberth.cli.doctor", "sandberth.lab.bench.measuring", "sandberth.lab.cluster.kind.cluster"} <= set(
+        imported
+    )
 
 
 @pytest.mark.parametrize(

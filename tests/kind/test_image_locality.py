@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 import yaml
 
-from sandberth.cluster.kind.loading import load_images
-from sandberth.cluster.progress import QuietProgress
+from sandberth.lab.cluster.kind.loading import load_images
+from sandberth.lab.cluster.progress import QuietProgress
 from tests.kind.driver import IMAGE, a_sandbox
 
 LARGE = "sandberth-test-large:1"

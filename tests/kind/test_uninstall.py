@@ -13,14 +13,14 @@ from typing import Any
 
 import pytest
 
-from sandberth.cluster.kind.deploy import deploy
-from sandberth.cluster.kind.loading import full_name, holds
-from sandberth.cluster.kind.privileges import kind_environment
-from sandberth.cluster.kind.state import KindState
-from sandberth.cluster.places import KIND_STATE_FILE
-from sandberth.cluster.programs import ensure_programs
-from sandberth.cluster.progress import QuietProgress
 from sandberth.kube import names
+from sandberth.lab.cluster.kind.deploy import deploy
+from sandberth.lab.cluster.kind.loading import full_name, holds
+from sandberth.lab.cluster.kind.privileges import kind_environment
+from sandberth.lab.cluster.kind.state import KindState
+from sandberth.lab.cluster.places import KIND_STATE_FILE
+from sandberth.lab.cluster.programs import ensure_programs
+from sandberth.lab.cluster.progress import QuietProgress
 from tests.helm import CHART, RELEASE, Helm
 from tests.kind.driver import IMAGE, ClusterDriver, Object, a_sandbox, new_namespace
 from tests.kind.installation import PROGRAMS, REPORTER, active_flags, is_ready, pods_of, report_of, roll_out

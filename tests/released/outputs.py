@@ -17,16 +17,16 @@ from unittest.mock import patch
 
 from typer.testing import CliRunner
 
-from sandberth.bench import results
-from sandberth.bench.nodeload import Census
-from sandberth.bench.parameters import Parameters
-from sandberth.bench.session import Surroundings
-from sandberth.bench.statistics import rounded
-from sandberth.bench.summary import Reading, Readings, summarize
 from sandberth.cli.root import app
-from sandberth.cluster.processes import Process
-from sandberth.cluster.running import RunningPrograms
-from sandberth.cluster.state import ClusterOptions, ClusterState
+from sandberth.lab.bench import results
+from sandberth.lab.bench.nodeload import Census
+from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.session import Surroundings
+from sandberth.lab.bench.statistics import rounded
+from sandberth.lab.bench.summary import Reading, Readings, summarize
+from sandberth.lab.cluster.processes import Process
+from sandberth.lab.cluster.running import RunningPrograms
+from sandberth.lab.cluster.state import ClusterOptions, ClusterState
 from tests.unit.bench_builders import a_record, a_run
 
 TYPES = {

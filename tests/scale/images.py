@@ -8,15 +8,15 @@ import asyncio
 from contextlib import ExitStack
 from random import Random
 
-from sandberth.bench.localcluster import ClusterPlan, start_cluster
-from sandberth.bench.processes import resident_bytes
-from sandberth.cluster import services
-from sandberth.cluster.display import display_for_stderr
-from sandberth.cluster.running import programs_of_cluster
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import node_path
+from sandberth.lab.bench.localcluster import ClusterPlan, start_cluster
+from sandberth.lab.bench.processes import resident_bytes
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.display import display_for_stderr
+from sandberth.lab.cluster.running import programs_of_cluster
 from tests.scale.scale import MIB, REST_SECONDS, print_result
 
 IMAGES, IMAGES_PER_NODE = 5_000, 50

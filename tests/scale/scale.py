@@ -13,12 +13,6 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from itertools import count
 
-from sandberth.bench.localcluster import ClusterPlan, start_cluster
-from sandberth.bench.processes import cpu_seconds, resident_bytes
-from sandberth.cluster import services
-from sandberth.cluster.display import display_for_stderr
-from sandberth.cluster.local import LocalCluster
-from sandberth.cluster.running import programs_of_cluster
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
@@ -27,6 +21,12 @@ from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import path_of, pod_path, sandbox_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.lab.bench.localcluster import ClusterPlan, start_cluster
+from sandberth.lab.bench.processes import cpu_seconds, resident_bytes
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.display import display_for_stderr
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.running import programs_of_cluster
 
 NAMESPACE = "scale"
 CREATES_AT_ONCE = 50

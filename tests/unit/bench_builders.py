@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any
 
-from sandberth.bench.milestones import Milestones
-from sandberth.bench.recorder import SeenPod
-from sandberth.bench.summary import Run
+from sandberth.lab.bench.milestones import Milestones
+from sandberth.lab.bench.recorder import SeenPod
+from sandberth.lab.bench.summary import Run
 
 
 def a_record(name: str = "a", begin: float = 0.0, **changes: Any) -> Milestones:

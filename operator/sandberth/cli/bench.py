@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Arrivals, Parameters
-from sandberth.bench.readiness import parse_readiness
 from sandberth.cli.checking import checked_by
 from sandberth.cli.cluster import require_cluster_sources
 from sandberth.cli.durations import duration_seconds
@@ -21,10 +19,19 @@ from sandberth.cli.output import Column, TableOrJson, print_table
 from sandberth.cli.results import make_folder, picture_line
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import cpu_millicores, whole_bytes
-from sandberth.sim.distributions import parse_times
+from sandberth.lab.bench.parameters import (
+    POD_TARGET,
+    SANDBOX_TARGET,
+    SCORED_POD_TARGET,
+    WARM_TARGET,
+    Arrivals,
+    Parameters,
+)
+from sandberth.lab.bench.readiness import parse_readiness
+from sandberth.lab.sim.distributions import parse_times
 
 if TYPE_CHECKING:
-    from sandberth.bench.summary import Run
+    from sandberth.lab.bench.summary import Run
 
 _DEFAULTS = Parameters()
 _RANGE = re.compile(r"([0-9]+(?:\.[0-9]+)?)-([0-9]+(?:\.[0-9]+)?)")
@@ -249,9 +256,9 @@ def run_bench(
             raise SandberthError("bench runs on Linux only; on Windows, use WSL")
         if bed:
             require_cluster_sources()
-        from sandberth.bench.localcluster import ClusterPlan  # noqa: PLC0415
-        from sandberth.bench.measuring import measure  # noqa: PLC0415
-        from sandberth.cluster.display import display_for_stderr  # noqa: PLC0415
+        from sandberth.lab.bench.localcluster import ClusterPlan  # noqa: PLC0415
+        from sandberth.lab.bench.measuring import measure  # noqa: PLC0415
+        from sandberth.lab.cluster.display import display_for_stderr  # noqa: PLC0415
 
         make_folder(output_dir)
         plan, scores = None, SCORED_POD_TARGET in targets
@@ -282,13 +289,13 @@ def _check_pool_options(asked: Parameters) -> None:
 
 
 def _print(content: dict[str, Any], runs: "list[Run]", output: TableOrJson, directory: Path) -> None:
-    from sandberth.bench.plot import save_plot  # noqa: PLC0415
+    from sandberth.lab.bench.plot import save_plot  # noqa: PLC0415
 
     picture = picture_line(lambda: save_plot(runs, directory))
     if output is TableOrJson.JSON:
         typer.echo(json.dumps(content, indent=2))
         return
-    from sandberth.bench.text import tables  # noqa: PLC0415
+    from sandberth.lab.bench.text import tables  # noqa: PLC0415
 
     for title, targets, rows in tables(content["medians"]):
         print_table([Column(title.upper()), *(Column(name, is_number=True) for name in targets)], rows)

@@ -19,13 +19,13 @@ from sandberth.cli.checking import checked_by
 from sandberth.cli.durations import duration_seconds
 from sandberth.cli.outcome import command_folder, interruptible, one_line_errors, this_command
 from sandberth.cli.output import TableOrJson
-from sandberth.cluster.errors import ClusterError
+from sandberth.lab.cluster.errors import ClusterError
 from sandberth.reporter.settings import UsageSource
 
 if TYPE_CHECKING:
-    from sandberth.cluster.kind.cluster import KindCluster
-    from sandberth.cluster.local import LocalCluster
-    from sandberth.cluster.state import ClusterOptions
+    from sandberth.lab.cluster.kind.cluster import KindCluster
+    from sandberth.lab.cluster.local import LocalCluster
+    from sandberth.lab.cluster.state import ClusterOptions
 
 app = typer.Typer(
     name="cluster",
@@ -49,7 +49,7 @@ class Provider(StrEnum):
 
 
 def _cluster_name(value: str) -> str:
-    from sandberth.cluster.places import is_cluster_name  # noqa: PLC0415
+    from sandberth.lab.cluster.places import is_cluster_name  # noqa: PLC0415
 
     if not is_cluster_name(value):
         raise typer.BadParameter(f"{value!r}: use 1 to 40 of a-z, 0-9 and inner dashes")
@@ -79,7 +79,7 @@ ExistingProvider = Annotated[
 @app.callback()
 def require_cluster_sources() -> None:
     """Exit with an error inside the Sandberth container image, which lacks the sources needed to build a cluster."""
-    from sandberth.cluster.toolchain import MODULES  # noqa: PLC0415
+    from sandberth.lab.cluster.toolchain import MODULES  # noqa: PLC0415
 
     with one_line_errors():
         if not MODULES.is_dir():
@@ -151,11 +151,11 @@ def up(
     nodes = 3 if nodes is None else nodes
     interval = f"{duration_seconds(report_interval):g}s"
     with one_line_errors(), interruptible():
-        from sandberth.cluster import services  # noqa: PLC0415
-        from sandberth.cluster.interrupts import run_with_cleanup  # noqa: PLC0415
-        from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
-        from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
-        from sandberth.cluster.state import ClusterOptions  # noqa: PLC0415
+        from sandberth.lab.cluster import services  # noqa: PLC0415
+        from sandberth.lab.cluster.interrupts import run_with_cleanup  # noqa: PLC0415
+        from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
+        from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
+        from sandberth.lab.cluster.state import ClusterOptions  # noqa: PLC0415
 
         progress = progress_for_stderr()
         asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
@@ -212,9 +212,9 @@ def build(provider: ProviderOption = Provider.LOCAL) -> None:
         if provider is Provider.KIND:
             kindcluster.build()
             return
-        from sandberth.cluster.places import programs_directory  # noqa: PLC0415
-        from sandberth.cluster.programs import LOCAL_PROGRAMS, ensure_programs  # noqa: PLC0415
-        from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
+        from sandberth.lab.cluster.places import programs_directory  # noqa: PLC0415
+        from sandberth.lab.cluster.programs import LOCAL_PROGRAMS, ensure_programs  # noqa: PLC0415
+        from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
         ensure_programs(LOCAL_PROGRAMS, progress_for_stderr())
     typer.echo(f"the programs of the local cluster are in {programs_directory()}")
@@ -303,8 +303,8 @@ def env(name: Name = "default", provider: ExistingProvider = None) -> None:
 
 def _cluster(name: str, provider: Provider | None) -> "LocalCluster | KindCluster":
     """Return the named cluster. Raises ClusterError if it exists with another provider."""
-    from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
-    from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
+    from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
 
     kind, local = KindCluster(name), LocalCluster(name)
     present = Provider.KIND if kind.exists() else Provider.LOCAL if local.exists() else None

@@ -47,9 +47,9 @@ def with_client(
     import asyncio  # noqa: PLC0415 - Import late to keep --help fast.
 
     from sandberth.client import AsyncClient  # noqa: PLC0415
-    from sandberth.cluster.interrupts import endings  # noqa: PLC0415
     from sandberth.kube import eventloop  # noqa: PLC0415
     from sandberth.kube.api.kubeconfig import cluster_access  # noqa: PLC0415
+    from sandberth.lab.cluster.interrupts import endings  # noqa: PLC0415
 
     access = cluster_access(kubeconfig, context=context)
     handler = logging.StreamHandler()

@@ -39,8 +39,8 @@ def open_dashboard(
     """
     cluster, kubeconfig = cluster_of(name, kubeconfig)
     if cluster is not None:
-        from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
-        from sandberth.cluster.services import OPERATOR, SCORES, page_url  # noqa: PLC0415
+        from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
+        from sandberth.lab.cluster.services import OPERATOR, SCORES, page_url  # noqa: PLC0415
 
         _show(page_url(LocalCluster(cluster), SCORES if scheduler else OPERATOR), browser=browser)
         return
@@ -56,9 +56,9 @@ def cluster_of(name: str | None, kubeconfig: Path | None) -> tuple[str | None, P
 
     A kind cluster is treated like any other cluster: only its kubeconfig is returned.
     """
-    from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
-    from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
-    from sandberth.cluster.places import clusters_directory, is_cluster_name  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
+    from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
+    from sandberth.lab.cluster.places import clusters_directory, is_cluster_name  # noqa: PLC0415
 
     if name is not None:
         kind = KindCluster(name)

@@ -11,10 +11,10 @@ from sandberth.cli.durations import duration_seconds
 from sandberth.cli.outcome import interruptible, one_line_errors, this_command
 from sandberth.cli.output import Column, print_table
 from sandberth.cli.results import make_folder, picture_line
-from sandberth.demo.parameters import SETTINGS, Parameters
+from sandberth.lab.demo.parameters import SETTINGS, Parameters
 
 if TYPE_CHECKING:
-    from sandberth.demo.statistics import Outcome
+    from sandberth.lab.demo.statistics import Outcome
 
 _DEFAULTS = Parameters()
 
@@ -65,10 +65,10 @@ def run_demo(
         keep=keep,
     )
     with one_line_errors(), interruptible():
-        from sandberth.cluster.display import display_for_stderr  # noqa: PLC0415
-        from sandberth.demo.plot import save_plot  # noqa: PLC0415
-        from sandberth.demo.results import results, save_results  # noqa: PLC0415
-        from sandberth.demo.runner import run_bursts  # noqa: PLC0415
+        from sandberth.lab.cluster.display import display_for_stderr  # noqa: PLC0415
+        from sandberth.lab.demo.plot import save_plot  # noqa: PLC0415
+        from sandberth.lab.demo.results import results, save_results  # noqa: PLC0415
+        from sandberth.lab.demo.runner import run_bursts  # noqa: PLC0415
 
         make_folder(output_dir)
         shown: list[Outcome] = []
@@ -92,7 +92,7 @@ def run_demo(
 
 
 def _print_burst(outcome: "Outcome", most: int) -> None:
-    from sandberth.sim.histogram import histogram  # noqa: PLC0415
+    from sandberth.lab.sim.histogram import histogram  # noqa: PLC0415
 
     values = outcome.as_json()
     typer.echo(f"\n{outcome.setting}: {outcome.running} of {outcome.asked} Running after {outcome.seconds:.1f} s")
@@ -114,7 +114,7 @@ def _print_summary(outcomes: "list[Outcome]") -> None:
 
 
 def _warn_if_slow(parameters: Parameters, outcomes: "list[Outcome]") -> None:
-    from sandberth.demo.statistics import was_on_schedule  # noqa: PLC0415
+    from sandberth.lab.demo.statistics import was_on_schedule  # noqa: PLC0415
 
     slow = [outcome for outcome in outcomes if not was_on_schedule(outcome, parameters.rate)]
     if slow:

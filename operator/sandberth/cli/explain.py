@@ -61,9 +61,9 @@ def show_explanation(
     Example: sandberth explain pod/job-x7k2p
     """
     if (pod := _pod_name(what)) is not None:
-        from sandberth.cluster import services  # noqa: PLC0415 - Import late to keep --help fast.
-        from sandberth.cluster.local import LocalCluster  # noqa: PLC0415
         from sandberth.inspection.podexplanation import explain_pod  # noqa: PLC0415
+        from sandberth.lab.cluster import services  # noqa: PLC0415 - Import late to keep --help fast.
+        from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
 
         cluster, _ = cluster_of(None, kubeconfig)
         local = None if cluster is None else partial(services.get, LocalCluster(cluster), services.SCORES)

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from sandberth.cli.outcome import interruptible, one_line_errors, this_command
-from sandberth.cluster.errors import ClusterError
+from sandberth.lab.cluster.errors import ClusterError
 
 if TYPE_CHECKING:
-    from sandberth.cluster.kind.deploy import Sample
-    from sandberth.cluster.progress import Progress
+    from sandberth.lab.cluster.kind.deploy import Sample
+    from sandberth.lab.cluster.progress import Progress
 
 
 class TimedProgress:
@@ -39,12 +39,12 @@ class TimedProgress:
 def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool, samples: bool) -> None:
     """Start the cluster, install Sandberth, and print what runs and how long each step took."""
     with one_line_errors(), interruptible():
-        from sandberth.cluster.interrupts import undisturbed  # noqa: PLC0415
-        from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
-        from sandberth.cluster.kind.deploy import apply_samples, deploy  # noqa: PLC0415
-        from sandberth.cluster.kind.docker import find_docker  # noqa: PLC0415
-        from sandberth.cluster.kind.image import build_image  # noqa: PLC0415
-        from sandberth.cluster.progress import QuietProgress, progress_for_stderr  # noqa: PLC0415
+        from sandberth.lab.cluster.interrupts import undisturbed  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.deploy import apply_samples, deploy  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.image import build_image  # noqa: PLC0415
+        from sandberth.lab.cluster.progress import QuietProgress, progress_for_stderr  # noqa: PLC0415
 
         began = time.monotonic()
         progress = TimedProgress(progress_for_stderr())
@@ -84,11 +84,11 @@ def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool,
 
 def build() -> None:
     """Build the images of the nodes and of Sandberth. Raises ClusterError."""
-    from sandberth.cluster.kind.docker import find_docker  # noqa: PLC0415
-    from sandberth.cluster.kind.image import DEFAULT_TAG, build_image  # noqa: PLC0415
-    from sandberth.cluster.kind.nodeimage import AUTO, ensure_node_image  # noqa: PLC0415
-    from sandberth.cluster.programs import ensure_programs  # noqa: PLC0415
-    from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.image import DEFAULT_TAG, build_image  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.nodeimage import AUTO, ensure_node_image  # noqa: PLC0415
+    from sandberth.lab.cluster.programs import ensure_programs  # noqa: PLC0415
+    from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
     docker, progress = find_docker(), progress_for_stderr()
     node_image = ensure_node_image(docker, AUTO, progress)
@@ -99,9 +99,9 @@ def build() -> None:
 
 def image(tag: str, base: str | None) -> None:
     """Build the Sandberth image and print its size. Raises ClusterError."""
-    from sandberth.cluster.kind.docker import find_docker  # noqa: PLC0415
-    from sandberth.cluster.kind.image import build_image  # noqa: PLC0415
-    from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.image import build_image  # noqa: PLC0415
+    from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
     docker = find_docker()
     identity = build_image(docker, progress_for_stderr(), tag, base)
@@ -111,8 +111,8 @@ def image(tag: str, base: str | None) -> None:
 
 def load(name: str, images: Sequence[str]) -> None:
     """Load local Docker images into the nodes of a kind cluster. Raises ClusterError."""
-    from sandberth.cluster.kind.cluster import KindCluster  # noqa: PLC0415
-    from sandberth.cluster.progress import progress_for_stderr  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
+    from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
 
     cluster = KindCluster.find(name)
     if cluster is None:

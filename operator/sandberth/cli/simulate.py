@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from sandberth.bench.parameters import Arrivals
 from sandberth.cli.outcome import interruptible
 from sandberth.cli.output import TableOrJson
 from sandberth.core.errors import SandberthError
 from sandberth.core.sampling import Sampler
 from sandberth.core.wording import counted
+from sandberth.lab.bench.parameters import Arrivals
+from sandberth.lab.sim import options
+from sandberth.lab.sim.distributions import parse_times
 from sandberth.reporter.settings import Phase
-from sandberth.sim import options
-from sandberth.sim.distributions import parse_times
 
 if TYPE_CHECKING:
-    from sandberth.sim.settings import Settings
+    from sandberth.lab.sim.settings import Settings
 
 _WORK, _NODES, _OPERATOR = "Workload", "Nodes and reports", "The operator"
 _POOL, _IMAGES, _RESULT = "Warm pool", "Images", "Runs and output"
@@ -240,9 +240,9 @@ def _simulate(
     scenario: str, changes: dict[str, Any], workers: int | None, output: TableOrJson, plot: Path | None
 ) -> None:
 
-    from sandberth.sim.progress import progress_bar  # noqa: PLC0415
-    from sandberth.sim.runs import as_json, run_all  # noqa: PLC0415
-    from sandberth.sim.scenarios import SCENARIOS  # noqa: PLC0415
+    from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
+    from sandberth.lab.sim.runs import as_json, run_all  # noqa: PLC0415
+    from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
 
     settings = replace(SCENARIOS[scenario], **changes)
     if settings.measure_after is not None and settings.measure_after > settings.duration:
@@ -263,7 +263,7 @@ def _simulate(
     else:
         _print(results)
     if plot is not None:
-        from sandberth.sim.plot import save_plot  # noqa: PLC0415
+        from sandberth.lab.sim.plot import save_plot  # noqa: PLC0415
 
         try:
             save_plot(settings, outcomes, plot)
@@ -275,7 +275,7 @@ def _simulate(
 def _print(results: dict[str, Any]) -> None:
     from rich.console import Console  # noqa: PLC0415
 
-    from sandberth.sim import text  # noqa: PLC0415
+    from sandberth.lab.sim import text  # noqa: PLC0415
 
     tables = [(text.table(results["results"], results["runs"]), text.LEGEND)]
     if "pool" in results["parameters"]:

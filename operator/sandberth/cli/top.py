@@ -243,7 +243,7 @@ def _age(row: "NodeRow") -> Cell:
 
 
 def _bar(figure: float, most: float) -> str:
-    from sandberth.sim.histogram import bar_length  # noqa: PLC0415
+    from sandberth.lab.sim.histogram import bar_length  # noqa: PLC0415
 
     return "#" * bar_length(figure, most, _BAR)
 

@@ -107,7 +107,7 @@ def _requested_sandbox(
 
 
 def _print(answer: "Estimate", snapshot: "ClusterSnapshot", *, wide: bool) -> None:
-    from sandberth.sim.histogram import bar_length  # noqa: PLC0415
+    from sandberth.lab.sim.histogram import bar_length  # noqa: PLC0415
 
     found = answer.forecast
     typer.echo(printable(_headline(answer, snapshot.parameters)))

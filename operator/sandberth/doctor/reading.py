@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from sandberth.cluster.running import programs_of_cluster
 from sandberth.doctor.installation import Installation, Object, Right, Unread
 from sandberth.doctor.shipped import POOL_CRD, Shipped
 from sandberth.kube import names
@@ -24,6 +23,7 @@ from sandberth.kube.api.paths import (
     pool_path,
     sandbox_path,
 )
+from sandberth.lab.cluster.running import programs_of_cluster
 
 T = TypeVar("T")
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import yaml
 
-from sandberth.cluster.assets import assets_directory
 from sandberth.doctor.installation import Object, Right
 from sandberth.kube import names
+from sandberth.lab.cluster.assets import assets_directory
 
 POOL_CRD = f"{names.SANDBOXPOOLS}.{names.GROUP}"
 POOL_POLICY = f"pools.{names.GROUP}"

@@ -9,7 +9,7 @@ import pytest
 
 import sandberth
 
-PACKAGES = ("bench", "cli", "cluster", "demo", "doctor", "inspection", "shell", "sim")
+PACKAGES = ("cli", "doctor", "inspection", "lab", "shell")
 NOUNS = "CPUs|nodes|objects|Pods|pools|processes|replicas|runs|Sandboxes|sandboxes|workers|namespaces|images|files"
 # Up to one word may stand between them, as in "3 ready Pods". Prepositions and verbs follow a name, not a number.
 PLURAL = re.compile(rf" (?!(?:of|in|for|get|has|needs) )(?:\w+ )?(?:{NOUNS})\b")

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from sandberth.cli.root import app
 from sandberth.cli.simulate import ScenarioName
-from sandberth.sim.scenarios import SCENARIOS
+from sandberth.lab.sim.scenarios import SCENARIOS
 
 
 def run(*arguments: str) -> tuple[int, str, str]:

@@ -22,13 +22,13 @@ from unittest.mock import Mock
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from sandberth.cluster.programs import ensure_programs
-from sandberth.cluster.progress import PlainProgress
 from sandberth.control.cache.kopfsession import session_for
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api import kubeconfig
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
+from sandberth.lab.cluster.programs import ensure_programs
+from sandberth.lab.cluster.progress import PlainProgress
 from sandberth.reporter.connection import Connection
 from tests.certificates import self_signed, signed_by_a_ca
 

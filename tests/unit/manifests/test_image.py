@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from sandberth.cluster.kind.image import fill_context
+from sandberth.lab.cluster.kind.image import fill_context
 
 ROOT = Path(__file__).parents[3]
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import yaml
 
-from sandberth.cluster.kind.image import DEFAULT_TAG
 from sandberth.kube import names
 from sandberth.kube.resources.sandbox import Sandbox
+from sandberth.lab.cluster.kind.image import DEFAULT_TAG
 
 ROOT = Path(__file__).parents[3]
 

@@ -40,7 +40,7 @@ for name in ("add_signal_handler", "remove_signal_handler"):
 """
 IMPORT_ALL = """
 import importlib, pkgutil
-for package in ("cli", "client", "doctor", "inspection", "kube", "shell", "sim"):
+for package in ("cli", "client", "doctor", "inspection", "kube", "shell", "lab.sim"):
     path = importlib.import_module(f"sandberth.{package}").__path__
     for module in pkgutil.walk_packages(path, f"sandberth.{package}."):
         importlib.import_module(module.name)

@@ -1,0 +1,59 @@
+"""Runs a benchmark and writes its files. Option parsing and printing are in the CLI."""
+
+import json
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.lab.bench import results
+from sandberth.lab.bench.localcluster import ClusterPlan, kubeconfig_of, start_cluster
+from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.processes import find_processes
+from sandberth.lab.bench.session import Surroundings, run_benchmark
+from sandberth.lab.bench.statistics import rounded
+from sandberth.lab.bench.summary import Run, failures, summarize
+from sandberth.lab.cluster.display import Display
+from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
+from sandberth.lab.cluster.running import programs_of_cluster
+
+
+def measure(
+    parameters: Parameters,
+    plan: ClusterPlan | None,
+    kubeconfig: Path | None,
+    display: Display,
+    directory: Path,
+    *,
+    clean: bool,
+) -> tuple[dict[str, Any], list[Run]]:
+    """Run the benchmark, write bench.json and bench.jsonl, and return the content of bench.json and the runs.
+
+    If `plan` is given, the benchmark runs in a new local cluster. Created objects are always deleted. Raises
+    BenchError, ClusterError, an API error, or KeyboardInterrupt after a signal.
+    """
+    runs: list[Run] = []
+    figures: list[dict[str, Any]] = []
+
+    def run_all(cleanup: ExitStack) -> Surroundings:
+        file = kubeconfig if plan is None else kubeconfig_of(plan, start_cluster(plan, display, cleanup))
+        access = cluster_access(file)
+        pids = find_processes(parameters.processes, programs_of_cluster(access.server))
+        with (directory / "bench.jsonl").open("w") as lines:
+
+            def show(run: Run) -> None:
+                runs.append(run)
+                figures.append(rounded(summarize(run)))
+                lines.write(results.lines(run))
+                lines.flush()
+
+            found = run_cancellable(lambda: run_benchmark(access, parameters, display, show, pids, clean=clean))
+        if plan is not None and plan.keep:
+            cleanup.pop_all()
+        return found
+
+    surroundings = run_with_cleanup(run_all)
+    wrong = [line for each in figures for line in failures(each)]
+    content = results.results(parameters, surroundings, figures, wrong)
+    (directory / "bench.json").write_text(json.dumps(content, indent=2) + "\n")
+    return content, runs

@@ -1,0 +1,18 @@
+"""Finds the CRDs and manifests, either in the checkout or inside the installed package."""
+
+from pathlib import Path
+
+from sandberth.lab.cluster.errors import ClusterError
+
+_PACKAGE = Path(__file__).parents[2]
+_PLACES = (_PACKAGE / "assets", _PACKAGE.parents[1])
+LOCAL_OVERLAY = "manifests/overlays/local"
+SCHEDULER_COMPONENT = "manifests/components/scheduler"
+
+
+def assets_directory(places: tuple[Path, ...] = _PLACES) -> Path:
+    """Return the first folder that holds both `crds` and `manifests`. Raises ClusterError if none does."""
+    for place in places:
+        if (place / "crds").is_dir() and (place / "manifests").is_dir():
+            return place
+    raise ClusterError(f"crds and manifests are in none of {', '.join(map(str, places))}; reinstall sandberth")

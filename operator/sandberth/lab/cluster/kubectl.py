@@ -1,0 +1,16 @@
+"""Runs a test cluster's kubectl with the administrator's credentials."""
+
+import subprocess
+
+from sandberth.lab.cluster.base import Cluster
+from sandberth.lab.cluster.errors import ClusterError
+
+
+def run_kubectl(cluster: Cluster, *arguments: str, text: str = "") -> str:
+    """Run kubectl with `text` as standard input and return its output. Raises ClusterError if kubectl fails."""
+    command = [str(cluster.kubectl), "--kubeconfig", str(cluster.kubeconfig), *arguments]
+    answer = subprocess.run(command, capture_output=True, text=True, check=False, input=text)
+    if answer.returncode != 0:
+        problem = (answer.stderr.strip().splitlines() or ["no error message"])[0]
+        raise ClusterError(f"kubectl {arguments[0]} failed: {problem}")
+    return answer.stdout

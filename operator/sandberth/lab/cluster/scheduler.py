@@ -1,0 +1,36 @@
+"""Builds the command that runs the kube-scheduler of manifests/components/scheduler in a local cluster."""
+
+from pathlib import Path
+
+import yaml
+
+from sandberth.lab.cluster.assets import SCHEDULER_COMPONENT, assets_directory
+from sandberth.lab.cluster.controlplane import SCHEDULER_RATE, ClusterFolder
+from sandberth.lab.cluster.ports import LOOPBACK
+from sandberth.lab.cluster.programs import ensure_programs
+from sandberth.lab.cluster.progress import QuietProgress
+
+_PROGRAM = "kube-scheduler"
+
+
+def scheduler_command(folder: ClusterFolder, kubeconfig: Path, port: int, extender_port: int) -> list[str]:
+    """Write Sandberth's kube-scheduler configuration with this cluster's addresses, and return the start command."""
+    configmap = yaml.safe_load((assets_directory() / SCHEDULER_COMPONENT / "configuration.yaml").read_text())
+    configuration = yaml.safe_load(configmap["data"]["config.yaml"])
+    configuration["clientConnection"] = {"kubeconfig": str(kubeconfig), **SCHEDULER_RATE}
+    configuration["extenders"][0]["urlPrefix"] = f"http://{LOOPBACK}:{extender_port}"
+    path = folder.directory / "scheduler.yaml"
+    path.write_text(yaml.safe_dump(configuration))
+    program = folder.programs / _PROGRAM
+    if not program.exists():  # The executable is missing if the local cluster was created without kube-scheduler.
+        program = ensure_programs((_PROGRAM,), QuietProgress())[_PROGRAM]
+    return [
+        str(program),
+        f"--config={path}",
+        f"--bind-address={LOOPBACK}",
+        f"--secure-port={port}",
+        # kube-scheduler can serve with the API server's certificate, which is valid for the loopback address.
+        f"--tls-cert-file={folder.pki / 'kube-apiserver.crt'}",
+        f"--tls-private-key-file={folder.pki / 'kube-apiserver.key'}",
+        "--authorization-always-allow-paths=/livez,/readyz,/metrics",
+    ]

@@ -1,0 +1,102 @@
+"""Runs one simulation in one accounting mode."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from sandberth.core.evenness import Evenness, evenness
+from sandberth.core.views import View
+from sandberth.lab.sim.distributions import MICROSECONDS
+from sandberth.lab.sim.lifecycle import Lifecycle
+from sandberth.lab.sim.measures import averaged
+from sandberth.lab.sim.nodeevents import NodeEvents
+from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.world import Tally, World
+
+Tick = Callable[[float], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """How evenly the nodes are loaded at one time, for the plot."""
+
+    seconds: float
+    cv_count: float
+    cv_allocated: float
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of one run; `counts` are the sandboxes of each node at the end."""
+
+    view: View
+    run: int
+    evenness: Evenness
+    counts: tuple[int, ...]
+    tally: Tally
+    # How evenly the nodes were loaded over time. Of repeated simulation runs, only the first records this history.
+    history: tuple[Moment, ...] = ()
+    image_locality: bool = False
+
+    @property
+    def label(self) -> str:
+        """The name of the run's accounting mode in results, followed by "+locality" if image locality is on."""
+        return f"{self.view}+locality" if self.image_locality else self.view.value
+
+
+def simulate(settings: Settings, view: View, run: int, tick: Tick | None = None) -> Outcome:
+    """Run one simulation. `tick` periodically receives the virtual time in seconds.
+
+    A run ends after its duration. With unlimited lifetimes, it continues until every placed sandbox runs.
+    """
+    world = World(settings, view, run)
+    lifecycle = Lifecycle(world)
+    observer = _Observer(world)
+    NodeEvents(world, lifecycle).start()
+    lifecycle.start()
+    observer.start()
+
+    def is_busy() -> bool:
+        return settings.lifetime.is_zero and (world.tally.starting > 0 or any(node.pulling_cpu for node in world.disks))
+
+    world.clock.run(round(settings.duration * MICROSECONDS), is_busy, tick)
+    final = observer.sample()
+    return Outcome(
+        view,
+        run,
+        averaged(observer.samples) if observer.samples else final,
+        tuple(len(node.present) for node in world.nodes),
+        world.tally,
+        tuple(observer.history),
+        bool(settings.image_locality),
+    )
+
+
+class _Observer:
+    """Measures how evenly the simulated nodes are loaded, once a second if the plot or the settings need it."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.samples: list[Evenness] = []
+        self.history: list[Moment] = []
+
+    def start(self) -> None:
+        after_s = self._world.settings.measure_after
+        if self._world.run == 0:
+            self._world.clock.at(0, self._sample_each_second)
+        elif after_s is not None:
+            self._world.clock.at(round(after_s * MICROSECONDS), self._sample_each_second)
+
+    def sample(self) -> Evenness:
+        nodes = [node for node in self._world.nodes if node.is_up]
+        seen = evenness([len(node.present) for node in nodes], [node.allocated_fraction for node in nodes])
+        is_new = not self.history or self.history[-1].seconds < self._world.clock.now_s
+        if self._world.run == 0 and is_new:
+            self.history.append(Moment(self._world.clock.now_s, seen.cv_count, seen.cv_allocated))
+        return seen
+
+    def _sample_each_second(self, _: None) -> None:
+        seen = self.sample()
+        after_s = self._world.settings.measure_after
+        if after_s is not None and self._world.clock.now_s >= after_s:
+            self.samples.append(seen)
+        self._world.clock.after(MICROSECONDS, self._sample_each_second)

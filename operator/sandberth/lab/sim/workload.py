@@ -1,0 +1,96 @@
+"""Generates sandbox requests independently of placement, so that all accounting modes get the same workload."""
+
+import heapq
+from collections.abc import Iterator
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import accumulate, count, repeat, takewhile
+from random import Random
+
+from sandberth.lab.sim.distributions import MICROSECONDS, Distribution
+from sandberth.lab.sim.settings import Settings
+
+
+def stream(seed: int, run: int, name: str) -> Random:
+    """Return a separate random generator for each name, so that one setting does not change another's draws."""
+    return Random(int.from_bytes(sha256(f"{seed}/{run}/{name}".encode()).digest()[:8], "big"))
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request for one sandbox. Times are in microseconds, and None means never."""
+
+    number: int
+    at_us: int
+    cpu_millicores: int
+    create_us: int
+    delete_us: int  # How long the request to delete this Sandbox takes.
+    lifetime_us: int | None  # The time from the Sandbox's start until it is deleted.
+    exit_us: int | None  # The time from the Sandbox's start until it exits by itself.
+    image: str | None
+
+
+def requests(settings: Settings, run: int) -> Iterator[Request]:
+    """Yield the sandbox requests of one run in order of arrival."""
+    sizes = stream(settings.seed, run, "sizes")
+    latencies = stream(settings.seed, run, "latencies")
+    lifetimes = stream(settings.seed, run, "lifetimes")
+    exits = stream(settings.seed, run, "exits")
+    choices = [round(cpu * 1000) for cpu in settings.sandbox_cpu]
+    groups = zip(_groups(settings, stream(settings.seed, run, "arrivals")), _images(settings, run), strict=False)
+    arrivals = ((at_us, image) for (at_us, size), image in groups for _ in range(size))
+    for number, (at_us, image) in enumerate(arrivals):
+        lifetime_us = None if settings.lifetime.is_zero else max(1, settings.lifetime.draw(lifetimes))
+        yield Request(
+            number,
+            at_us,
+            choices[int(sizes.random() * len(choices))],
+            settings.create_latency.draw(latencies),
+            settings.create_latency.draw(latencies),
+            lifetime_us,
+            _exit_us(settings, lifetime_us, at_us, exits),
+            image,
+        )
+
+
+def _images(settings: Settings, run: int) -> Iterator[str | None]:
+    """Return an endless series of random images. The image of rank r has the weight 1 / (r + 10)."""
+    if not settings.images:
+        return repeat(None)
+    rng, ranks = stream(settings.seed, run, "images"), range(settings.images)
+    # Hash the image names, so that their order is unrelated to popularity. The order matters because a simulated Node
+    # lists only its alphabetically first images.
+    names = [f"registry.example/task@sha256:{sha256(str(rank).encode()).hexdigest()}" for rank in ranks]
+    weights = list(accumulate(1 / (rank + 10) for rank in ranks))
+    return (rng.choices(names, cum_weights=weights)[0] for _ in count())
+
+
+def _groups(settings: Settings, rng: Random) -> Iterator[tuple[int, int]]:
+    """Return the arrival time and the size of each group of Sandboxes, in order of arrival."""
+    burst = [
+        (
+            round(settings.burst_seconds * MICROSECONDS * i / settings.burst),
+            min(settings.group_size, settings.burst - i),
+        )
+        for i in range(0, settings.burst, settings.group_size)
+    ]
+    return heapq.merge(burst, zip(_steady_times(settings, rng), repeat(settings.group_size)))
+
+
+def _steady_times(settings: Settings, rng: Random) -> Iterator[int]:
+    rate, end_us = settings.sandboxes_per_second / settings.group_size, round(settings.duration * MICROSECONDS)
+    if not rate:
+        return iter(())
+    gap = Distribution("exp", 1 / rate)
+    even = (round(number * MICROSECONDS / rate) for number in count())
+    poisson = accumulate(gap.draw(rng) for _ in count())
+    return takewhile(lambda at_us: at_us < end_us, poisson if settings.arrivals == "poisson" else even)
+
+
+def _exit_us(settings: Settings, lifetime_us: int | None, at_us: int, rng: Random) -> int | None:
+    """Return how long a sandbox runs before it exits by itself, or None if it does not."""
+    ends, share = rng.random() < settings.self_exit, rng.random()
+    if not ends:
+        return None
+    span_us = lifetime_us if lifetime_us is not None else round(settings.duration * MICROSECONDS) - at_us
+    return max(1, round(share * max(1, span_us)))

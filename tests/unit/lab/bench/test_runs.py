@@ -1,0 +1,70 @@
+import asyncio
+import json
+from typing import Any, cast
+
+import pytest
+
+from sandberth.lab.bench import runs
+from sandberth.lab.bench.errors import BenchError
+from sandberth.lab.bench.parameters import Parameters
+from sandberth.lab.bench.recorder import Recorder
+from sandberth.lab.bench.runs import RunContext, warm_up
+from sandberth.lab.bench.sending import Sender
+from sandberth.lab.bench.target import SANDBOXES, Target
+from sandberth.lab.cluster.display import QuietDisplay
+from tests.unit.bench_builders import a_pod
+
+
+class SlowCluster:
+    """A fake API client and watch that reports a Pod shortly after each object is created."""
+
+    left = 0
+    node = "node-1"
+    recorder: Any = None
+
+    async def send(self, _method: str, _path: str, *, body: Any) -> bytes:
+        name = body["metadata"]["name"]
+        pod = a_pod(name, uid=f"pod-{name}", owners=(name,), node=self.node, running=bool(self.node), millicores=0)
+        asyncio.get_running_loop().call_later(0.01, lambda: self.recorder.pod_seen(pod))
+        return json.dumps({"metadata": {"name": name, "uid": name}}).encode()
+
+    async def delete(self, _path: str, *, propagation: str) -> None:
+        pass
+
+
+def test_bench_warm_up_is_not_limited_by_the_timeout_that_applies_to_objects_created_one_at_a_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(runs, "_SINGLE_SECONDS", 0)
+    cluster = cast("Any", SlowCluster())
+    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
+    target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None)
+
+    assert asyncio.run(warm_up(context, target, 0)) == ""
+
+
+async def test_bench_warm_up_reports_a_missing_scheduler_without_waiting_for_the_deadline(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = cast("Any", SlowCluster())
+    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
+    target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, scheduler="sandberth")
+    assert await warm_up(context, target, 0) == ""
+
+    monkeypatch.setattr(runs, "_SCHEDULER_SECONDS", 0.05)
+    cluster.node = ""
+
+    with pytest.raises(BenchError, match=r"no scheduler named sandberth placed a Pod within 0\.05 s; install it"):
+        await warm_up(context, target, 1)
+
+
+async def test_bench_takes_the_size_of_a_pod_from_the_cpu_option_if_the_pod_has_no_resource_requests() -> None:
+    cluster = cast("Any", SlowCluster())
+    cluster.recorder = Recorder(lambda: 0.0, None, is_pod=False)
+    record = cluster.recorder.expect("a", 0.0)
+    target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, no_requests=True)
+
+    await Sender(cluster, target, "here", cluster.recorder).create(record, "250m")
+    await asyncio.sleep(0.02)
+
+    assert (record.node, record.millicores) == ("node-1", 250)

@@ -1,0 +1,130 @@
+"""Tests the benchmark's create and delete requests, using a scripted API client."""
+
+import asyncio
+import json
+import time
+from typing import Any, cast
+
+import pytest
+
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.loginplugin import LoginError
+from sandberth.lab.bench import sending
+from sandberth.lab.bench.readiness import Readiness
+from sandberth.lab.bench.recorder import Recorder
+from sandberth.lab.bench.sending import Sender, delete_object
+from sandberth.lab.bench.target import SANDBOXES, Target
+
+Answer = Exception | None
+TARGET = Target("sandbox", "sandbox", SANDBOXES, lambda cpu: {"spec": {"cpu": cpu}}, Readiness())
+BUSY = ApiError(429, "TooManyRequests", "slow down", retry_after_seconds=0.001)
+EXISTS = ApiError(409, "AlreadyExists", "there is one")
+INVALID = ApiError(422, "Invalid", "no")
+NO_LOGIN = LoginError("the login program ended with exit code 1")
+CONNECTION_LOST = Unreachable("POST", "/", OSError("cut"))
+
+
+class ScriptedClient:
+    """A fake API client that gives scripted responses, then succeeds, and records the peak of concurrent creates."""
+
+    def __init__(self, *answers: Answer) -> None:
+        self.answers = list(answers)
+        self.under_way = self.most = 0
+        self.names: list[str] = []
+
+    async def send(self, _method: str, _path: str, *, body: Any) -> bytes:
+        self.under_way += 1
+        self.most = max(self.most, self.under_way)
+        await asyncio.sleep(0)
+        self.under_way -= 1
+        self.names.append(body["metadata"]["name"])
+        self._next()
+        return json.dumps({"metadata": {"uid": "u", "name": "n"}}).encode()
+
+    async def get(self, _path: str) -> Any:
+        return {"metadata": {"uid": "found"}}
+
+    async def delete(self, _path: str, *, propagation: str) -> None:
+        assert propagation == "Background"
+        self._next()
+
+    def _next(self) -> None:
+        answer = self.answers.pop(0) if self.answers else None
+        if answer is not None:
+            raise answer
+
+
+@pytest.fixture(autouse=True)
+def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sending, "_PAUSE_SECONDS", 0.001)
+
+
+def a_sender(client: ScriptedClient) -> tuple[Sender, Recorder]:
+    recorder = Recorder(time.monotonic, Readiness())
+    return Sender(cast("Client", client), TARGET, "here", recorder), recorder
+
+
+@pytest.mark.parametrize(
+    ("answers", "tries", "error"),
+    [
+        ([], 1, ""),
+        ([BUSY, CONNECTION_LOST], 3, ""),
+        ([CONNECTION_LOST, EXISTS], 2, ""),
+        ([INVALID], 1, "422 Invalid: no"),
+        ([EXISTS], 1, "409 AlreadyExists: there is one"),
+        ([BUSY] * 5, 5, "429 TooManyRequests: slow down"),
+        ([NO_LOGIN], 2, ""),
+        ([NO_LOGIN] * 5, 5, "the login program ended with exit code 1"),
+    ],
+)
+async def test_bench_retries_a_create_request_only_on_transient_errors_and_records_the_outcome(
+    answers: list[Answer], tries: int, error: str
+) -> None:
+    sender, recorder = a_sender(ScriptedClient(*answers))
+    record = recorder.expect("a", 0.0)
+
+    await sender.create(record, "1")
+
+    assert (record.tries, record.error) == (tries, error)
+    assert (record.created is None) is bool(error)
+    assert sender.sent["POST", "sandboxes"] == tries
+
+
+async def test_bench_creates_every_object_without_exceeding_its_limit_on_concurrent_requests() -> None:
+    client = ScriptedClient()
+    sender, recorder = a_sender(client)
+    jobs = [(recorder.expect(f"o{number}", 0.0), "1") for number in range(40)]
+
+    await sender.create_all(jobs, time.monotonic(), 4)
+
+    assert client.most == 4
+    assert sorted(client.names) == sorted(f"o{number}" for number in range(40))
+
+
+async def test_bench_does_not_send_a_create_request_before_its_scheduled_time() -> None:
+    sender, recorder = a_sender(ScriptedClient())
+    began = time.monotonic()
+    record = recorder.expect("late", 0.05)
+
+    await sender.create_all([(record, "1")], began, 2)
+
+    assert record.submitted is not None
+    assert record.submitted - began >= 0.05
+
+
+@pytest.mark.parametrize(
+    ("answers", "gone"),
+    [
+        ([], True),
+        ([ApiError(404, "NotFound", "")], True),
+        ([BUSY, CONNECTION_LOST, NO_LOGIN], True),
+        ([INVALID], False),
+        ([CONNECTION_LOST] * 5, False),
+        ([NO_LOGIN] * 5, False),
+    ],
+)
+async def test_bench_retries_a_delete_after_transient_errors_and_treats_404_as_success(
+    answers: list[Answer], gone: bool
+) -> None:
+    assert await delete_object(cast("Client", ScriptedClient(*answers)), SANDBOXES, "here", "a") is gone

@@ -1,0 +1,116 @@
+"""The programs of a local cluster are downloaded as conda packages or built from source with Go."""
+
+import hashlib
+import io
+import tarfile
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from sandberth.lab.cluster import building, packages, programs
+from sandberth.lab.cluster.errors import ClusterError
+from sandberth.lab.cluster.packages import Package
+from sandberth.lab.cluster.progress import QuietProgress
+
+FILE = "etcd-3.4.16-0.tar.bz2"
+
+
+@pytest.fixture
+def channel(tmp_path, monkeypatch):
+    """Serve a conda channel on loopback whose only package is etcd."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.delenv("SANDBERTH_BUILD", raising=False)
+    folder = tmp_path / "served" / "linux-64"
+    folder.mkdir(parents=True)
+    with tarfile.open(folder / FILE, "w:bz2") as archive:
+        entry = tarfile.TarInfo("bin/etcd")
+        entry.size, entry.mode = 7, 0o755
+        archive.addfile(entry, io.BytesIO(b"program"))
+    handler = partial(SimpleHTTPRequestHandler, directory=str(folder.parent))
+    monkeypatch.setattr(SimpleHTTPRequestHandler, "log_message", lambda *_: None)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    monkeypatch.setattr(packages, "CHANNEL", f"http://127.0.0.1:{server.server_port}")
+    monkeypatch.setattr(packages, "packages_fit", lambda: True)
+    digest = hashlib.sha256((folder / FILE).read_bytes()).hexdigest()
+    monkeypatch.setattr(packages, "PACKAGES", {"etcd": Package(FILE, digest)})
+    yield folder
+    server.shutdown()
+    server.server_close()
+
+
+def test_local_cluster_binary_is_downloaded_once_and_then_cached(channel):
+    first = programs.ensure_programs(["etcd"], QuietProgress())
+    (channel / FILE).unlink()
+
+    assert programs.ensure_programs(["etcd"], QuietProgress()) == first
+    assert first["etcd"].read_text() == "program"
+    assert packages.is_packaged(first["etcd"])
+
+
+def test_downloaded_conda_package_with_a_wrong_sha256_is_rejected_and_not_kept(channel, monkeypatch):
+    monkeypatch.setattr(packages, "PACKAGES", {"etcd": Package(FILE, "0" * 64)})
+
+    with pytest.raises(ClusterError, match=rf"{FILE} .* has the wrong SHA-256"):
+        programs.ensure_programs(["etcd"], QuietProgress())
+
+    assert list((packages.programs_directory()).glob("*etcd*")) == []
+
+
+def test_failed_download_of_a_local_cluster_binary_suggests_a_proxy_or_building_from_source(channel):
+    (channel / FILE).unlink()
+
+    with pytest.raises(ClusterError, match=rf"{FILE} cannot be downloaded .*HTTPS_PROXY.* SANDBERTH_BUILD=all"):
+        programs.ensure_programs(["etcd"], QuietProgress())
+
+
+def test_download_of_local_cluster_binaries_gives_the_pip_command_if_an_optional_dependency_is_missing(
+    channel, monkeypatch
+):
+    monkeypatch.setattr(packages.importlib.util, "find_spec", lambda _: None)
+
+    with pytest.raises(ClusterError, match=r"pip install 'sandberth\[cluster\]'"):
+        programs.ensure_programs(["etcd"], QuietProgress())
+
+
+@pytest.mark.parametrize(
+    ("wanted", "built"),
+    [
+        ("", {"kwok"}),
+        ("all", {"kwok", "etcd", "kube-apiserver", "kubectl"}),
+        ("kubectl, kwok", {"kwok", "kubectl"}),
+        ("kube-apiserver", {"kwok", "kube-apiserver", "etcd"}),
+    ],
+)
+def test_sandberth_build_environment_variable_selects_which_programs_are_built_from_source(monkeypatch, wanted, built):
+    monkeypatch.setenv("SANDBERTH_BUILD", wanted)
+    monkeypatch.setattr(packages, "packages_fit", lambda: True)
+    monkeypatch.setattr(packages, "ensure_downloaded", lambda names, _: dict.fromkeys(names, "package"))
+    monkeypatch.setattr(building, "ensure_built", lambda names, _: dict.fromkeys(names, "go"))
+
+    found = programs.ensure_programs(["kwok", "etcd", "kube-apiserver", "kubectl"], QuietProgress())
+
+    assert {name for name, source in found.items() if source == "go"} == built
+
+
+def test_unknown_binary_name_in_the_sandberth_build_environment_variable_is_rejected(monkeypatch):
+    monkeypatch.setenv("SANDBERTH_BUILD", "kube-api-server")
+
+    with pytest.raises(ClusterError, match="SANDBERTH_BUILD names kube-api-server; use all, or some of etcd"):
+        programs.ensure_programs(["kubectl"], QuietProgress())
+
+
+def test_local_cluster_binaries_are_built_from_source_on_a_cpu_architecture_without_conda_packages(monkeypatch):
+    monkeypatch.setattr(packages.platform, "machine", lambda: "aarch64")
+
+    assert programs.kubernetes_version() == building.kubernetes_version()
+    assert programs.origin("kubectl").startswith("k8s-")
+
+
+def test_command_that_locates_a_local_cluster_binary_prints_its_path_and_rejects_unknown_names(channel, capsys):
+    assert programs.main(["etcd"]) == 0
+    assert capsys.readouterr().out.endswith("/etcd-3.4.16-0/bin/etcd\n")
+    assert programs.main(["helmet"]) == 2
+    assert "kubectl" in capsys.readouterr().err
