@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def _user_of(text: str) -> str:
-    from sandberth.client.commands import user_of  # noqa: PLC0415 - Import late to keep --help fast.
+    from sandberth.client.commands.arguments import user_of  # noqa: PLC0415 - Import late to keep --help fast.
 
     return user_of(text)
 

@@ -5,6 +5,8 @@ import logging
 from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.blocking import Client, Files, Process, Sandbox
 from sandberth.client.changes import Change
+from sandberth.client.commands.execution import ExecResult
+from sandberth.client.commands.process import AsyncProcess, Chunk
 from sandberth.client.errors import (
     AlreadyExists,
     CommandFailed,
@@ -33,14 +35,12 @@ from sandberth.client.errors import (
     SandboxTimeout,
     UserUnavailable,
 )
-from sandberth.client.execution import ExecResult
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
-from sandberth.client.files import AsyncFiles, FileInfo
+from sandberth.client.files.operations import AsyncFiles, FileInfo
+from sandberth.client.milestones import Milestone
 from sandberth.client.ports import Address
-from sandberth.client.process import AsyncProcess, Chunk
 from sandberth.client.sandbox import AsyncSandbox
-from sandberth.client.snapshot import Milestone
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import KubeconfigError

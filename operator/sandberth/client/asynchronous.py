@@ -10,14 +10,14 @@ from typing import Any, Self, Unpack
 
 from sandberth.client.batches import T, run_all
 from sandberth.client.changes import Change, Changes
+from sandberth.client.commands.queues import COMMANDS_AT_ONCE, CommandQueues
 from sandberth.client.fields import SandboxFields, a_name, check_wait, idle_fields, keep_alive_of, sandbox_body
-from sandberth.client.following import Follower
 from sandberth.client.keepalive import KeepAlive
-from sandberth.client.queues import COMMANDS_AT_ONCE, CommandQueues
+from sandberth.client.milestones import Milestone, Snapshot
 from sandberth.client.requests import Requests
 from sandberth.client.sandbox import START_SECONDS, AsyncSandbox
-from sandberth.client.snapshot import Milestone, Snapshot
 from sandberth.client.tasks import Tasks, cancel
+from sandberth.client.watching import Follower
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import decoded
 from sandberth.kube.api.errors import ApiError, Unreachable

@@ -23,24 +23,24 @@ from sandberth.client.asynchronous import (
 from sandberth.client.background import BackgroundLoop, enter_context, in_thread, iterate
 from sandberth.client.batches import T
 from sandberth.client.changes import Change
-from sandberth.client.commands import (
+from sandberth.client.commands.arguments import (
     Env,
     Timeout,
     User,
     Words,
 )
-from sandberth.client.execution import MAX_OUTPUT_BYTES, ExecResult
+from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult
+from sandberth.client.commands.process import AsyncProcess, Chunk
+from sandberth.client.commands.queues import COMMANDS_AT_ONCE
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
-from sandberth.client.filepaths import (
+from sandberth.client.files.operations import AsyncFiles, FileInfos
+from sandberth.client.files.paths import (
     AnyPath,
 )
-from sandberth.client.files import AsyncFiles, FileInfos
+from sandberth.client.milestones import Milestone
 from sandberth.client.ports import Address
-from sandberth.client.process import AsyncProcess, Chunk
-from sandberth.client.queues import COMMANDS_AT_ONCE
 from sandberth.client.sandbox import EXEC_SECONDS, START_SECONDS, AsyncSandbox
-from sandberth.client.snapshot import Milestone
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.names import Phase
 from sandberth.kube.resources.sandbox import SandboxStatus

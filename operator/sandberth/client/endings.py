@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from sandberth.client.snapshot import Snapshot
+from sandberth.client.milestones import Snapshot
 from sandberth.kube.names import PlacedReason, SandboxCondition
 
 _DELETED = "Deleted"

@@ -9,7 +9,7 @@ from sandberth.client import endings
 from sandberth.client.errors import SandboxFailed, SandboxNotFound
 from sandberth.client.exits import Exit, exit_of
 from sandberth.client.locating import Locator
-from sandberth.client.snapshot import Snapshot
+from sandberth.client.milestones import Snapshot
 from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import START_ERRORS, Phase, PlacedReason, SandboxCondition
 

@@ -15,7 +15,7 @@ import msgspec
 from pydantic import Field, InstanceOf, StrictFloat, StrictInt, TypeAdapter
 
 from sandberth.client.errors import InvalidSandbox
-from sandberth.client.snapshot import Milestone
+from sandberth.client.milestones import Milestone
 from sandberth.core.quantity import QuantityError, size_quantity, whole_bytes
 from sandberth.kube import defaults, names
 

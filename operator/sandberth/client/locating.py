@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from sandberth.client.errors import OUTDATED_OPERATOR, Forbidden, InvalidSandbox, SandboxNotFound, SandboxNotRunning
+from sandberth.client.milestones import Snapshot
 from sandberth.client.requests import Requests
-from sandberth.client.snapshot import Snapshot
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.client import whole_object
 from sandberth.kube.api.errors import ApiError

@@ -6,24 +6,24 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from typing import Any, Literal, Self, overload
 
-from sandberth.client.commands import Env, Timeout, User, Words, bytes_of, check_byte_limit, command_of
+from sandberth.client.commands.arguments import Env, Timeout, User, Words, bytes_of, check_byte_limit, command_of
+from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult, Executor
+from sandberth.client.commands.process import AsyncProcess
+from sandberth.client.commands.queues import CommandQueues
 from sandberth.client.errors import SandboxNotFound, SandboxTimeout
-from sandberth.client.execution import MAX_OUTPUT_BYTES, ExecResult, Executor
 from sandberth.client.exits import Exit
 from sandberth.client.exitwaiting import wait_for_exit
 from sandberth.client.fields import check_wait
-from sandberth.client.filepaths import AnyPath
-from sandberth.client.files import AsyncFiles
-from sandberth.client.following import Follower, Gone, Mailbox, ReadAgain
+from sandberth.client.files.operations import AsyncFiles
+from sandberth.client.files.paths import AnyPath
 from sandberth.client.locating import Locator
-from sandberth.client.logs import Logs
+from sandberth.client.logs.reading import Logs
+from sandberth.client.milestones import Milestone, Snapshot
 from sandberth.client.ports import Address, Ports
-from sandberth.client.process import AsyncProcess
-from sandberth.client.queues import CommandQueues
 from sandberth.client.requests import Requests
-from sandberth.client.snapshot import Milestone, Snapshot
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import Tasks
+from sandberth.client.watching import Follower, Gone, Mailbox, ReadAgain
 from sandberth.kube.names import Phase
 from sandberth.kube.resources.sandbox import SandboxStatus
 

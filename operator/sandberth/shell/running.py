@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
 from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthError, SandboxEnded, SandboxFields
-from sandberth.client.filepaths import local_source, remote_path
+from sandberth.client.files.paths import local_source, remote_path
 from sandberth.client.tasks import cancel
 from sandberth.kube.defaults import IDLE
 from sandberth.shell import following, programs, streams

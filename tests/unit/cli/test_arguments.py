@@ -13,7 +13,7 @@ from sandberth import FileError
 from sandberth.cli import run
 from sandberth.cli.arguments import copy_of, cpu_of, memory_of, ports_of, remote_of, variables_of
 from sandberth.cli.root import app
-from sandberth.client.filepaths import local_path, remote_path
+from sandberth.client.files.paths import local_path, remote_path
 from sandberth.shell import running
 from sandberth.shell.following import joined
 

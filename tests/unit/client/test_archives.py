@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from sandberth import FileError
-from sandberth.client.archives import pack, unpack
+from sandberth.client.files.archives import pack, unpack
 from tests.trees import describe, make_tree
 
 FILE, FOLDER, LINK, HARD = tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth import AsyncClient, InvalidSandbox
 from sandberth.client.fields import SandboxFields, sandbox_body
-from sandberth.client.snapshot import Snapshot
+from sandberth.client.milestones import Snapshot
 from tests.scripted_server import scripted_server
 
 SIZE = {"image": "busybox", "cpu": 1, "memory": "64Mi"}

@@ -22,7 +22,7 @@ from sandberth import (
     SandboxNotFound,
     SandboxNotRunning,
 )
-from sandberth.client import containers
+from sandberth.client.commands import containers
 from tests.unit.client.local_node import LocalNode, local_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from sandberth.client import containers
 from sandberth.client.asynchronous import AsyncClient, AsyncSandbox
+from sandberth.client.commands import containers
 from sandberth.client.errors import (
     Forbidden,
     SandboxNotRunning,

@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sandberth.client import logfollowing
 from sandberth.client.asynchronous import AsyncClient
 from sandberth.client.errors import Forbidden, SandboxNotFound, SandboxNotRunning
 from sandberth.client.locating import Locator
+from sandberth.client.logs import following
 from sandberth.kube.api.errors import Unreachable
 from tests.scripted_server import document, scripted_server, status, stream
 from tests.unit.client.test_logposition import START, stamp
@@ -32,7 +32,7 @@ RUNNING, ENDED = a_pod(), a_pod("terminated")
 
 @pytest.fixture(autouse=True)
 def no_wait_for_the_status(monkeypatch):
-    monkeypatch.setattr(logfollowing, "_STATUS_SECONDS", 0.0)
+    monkeypatch.setattr(following, "_STATUS_SECONDS", 0.0)
 
 
 @pytest.fixture(autouse=True)
@@ -128,8 +128,8 @@ async def test_followed_log_of_an_exited_container_is_complete_even_if_the_serve
 
 
 async def test_followed_log_is_opened_again_if_its_stream_stays_silent(follow, log, monkeypatch):
-    monkeypatch.setattr(logfollowing, "_IDLE_SECONDS", 0.5)
-    monkeypatch.setattr(logfollowing, "_WORKING_SECONDS", 0.2)
+    monkeypatch.setattr(following, "_IDLE_SECONDS", 0.5)
+    monkeypatch.setattr(following, "_WORKING_SECONDS", 0.2)
     # The server goes silent on six log connections in a row, which exceeds the client's time limit for retries.
     # The client therefore gets the whole log only if it does not count silence as a failure.
     silence = (RUNNING, log(ONE, then="hang")) * 6

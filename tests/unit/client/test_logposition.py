@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.client.logposition import LogPosition
+from sandberth.client.logs.position import LogPosition
 
 START = datetime(2030, 1, 1, 12, tzinfo=UTC)
 # An Entry is the timestamp and text of one record in a container's log file. A long line spans several records.

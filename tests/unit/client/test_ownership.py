@@ -9,7 +9,8 @@ import pytest
 from aiohttp import web
 
 from sandberth import Forbidden, SandboxEnded, SandboxError, SandboxNotFound, SandboxNotRunning
-from sandberth.client import containers, logfollowing
+from sandberth.client.commands import containers
+from sandberth.client.logs import following
 from tests.scripted_server import status
 from tests.unit.client.local_node import LocalNode, local_sandbox
 from tests.unit.client.test_commands import GREETING, ended
@@ -92,7 +93,7 @@ class Node(LocalNode):
 @pytest.fixture(params=[True, False], ids=["with_get_on_pods", "without_get_on_pods"])
 def node(request, tmp_path, monkeypatch):
     monkeypatch.setattr(containers, "_SANDBOX_STATUS_SECONDS", 0.01)
-    monkeypatch.setattr(logfollowing, "_STATUS_SECONDS", 0.0)
+    monkeypatch.setattr(following, "_STATUS_SECONDS", 0.0)
     return Node(tmp_path, may_get_pods=request.param)
 
 
@@ -225,7 +226,7 @@ async def test_killed_command_raises_sandbox_ended_although_another_pod_runs_und
 
 
 async def test_followed_log_is_not_resumed_in_a_pod_that_took_the_name_during_the_pause(node, sandbox, monkeypatch):
-    monkeypatch.setattr(logfollowing, "client_pause", lambda *_: node.recreate() or 0)
+    monkeypatch.setattr(following, "client_pause", lambda *_: node.recreate() or 0)
     lines = []
 
     with suppress(SandboxError):

@@ -11,7 +11,7 @@ from sandberth.client.errors import (
     SandboxNotReady,
     SandboxTimeout,
 )
-from sandberth.client.snapshot import Milestone, Snapshot
+from sandberth.client.milestones import Milestone, Snapshot
 from sandberth.core.errors import SandberthError
 
 MOMENT = "2030-01-01T00:00:00Z"

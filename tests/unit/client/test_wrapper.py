@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth import CwdUnavailable, ExecError, ExecInterrupted, ExecTimeout, OutputTooLarge, UserUnavailable
-from sandberth.client.wrapper import StreamReader
+from sandberth.client.commands.wrapper import StreamReader
 from tests.unit.client.local_node import LocalNode, local_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")

@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.cli.goals import Goal, verdict
 from sandberth.client.errors import SandboxFailed
-from sandberth.client.snapshot import Snapshot
+from sandberth.client.milestones import Snapshot
 from tests.unit.fake_api import Harness
 
 AN_HOUR_AGO = (datetime.now(UTC) - timedelta(hours=1)).isoformat()

@@ -14,8 +14,8 @@ from random import Random
 
 import pytest
 
-from sandberth.client.commands import Command
-from sandberth.client.wrapper import Wrapper
+from sandberth.client.commands.arguments import Command
+from sandberth.client.commands.wrapper import Wrapper
 from sandberth.kube.podbuilding import launcher
 from sandberth.kube.podbuilding.launcher import ProgramError, encode_program
 

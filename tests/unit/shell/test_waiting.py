@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sandberth.client.snapshot import Snapshot
+from sandberth.client.milestones import Snapshot
 from sandberth.shell import waiting
 from tests.unit.client.test_requests import a_sandbox
 

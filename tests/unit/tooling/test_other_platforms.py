@@ -15,7 +15,9 @@ import tarfile
 
 import pytest
 
-from sandberth.client import FileError, archives, filepaths
+from sandberth.client import FileError
+from sandberth.client.files import archives
+from sandberth.client.files import paths
 from tests.released.outputs import a_kubeconfig
 from tests.scripted_server import scripted_server, status
 
@@ -170,7 +172,7 @@ def test_download_on_windows_rejects_device_names_and_backslash_paths(tmp_path, 
 
 
 def test_file_copy_accepts_local_paths_with_backslashes_on_windows(monkeypatch):
-    monkeypatch.setattr(filepaths, "ON_WINDOWS", True)
+    monkeypatch.setattr(paths, "ON_WINDOWS", True)
 
-    assert filepaths.local_path("C:\\new\\data")
-    assert filepaths.copied_name(filepaths.with_slashes("C:\\new\\data\\")) == "data"
+    assert paths.local_path("C:\\new\\data")
+    assert paths.copied_name(paths.with_slashes("C:\\new\\data\\")) == "data"

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO, cast
 
 from sandberth.client.errors import FileError, IsADirectory, NotADirectory
-from sandberth.client.filepaths import ON_WINDOWS
+from sandberth.client.files.paths import ON_WINDOWS
 
 LOG = logging.getLogger(__name__)
 _BLOCK_BYTES = 2**20

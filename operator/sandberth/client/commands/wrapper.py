@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from importlib import resources
 from typing import Final
 
-from sandberth.client.commands import Command
+from sandberth.client.commands.arguments import Command
 from sandberth.client.errors import CwdUnavailable, ExecError, UserUnavailable
 
 SHELLS: Final = ("/bin/sh", "sh")  # The container's PATH may lack /bin, and some images keep their shell elsewhere.

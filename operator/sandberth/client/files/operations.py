@@ -10,11 +10,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Literal
 
-from sandberth.client import archives, filescripts
-from sandberth.client.commands import Command, Timeout, User, bytes_of, check_byte_limit, seconds_of, user_of
+from sandberth.client.commands.arguments import Command, Timeout, User, bytes_of, check_byte_limit, seconds_of, user_of
+from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, Executor
+from sandberth.client.commands.supervising import NoShell
 from sandberth.client.errors import FileError
-from sandberth.client.execution import MAX_OUTPUT_BYTES, Executor
-from sandberth.client.filepaths import (
+from sandberth.client.files import archives
+from sandberth.client.files import scripts
+from sandberth.client.files.paths import (
     AnyPath,
     copied_name,
     local_error,
@@ -23,8 +25,7 @@ from sandberth.client.filepaths import (
     remote_path,
     with_slashes,
 )
-from sandberth.client.filescripts import RunningScript
-from sandberth.client.supervising import NoShell
+from sandberth.client.files.scripts import RunningScript
 from sandberth.core.errors import SandberthError
 
 _ENTRY = re.compile(rb"([0-9a-f]{1,4}) (\d{1,19}) (-?\d{1,10})\d* \./([^/]+)/\n")
@@ -81,7 +82,7 @@ class AsyncFiles:
     ) -> bytes:
         """Return a file's content. Raises FileTooLarge beyond `max_bytes`; `download` has no limit."""
         check_byte_limit("max_bytes", max_bytes)
-        async with self._script(filescripts.READ, path, user=user, timeout=timeout) as script:
+        async with self._script(scripts.READ, path, user=user, timeout=timeout) as script:
             return await script.read_all(max_bytes)
 
     async def write(
@@ -98,12 +99,12 @@ class AsyncFiles:
         if mode is not None and not (isinstance(mode, int) and 0 <= mode <= 0o777):
             raise FileError(f"mode must be an octal number up to 0o777, such as 0o755, not {mode!r}")
         option = "" if mode is None else f"{mode:o}"
-        async with self._script(filescripts.WRITE, path, option, stdin=True, user=user, timeout=timeout) as script:
+        async with self._script(scripts.WRITE, path, option, stdin=True, user=user, timeout=timeout) as script:
             await script.send(lambda _: iter([data]))
 
     async def list(self, path: AnyPath = ".", *, user: User = None, timeout: Timeout = None) -> FileInfos:
         """Return the entries of a folder, sorted by name."""
-        async with self._script(filescripts.LIST, path, user=user, timeout=timeout) as script:
+        async with self._script(scripts.LIST, path, user=user, timeout=timeout) as script:
             entries = _ENTRY.findall(await script.read_all(MAX_OUTPUT_BYTES))
         return sorted((_file_info(*entry) for entry in entries), key=lambda info: info.name)
 
@@ -122,9 +123,7 @@ class AsyncFiles:
             return archives.pack(local, None if name == "." else f"./{name}")
 
         option = "folder" * local.is_dir()
-        async with self._script(
-            filescripts.UPLOAD, destination, option, stdin=True, user=user, timeout=timeout
-        ) as script:
+        async with self._script(scripts.UPLOAD, destination, option, stdin=True, user=user, timeout=timeout) as script:
             await script.send(blocks)
 
     async def download(
@@ -132,7 +131,7 @@ class AsyncFiles:
     ) -> None:
         """Copy a file or folder out of the Sandbox, by the rules of `upload`. Only `destination` is written to."""
         target = local_path(destination)
-        async with self._script(filescripts.DOWNLOAD, source, user=user, timeout=timeout) as script:
+        async with self._script(scripts.DOWNLOAD, source, user=user, timeout=timeout) as script:
             is_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
             await script.unpack(target / copied_name(source) if is_folder else target)
 

@@ -6,15 +6,16 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Self
 
-from sandberth.client import channels, wrapper
-from sandberth.client.commands import Command
-from sandberth.client.containers import Container
+from sandberth.client import channels
+from sandberth.client.commands import wrapper
+from sandberth.client.commands.arguments import Command
+from sandberth.client.commands.containers import Container
+from sandberth.client.commands.process import AsyncProcess
+from sandberth.client.commands.queues import CommandQueues
+from sandberth.client.commands.supervising import NoShell, SupervisedProcess, WrappedProcess
 from sandberth.client.errors import CommandFailed, ExecError, ExecTimeout, OutputTooLarge
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.process import AsyncProcess
-from sandberth.client.queues import CommandQueues
 from sandberth.client.sockets import Sockets
-from sandberth.client.supervising import NoShell, SupervisedProcess, WrappedProcess
 from sandberth.client.tasks import cancel
 
 MAX_OUTPUT_BYTES = 64 * 2**20

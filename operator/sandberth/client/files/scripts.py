@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from sandberth.client import archives
 from sandberth.client.background import in_thread
+from sandberth.client.commands.execution import MAX_OUTPUT_BYTES
+from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.errors import ExecInterrupted, FileTooLarge, file_error
-from sandberth.client.execution import MAX_OUTPUT_BYTES
-from sandberth.client.process import AsyncProcess
+from sandberth.client.files import archives
 from sandberth.client.tasks import cancel
 
 # The limit on a file operation's error output. It is large enough for a message that repeats a long path.

@@ -16,7 +16,7 @@ from enum import Enum, auto
 from http import HTTPStatus
 from typing import Any
 
-from sandberth.client.logposition import LogPosition
+from sandberth.client.logs.position import LogPosition
 from sandberth.client.tasks import cancel
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client as Connection

@@ -5,10 +5,11 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
-from sandberth.client import channels, endings, wrapper
+from sandberth.client import channels, endings
+from sandberth.client.commands import wrapper
+from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.errors import Forbidden, SandboxEnded, SandboxNotFound, SandboxNotRunning
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.process import AsyncProcess
 from sandberth.client.sockets import Sockets
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.websocket import PingingWebSocket

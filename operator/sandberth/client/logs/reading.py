@@ -8,9 +8,9 @@ from functools import partial
 
 from sandberth.client.errors import Forbidden, SandboxNotFound, about_the_pod
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.logfollowing import TEXT, FollowedLog, LogLost, confirmed_stream
+from sandberth.client.logs.following import TEXT, FollowedLog, LogLost, confirmed_stream
+from sandberth.client.milestones import Snapshot
 from sandberth.client.requests import Requests
-from sandberth.client.snapshot import Snapshot
 from sandberth.kube.api.client import Client as Connection
 from sandberth.kube.api.errors import ApiError
 

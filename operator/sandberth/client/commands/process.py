@@ -9,7 +9,7 @@ import aiohttp
 
 from sandberth.client import channels
 from sandberth.client.channels import Channel, NotStarted
-from sandberth.client.commands import bytes_of
+from sandberth.client.commands.arguments import bytes_of
 from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout
 from sandberth.kube.api.websocket import PingingWebSocket
 

@@ -7,12 +7,13 @@ import asyncio
 from contextlib import suppress
 from typing import NoReturn
 
-from sandberth.client import channels, wrapper
-from sandberth.client.commands import Command
-from sandberth.client.containers import Container
+from sandberth.client import channels
+from sandberth.client.commands import wrapper
+from sandberth.client.commands.arguments import Command
+from sandberth.client.commands.containers import Container
+from sandberth.client.commands.process import AsyncProcess, Chunk, Stream
+from sandberth.client.commands.wrapper import StreamReader, Wrapper
 from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout
-from sandberth.client.process import AsyncProcess, Chunk, Stream
-from sandberth.client.wrapper import StreamReader, Wrapper
 from sandberth.kube.api.websocket import PingingWebSocket
 
 # The exit codes for SIGKILL and SIGTERM. They may mean that the whole container has ended, not only the command.

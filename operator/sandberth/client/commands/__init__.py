@@ -1,0 +1,1 @@
+"""Runs commands in a Sandbox, over the API server's exec."""

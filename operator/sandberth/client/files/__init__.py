@@ -1,0 +1,1 @@
+"""Reads, writes and copies a Sandbox's files."""

@@ -1,0 +1,1 @@
+"""Reads and follows a Sandbox's log."""
