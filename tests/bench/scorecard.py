@@ -19,11 +19,11 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from sandberth.cli.outcome import interruptible
+from sandberth.cli.common.outcome import interruptible
+from sandberth.cli.inspection.analysis.scorerecords import ask_local_process
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
-from sandberth.inspection.scorerecords import ask_local_process
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer

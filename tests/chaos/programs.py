@@ -14,7 +14,7 @@ from random import Random
 import aiohttp
 import yaml
 
-from sandberth.cli.operator import run_operator
+from sandberth.cli.components.operator import run_operator
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from sandberth.lab.cluster.ports import HeldPorts

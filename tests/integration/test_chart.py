@@ -12,8 +12,8 @@ import typer
 import yaml
 
 from sandberth import __version__
+from sandberth.cli.doctor.checks.objects import OLDEST_MINOR
 from sandberth.cli.root import app
-from sandberth.doctor.objects import OLDEST_MINOR
 from sandberth.flags import KEYS, Flags, read
 from sandberth.kube import names
 from tests.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels

@@ -52,9 +52,11 @@ for module in pkgutil.walk_packages(sandberth.__path__, "sandberth."):
 
     imported = cluster.docker.lines("run", "--rm", "--network=none", "--entrypoint=python3", IMAGE, "-c", code)
 
-    assert {"sandberth.cli.doctor", "sandberth.lab.bench.measuring", "sandberth.lab.cluster.kind.cluster"} <= set(
-        imported
-    )
+    assert {
+        "sandberth.cli.doctor.command",
+        "sandberth.lab.bench.measuring",
+        "sandberth.lab.cluster.kind.cluster",
+    } <= set(imported)
 
 
 @pytest.mark.parametrize(

@@ -12,30 +12,16 @@ import typer
 from typer.core import TyperGroup
 
 from sandberth import __version__
-from sandberth.cli import (
-    access,
-    bench,
-    cluster,
-    completion,
-    dashboard,
-    demo,
-    doctor,
-    explain,
-    flags,
-    lifecycle,
-    operator,
-    reporter,
-    run,
-    sandboxes,
-    scores,
-    simulate,
-    top,
-    version,
-    wait,
-    what_if,
-)
-from sandberth.cli.output import one_line
-from sandberth.cli.program import ProgramCommand
+from sandberth.cli import completion, version
+from sandberth.cli.common.output import one_line
+from sandberth.cli.components import operator, reporter, scores
+from sandberth.cli.dashboard import command as dashboard
+from sandberth.cli.doctor import command as doctor
+from sandberth.cli.flags import command as flags
+from sandberth.cli.inspection import explain, top, what_if
+from sandberth.cli.lab import bench, cluster, demo, simulate
+from sandberth.cli.sandboxes import access, lifecycle, listing, run, wait
+from sandberth.cli.sandboxes.program import ProgramCommand
 from sandberth.core.errors import SandberthError
 
 # Typer bundles its own click and does not export the base class of usage errors.
@@ -78,7 +64,7 @@ app.command("scores")(scores.serve_scores)
 app.command("top")(top.show_top)
 app.command("explain")(explain.show_explanation)
 app.command("what-if")(what_if.show_forecast)
-app.command("list")(sandboxes.list_sandboxes)
+app.command("list")(listing.list_sandboxes)
 app.command("wait")(wait.wait_for_sandboxes)
 app.command("doctor")(doctor.examine_installation)
 app.command("version")(version.show_version)

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth import __version__
-from sandberth.cli.output import Column, Output, OutputOption, one_line, print_answer
-from sandberth.cli.question import Context, InstalledNamespace, Kubeconfig, ask
+from sandberth.cli.common.output import Column, Output, OutputOption, one_line, print_answer
+from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 
@@ -49,8 +49,8 @@ def show_version(
 async def _installed(client: "Client", namespace: str) -> dict[str, Any]:
     import asyncio  # noqa: PLC0415
 
-    from sandberth.doctor.installation import Unread, image_of  # noqa: PLC0415
-    from sandberth.doctor.reading import read_programs, read_served_versions  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.installation import Unread, image_of  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.reading import read_programs, read_served_versions  # noqa: PLC0415
 
     programs, served = await asyncio.gather(read_programs(client, namespace), read_served_versions(client))
     server, *workloads = programs

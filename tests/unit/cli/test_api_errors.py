@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.cli.question import refused
+from sandberth.cli.common.question import refused
 from sandberth.kube.api.errors import ApiError
 
 

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 from typer.testing import CliRunner
 
 from sandberth import FileError
-from sandberth.cli import run
-from sandberth.cli.arguments import copy_of, cpu_of, memory_of, ports_of, remote_of, variables_of
 from sandberth.cli.root import app
+from sandberth.cli.sandboxes import run
+from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, ports_of, remote_of, variables_of
+from sandberth.cli.sandboxes.shell import running
+from sandberth.cli.sandboxes.shell.following import joined
 from sandberth.client.files.paths import local_path, remote_path
-from sandberth.shell import running
-from sandberth.shell.following import joined
 
 ACCEPTED = {
     cpu_of: {"2": "2", " 0.5 ": "500m", ".25": "250m", "1500m": "1500m"},

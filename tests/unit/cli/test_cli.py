@@ -16,9 +16,9 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from sandberth import __version__
-from sandberth.cli.operator import lease_seconds
+from sandberth.cli.components.operator import lease_seconds
 from sandberth.cli.root import app
-from sandberth.cli.sandboxes import name_of
+from sandberth.cli.sandboxes.listing import name_of
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:

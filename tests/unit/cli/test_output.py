@@ -7,7 +7,7 @@ import sys
 import pytest
 import yaml
 
-from sandberth.cli.output import Cell, Column, Output, Styled, print_answer, print_document, print_table
+from sandberth.cli.common.output import Cell, Column, Output, Styled, print_answer, print_document, print_table
 
 COLUMNS = (Column("NAME"), Column("CPU", is_number=True), Column("REASON", folds=True), Column("IP", is_wide=True))
 LONG = "no node has room for it, " * 8

@@ -9,18 +9,18 @@ import pytest
 
 import sandberth
 
-PACKAGES = ("cli", "doctor", "inspection", "lab", "shell")
+PACKAGES = ("cli", "lab")
 NOUNS = "CPUs|nodes|objects|Pods|pools|processes|replicas|runs|Sandboxes|sandboxes|workers|namespaces|images|files"
 # Up to one word may stand between them, as in "3 ready Pods". Prepositions and verbs follow a name, not a number.
 PLURAL = re.compile(rf" (?!(?:of|in|for|get|has|needs) )(?:\w+ )?(?:{NOUNS})\b")
 NEVER_ONE = {
-    "bench/processes.py": "len(pids)",
-    "bench/target.py": "len(documents)",
-    "cluster/kind/cluster.py": "self.name",
-    "cluster/kind/deploy.py": "len(wanted)",
-    "doctor/coverage.py": "so",
-    "doctor/programs.py": "replicas",
-    "sim/text.py": "len(counts)",
+    "lab/bench/processes.py": "len(pids)",
+    "lab/bench/target.py": "len(documents)",
+    "lab/cluster/kind/cluster.py": "self.name",
+    "lab/cluster/kind/deploy.py": "len(wanted)",
+    "cli/doctor/checks/coverage.py": "so",
+    "cli/doctor/checks/programs.py": "replicas",
+    "lab/sim/text.py": "len(counts)",
 }
 
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from sandberth.cli.goals import Goal, verdict
-from sandberth.cli.output import Styled
-from sandberth.cli.sandboxes import age, duration_text, is_asked_for, row, state_text
+from sandberth.cli.common.output import Styled
+from sandberth.cli.sandboxes.goals import Goal, verdict
+from sandberth.cli.sandboxes.listing import age, duration_text, is_asked_for, row, state_text
 from sandberth.kube.names import Phase
 
 NOW = datetime(2030, 1, 1, 12, tzinfo=UTC)

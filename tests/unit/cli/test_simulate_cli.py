@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from sandberth.cli.lab.simulate import ScenarioName
 from sandberth.cli.root import app
-from sandberth.cli.simulate import ScenarioName
 from sandberth.lab.sim.scenarios import SCENARIOS
 
 

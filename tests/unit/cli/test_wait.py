@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from sandberth.cli.goals import Goal
-from sandberth.cli.question import NoAnswer
-from sandberth.cli.wait import _wait
+from sandberth.cli.common.question import NoAnswer
+from sandberth.cli.sandboxes.goals import Goal
+from sandberth.cli.sandboxes.wait import _wait
 from sandberth.kube.api.client import Client
 from tests.scripted_server import document, line, scripted_server
 

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from sandberth.cli.goals import Goal, verdict
+from sandberth.cli.sandboxes.goals import Goal, verdict
 from sandberth.client.errors import SandboxFailed
 from sandberth.client.milestones import Snapshot
 from tests.unit.fake_api import Harness

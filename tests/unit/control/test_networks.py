@@ -4,7 +4,7 @@ import msgspec
 import pytest
 import typer
 
-from sandberth.cli.operator import address_ranges
+from sandberth.cli.components.operator import address_ranges
 from sandberth.control.cache.networks import SETTLE_SECONDS, Networks
 from sandberth.control.settings import Settings
 from sandberth.kube import names

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sandberth.doctor.waiting import _waits_seconds
+from sandberth.cli.doctor.checks.waiting import _waits_seconds
 from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 

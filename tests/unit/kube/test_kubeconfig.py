@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.cli.question import NoAnswer, ask
+from sandberth.cli.common.question import NoAnswer, ask
 from sandberth.kube.api import kubeconfig
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import Unreachable

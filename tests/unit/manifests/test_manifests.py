@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.cli import operator, reporter
+from sandberth.cli.components import operator, reporter
 from sandberth.flags import Flags
 from sandberth.kube import names
 from sandberth.kube.podbuilding import launcher

@@ -6,7 +6,7 @@ import sys
 import pytest
 import typer
 
-from sandberth.cli.durations import duration_seconds
+from sandberth.cli.common.durations import duration_seconds
 
 PROGRAM = (
     "import sys; from sandberth.cli.root import main\n"

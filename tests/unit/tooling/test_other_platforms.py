@@ -16,8 +16,7 @@ import tarfile
 import pytest
 
 from sandberth.client import FileError
-from sandberth.client.files import archives
-from sandberth.client.files import paths
+from sandberth.client.files import archives, paths
 from tests.released.outputs import a_kubeconfig
 from tests.scripted_server import scripted_server, status
 
@@ -42,7 +41,7 @@ for name in ("add_signal_handler", "remove_signal_handler"):
 """
 IMPORT_ALL = """
 import importlib, pkgutil
-for package in ("cli", "client", "doctor", "inspection", "kube", "shell", "lab.sim"):
+for package in ("cli", "client", "kube", "lab.sim"):
     path = importlib.import_module(f"sandberth.{package}").__path__
     for module in pkgutil.walk_packages(path, f"sandberth.{package}."):
         importlib.import_module(module.name)
@@ -138,7 +137,7 @@ async def test_ctrl_c_ends_a_client_command_with_exit_code_130(options, tmp_path
 
 
 def test_tty_option_is_ignored_with_a_note_if_raw_terminal_mode_is_unavailable(options):
-    code = "from sandberth.cli.program import usable_tty; print(usable_tty(stdin=True, tty=True))"
+    code = "from sandberth.cli.sandboxes.program import usable_tty; print(usable_tty(stdin=True, tty=True))"
     keyboard, terminal = pty.openpty()
 
     with os.fdopen(keyboard), os.fdopen(terminal):

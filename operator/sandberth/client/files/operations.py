@@ -14,8 +14,7 @@ from sandberth.client.commands.arguments import Command, Timeout, User, bytes_of
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, Executor
 from sandberth.client.commands.supervising import NoShell
 from sandberth.client.errors import FileError
-from sandberth.client.files import archives
-from sandberth.client.files import scripts
+from sandberth.client.files import archives, scripts
 from sandberth.client.files.paths import (
     AnyPath,
     copied_name,

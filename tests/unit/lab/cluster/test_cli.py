@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.cluster import app
+from sandberth.cli.lab.cluster import app
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_cluster_down_succeeds_if_the_cluster_does_not_exist(cli: CliRunner) -> 
 
 def test_importing_the_cluster_commands_loads_no_slow_library() -> None:
     script = (
-        "import sys, sandberth.cli.cluster; "
+        "import sys, sandberth.cli.lab.cluster; "
         "print([m for m in ('kopf', 'kubernetes', 'cryptography', 'aiohttp', 'yaml') if m in sys.modules])"
     )
 

@@ -12,7 +12,7 @@ from sandberth.lab.cluster.interrupts import undisturbed
 ROOT = Path(__file__).parents[4]
 COMMAND = """
 import os, signal, sys, time
-from sandberth.cli.outcome import interruptible
+from sandberth.cli.common.outcome import interruptible
 signal.signal(signal.SIGHUP, signal.SIG_DFL)  # nohup would have it ignored
 try:
     with interruptible():

@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from sandberth.cli.outcome import interruptible
+from sandberth.cli.common.outcome import interruptible
 from sandberth.lab.bench import measuring
 from sandberth.lab.bench.localcluster import ClusterPlan
 from sandberth.lab.bench.parameters import Parameters

@@ -1,0 +1,203 @@
+"""`sandberth operator`: the process that places Sandboxes."""
+
+from enum import StrEnum
+from ipaddress import IPv6Network, ip_network
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from sandberth.cli.common.checking import checked_by
+from sandberth.cli.common.durations import duration_seconds
+from sandberth.kube import names
+
+_SHORTEST_LEASE_SECONDS = 3
+_LONGEST_LEASE_SECONDS = 600
+
+
+class LogFormat(StrEnum):
+    """The format of log lines."""
+
+    TEXT = "text"
+    JSON = "json"
+
+
+KubeconfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        envvar="SANDBERTH_KUBECONFIG",
+        help="Kubeconfig; default: $KUBECONFIG, else ~/.kube/config, else in-cluster.",
+    ),
+]
+NamespaceOption = Annotated[
+    str, typer.Option(envvar="SANDBERTH_NAMESPACE", help="Namespace of the operator and its ConfigMaps.")
+]
+MetricsPort = Annotated[
+    int,
+    typer.Option(envvar="SANDBERTH_METRICS_PORT", min=0, max=65535, help="Port of probes and metrics; 0: any."),
+]
+MetricsHost = Annotated[
+    str,
+    typer.Option(
+        envvar="SANDBERTH_METRICS_HOST", help="Address of probes and metrics; :: means all IPv6 and IPv4 addresses."
+    ),
+]
+DashboardPort = Annotated[
+    int,
+    typer.Option(
+        envvar="SANDBERTH_DASHBOARD_PORT", min=0, max=65535, help="Port of the read-only dashboard; 0: disabled."
+    ),
+]
+DashboardHost = Annotated[
+    str,
+    typer.Option(
+        envvar="SANDBERTH_DASHBOARD_HOST",
+        help="Address of the dashboard. It has no login and shows the names of Sandboxes and nodes.",
+    ),
+]
+LogFormatOption = Annotated[LogFormat, typer.Option(envvar="SANDBERTH_LOG_FORMAT", help="text or json.")]
+
+
+def lease_seconds(text: str) -> float:
+    """Parse --lease-duration into seconds. 0 disables leader election.
+
+    Raises typer.BadParameter unless the duration is 0 or between 3 seconds and 10 minutes.
+    """
+    if text.strip() in {"0", "0s"}:
+        return 0.0
+    seconds = duration_seconds(text)
+    if not _SHORTEST_LEASE_SECONDS <= seconds <= _LONGEST_LEASE_SECONDS:
+        raise typer.BadParameter(f"{text} is neither 0 nor between 3s and 10m")
+    return seconds
+
+
+def address_ranges(text: str) -> tuple[str, ...]:
+    """Parse --blocked-ranges. Raises typer.BadParameter unless each entry is a range that a policy can exclude."""
+    try:
+        ranges = [ip_network(part) for part in text.replace(",", " ").split()]
+    except ValueError as error:
+        raise typer.BadParameter(f"{error}; give ranges such as 203.0.113.0/24,2001:db8::/32") from error
+    for each in ranges:
+        if each.prefixlen == 0 or (isinstance(each, IPv6Network) and each.network_address.ipv4_mapped):
+            raise typer.BadParameter(f"a NetworkPolicy cannot exclude {each}; give a smaller or an IPv4 range")
+    return tuple(map(str, ranges))
+
+
+def run_operator(
+    *,
+    kubeconfig: KubeconfigOption = None,
+    namespace: NamespaceOption = names.NAMESPACE,
+    lease_duration: Annotated[
+        str,
+        typer.Option(
+            envvar="SANDBERTH_LEASE_DURATION",
+            callback=checked_by(lease_seconds),
+            help="Time before replicas replace an unresponsive leader: 15s. 0: no election, always lead.",
+        ),
+    ] = "15s",
+    concurrency: Annotated[
+        int,
+        typer.Option(
+            envvar="SANDBERTH_CONCURRENCY",
+            min=1,
+            max=1024,
+            help="Concurrency limit: half for creates, a quarter each for status writes and deletes.",
+        ),
+    ] = 96,
+    metrics_port: MetricsPort = 8080,
+    metrics_host: MetricsHost = "::",
+    dashboard_port: DashboardPort = 0,
+    dashboard_host: DashboardHost = "127.0.0.1",
+    log_format: LogFormatOption = LogFormat.TEXT,
+    scheduler_after: Annotated[
+        float | None,
+        typer.Option(
+            envvar="SANDBERTH_SCHEDULER_AFTER",
+            min=1,
+            help="Seconds after which a Sandbox without an eligible node is left to kube-scheduler, where a cluster "
+            "autoscaler sees it; default: never.",
+        ),
+    ] = None,
+    unschedulable_after: Annotated[
+        float,
+        typer.Option(
+            envvar="SANDBERTH_UNSCHEDULABLE_AFTER",
+            min=0.1,
+            help="Seconds after which a Pod that kube-scheduler cannot bind is tried on another node.",
+        ),
+    ] = 30.0,
+    run_as: Annotated[
+        names.RunAs,
+        typer.Option(
+            envvar="SANDBERTH_RUN_AS",
+            case_sensitive=False,
+            metavar="USER",
+            help="Default runAs of Sandboxes with image: Root, AlwaysRoot, NonRoot or RootWithoutCapabilities.",
+        ),
+    ] = names.RunAs.ROOT,
+    network: Annotated[
+        names.Network,
+        typer.Option(
+            "--network",
+            envvar="SANDBERTH_NETWORK",
+            case_sensitive=False,
+            metavar="NETWORK",
+            help="Network of Sandboxes that set none: Open, Internet or Isolated.",
+        ),
+    ] = names.Network.OPEN,
+    allow_internet: Annotated[
+        bool,
+        typer.Option(
+            "--allow-internet",
+            envvar="SANDBERTH_ALLOW_INTERNET",
+            help="Enable the network Internet in all namespaces without the label sandberth.dev/allow-internet.",
+        ),
+    ] = False,
+    blocked_ranges: Annotated[
+        str,
+        typer.Option(
+            envvar="SANDBERTH_BLOCKED_RANGES",
+            callback=checked_by(address_ranges),
+            help="Public address ranges to block for Sandboxes with network Internet, separated by commas.",
+        ),
+    ] = "",
+    scheduler_name: Annotated[
+        str,
+        typer.Option(
+            envvar="SANDBERTH_SCHEDULER_NAME",
+            help="Scheduler that asks `sandberth scores`, for Sandboxes with volumes, Pod affinity or topology spread; "
+            "default: the operator chooses their node.",
+        ),
+    ] = "",
+    seed: Annotated[
+        int | None, typer.Option(envvar="SANDBERTH_SEED", help="Seed of the random choices, for experiments.")
+    ] = None,
+) -> None:
+    """Run the operator until it is stopped.
+
+    Example: sandberth operator --kubeconfig ~/.kube/config --metrics-port 8080
+    """
+    from sandberth.control.process import run_process  # noqa: PLC0415 - kopf takes a second to import
+    from sandberth.control.settings import Settings  # noqa: PLC0415
+
+    run_process(
+        Settings(
+            kubeconfig=kubeconfig,
+            namespace=namespace,
+            lease_duration_seconds=lease_seconds(lease_duration),
+            concurrency=concurrency,
+            metrics_host=metrics_host,
+            metrics_port=metrics_port,
+            dashboard_host=dashboard_host,
+            dashboard_port=dashboard_port,
+            unschedulable_after_seconds=unschedulable_after,
+            scheduler_after_seconds=scheduler_after,
+            run_as=run_as,
+            network=network,
+            allow_internet=allow_internet,
+            blocked_ranges=address_ranges(blocked_ranges),
+            scheduler_name=scheduler_name.strip(),
+            seed=seed,
+        ),
+        json_logs=log_format is LogFormat.JSON,
+    )

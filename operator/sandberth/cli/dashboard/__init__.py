@@ -1,0 +1,1 @@
+"""`sandberth dashboard` and its port forwarding."""

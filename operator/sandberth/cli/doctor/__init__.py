@@ -1,0 +1,1 @@
+"""`sandberth doctor` and its checks."""

@@ -1,0 +1,168 @@
+"""Checks that each node has a NodeCapacity with a usable report, and that some node accepts Sandboxes."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+
+from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
+from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.core.wording import counted
+from sandberth.kube.names import SchedulableReason
+
+_CHECK = "nodes"
+_OUTDATED_INTERVALS = 10
+_REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, When something is wrong)"
+
+
+def check_coverage(installation: Installation, now: datetime) -> Iterator[Finding]:
+    """Check that every node has a NodeCapacity with a fresh report, and that some node accepts Sandboxes."""
+    nodes, capacities = installation.nodes, installation.capacities
+    if isinstance(nodes, Unread):
+        yield skipped(_CHECK, nodes)
+        return
+    if isinstance(capacities, Unread):
+        yield skipped(_CHECK, capacities)
+        return
+    if not nodes:
+        yield warning(_CHECK, "there are no nodes", "add one")
+        return
+    uids = {node["metadata"]["uid"]: node["metadata"]["name"] for node in nodes}
+    owned = {uid: capacity for capacity in capacities for uid in _owners(capacity) if uid in uids}
+    findings = [
+        *_missing(uids, owned),
+        *_left_over(capacities, uids),
+        *_unreported(owned, uids),
+        *_outdated(list(owned.values()), now),
+        *_failing(list(owned.values())),
+        *_unschedulable(list(owned.values())),
+    ]
+    yield from findings
+    if not findings:
+        taking = sum(condition_of(capacity, "Schedulable").get("status") == "True" for capacity in owned.values())
+        yield ok(_CHECK, f"{counted(len(nodes), 'node')}, all reported; Sandboxes can go to {taking}")
+
+
+def check_orphans(installation: Installation) -> Iterator[Finding]:
+    """Check whether nodes still report sandboxes whose Sandbox object was deleted or has a newer Pod."""
+    check, capacities, sandboxes = "left running", installation.capacities, installation.sandboxes
+    if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
+        # Skip this check, because other checks already report that NodeCapacities or Sandboxes could not be read.
+        return
+    attempts = {sandbox["metadata"]["uid"]: _attempt(sandbox) for sandbox in sandboxes}
+    # In node reports, a warm Pod's attempt ID contains its pool's UID in place of a Sandbox's UID.
+    if not isinstance(installation.pools, Unread):
+        attempts |= {pool["metadata"]["uid"]: 0 for pool in installation.pools}
+    by_node: dict[str, int] = {}
+    for capacity in capacities:
+        reported = _report(capacity).get("sandboxes") or ()
+        gone = sum(_is_left_over(str(line).partition(" ")[0], attempts) for line in reported)
+        if gone:
+            by_node[capacity["metadata"]["name"]] = gone
+    if by_node:
+        nodes = some([f"{name} ({count})" for name, count in sorted(by_node.items())])
+        if isinstance(installation.pools, Unread):
+            nodes += "; they may be warm Pods, because the pools cannot be read"
+        yield warning(
+            check,
+            f"{counted(sum(by_node.values()), 'orphaned sandbox', 'orphaned sandboxes')} on {nodes}",
+            "normal for one report interval after a delete; if it persists, a Pod was force-deleted or orphaned: "
+            "look for it with kubectl get pods -A --selector sandberth.dev/attempt, or restart the node",
+        )
+    else:
+        yield ok(check, "no node reports an orphaned sandbox")
+
+
+def _attempt(sandbox: Object) -> int:
+    """Return the number of the Sandbox's last placement attempt, or 0 if its status has none."""
+    return int(((sandbox.get("status") or {}).get("placement") or {}).get("attempt") or 0)
+
+
+def _is_left_over(attempt_id: str, attempts: Mapping[str, int]) -> bool:
+    """Return whether a sandbox ID in a node report belongs to a deleted Sandbox or to an earlier placement attempt."""
+    uid, _, number = attempt_id.rpartition(".")
+    return uid not in attempts or (number.isdecimal() and int(number) < attempts[uid])
+
+
+def _missing(uids: dict[str, str], owned: dict[str, Object]) -> Iterator[Finding]:
+    missing = sorted(name for uid, name in uids.items() if uid not in owned)
+    if missing:
+        yield error(
+            _CHECK,
+            f"{counted(len(missing), 'node')} without a NodeCapacity: {some(missing)}",
+            "the operator should create them immediately: see the findings about it, and its log",
+        )
+
+
+def _left_over(capacities: Sequence[Object], uids: dict[str, str]) -> Iterator[Finding]:
+    names = sorted(each["metadata"]["name"] for each in capacities if not any(uid in uids for uid in _owners(each)))
+    if names:
+        yield warning(
+            _CHECK,
+            f"{counted(len(names), 'NodeCapacity', 'NodeCapacities')} without a node: {some(names)}",
+            "kubectl delete nodecapacity NAME, if the garbage collector does not",
+        )
+
+
+def _unreported(owned: dict[str, Object], uids: dict[str, str]) -> Iterator[Finding]:
+    by_reason: dict[str, list[str]] = defaultdict(list)
+    for uid, capacity in owned.items():
+        fresh = condition_of(capacity, "Fresh")
+        if fresh.get("status") != "True":
+            by_reason[str(fresh.get("reason") or "NoReport")].append(uids[uid])
+    finding = error if sum(map(len, by_reason.values())) == len(uids) else warning
+    for reason, nodes in sorted(by_reason.items()):
+        what = "has a report that is too old" if reason == "Stale" else "has no report"
+        whose = f"{counted(len(nodes), 'node')}: each {what} ({reason}): {some(sorted(nodes))}"
+        so = "its usage no longer counts, and after ten intervals" if reason == "Stale" else "and"
+        yield finding(_CHECK, f"{whose}; {so} Sandboxes go there only if no other node fits", _REPORTER)
+
+
+def _outdated(capacities: Sequence[Object], now: datetime) -> Iterator[Finding]:
+    """Report an error if all node reports are old but still marked Fresh, as happens when the operator is down."""
+    ages = []
+    for report in map(_report, capacities):
+        reported_at = instant(report.get("reportedAt"))
+        if reported_at is not None:
+            ages.append((now - reported_at).total_seconds() / max(0.1, float(report.get("intervalSeconds") or 20)))
+    all_marked_stale = all(condition_of(capacity, "Fresh").get("status") != "True" for capacity in capacities)
+    if ages and min(ages) > _OUTDATED_INTERVALS and not all_marked_stale:
+        yield error(
+            _CHECK,
+            f"the newest report of any node is {min(ages):.0f} intervals old, by the clock of this machine, and no "
+            "operator has reported that",
+            "see the findings about operator and reporter",
+        )
+
+
+def _failing(capacities: Sequence[Object]) -> Iterator[Finding]:
+    conditions = {each["metadata"]["name"]: condition_of(each, "Schedulable") for each in capacities}
+    names = sorted(name for name, each in conditions.items() if each.get("reason") == SchedulableReason.STARTS_FAILING)
+    if names:
+        yield warning(
+            _CHECK,
+            f"starts fail on {some(names)}; {names[0]}: {conditions[names[0]].get('message')}",
+            "check the node's container runtime, network plugin and disk; it is used again once a Pod starts there",
+        )
+
+
+def _unschedulable(capacities: Sequence[Object]) -> Iterator[Finding]:
+    reasons: dict[str, int] = defaultdict(int)
+    for capacity in capacities:
+        schedulable = condition_of(capacity, "Schedulable")
+        if schedulable.get("status") == "True":
+            return
+        reasons[str(schedulable.get("reason") or "not evaluated yet")] += 1
+    if reasons:
+        summary = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
+        yield error(_CHECK, f"no node takes Sandboxes: {summary}", "kubectl get nodecapacities")
+
+
+def _owners(capacity: Object) -> list[str]:
+    owners = capacity["metadata"].get("ownerReferences") or []
+    return [owner["uid"] for owner in owners if owner.get("kind") == "Node"]
+
+
+def _report(capacity: Object) -> Object:
+    report: Object = (capacity.get("status") or {}).get("report") or {}
+    return report

@@ -1,0 +1,39 @@
+"""Runs all checks in display order: installed objects, running components, pending Sandboxes, pools."""
+
+from datetime import datetime
+
+from sandberth.cli.doctor.checks.coverage import check_coverage, check_orphans
+from sandberth.cli.doctor.checks.finding import Finding
+from sandberth.cli.doctor.checks.installation import Installation
+from sandberth.cli.doctor.checks.network import check_network
+from sandberth.cli.doctor.checks.objects import check_definitions, check_policies, check_rights, check_server
+from sandberth.cli.doctor.checks.ownerless import check_ownerless_pods
+from sandberth.cli.doctor.checks.pools import check_pools
+from sandberth.cli.doctor.checks.programs import check_operator, check_reporters
+from sandberth.cli.doctor.checks.scheduler import check_scheduler
+from sandberth.cli.doctor.checks.settings import check_flags, check_host_features, check_node_settings
+from sandberth.cli.doctor.checks.shipped import Shipped
+from sandberth.cli.doctor.checks.waiting import check_stranded, check_waiting
+
+
+def examine(installation: Installation, shipped: Shipped, now: datetime) -> list[Finding]:
+    """Run all checks on an installation and return their findings."""
+    return [
+        *check_server(installation),
+        *check_definitions(installation, shipped),
+        *check_policies(installation, shipped),
+        *check_rights(installation),
+        *check_operator(installation, now),
+        *check_reporters(installation),
+        *check_scheduler(installation, now),
+        *check_flags(installation),
+        *check_node_settings(installation),
+        *check_host_features(installation),
+        *check_network(installation),
+        *check_coverage(installation, now),
+        *check_orphans(installation),
+        *check_ownerless_pods(installation),
+        *check_waiting(installation, now),
+        *check_stranded(installation),
+        *check_pools(installation, now),
+    ]

@@ -1,0 +1,121 @@
+"""Checks the Kubernetes version and the installed CRDs, admission policies and RBAC permissions."""
+
+from collections.abc import Iterator, Mapping
+
+from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, some, warning
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of
+from sandberth.cli.doctor.checks.shipped import (
+    NETWORK_ADMISSION,
+    POOL_CRD,
+    POOL_POLICY,
+    Shipped,
+    contained,
+    effect_of_lacking,
+)
+from sandberth.kube import names
+
+OLDEST_MINOR = 33
+INSTALL = "apply your overlay, or helm upgrade --install (docs/install.md)"
+_APPLY_CRDS = "kubectl apply -k crds (docs/install.md)"
+# Maps each optional admission policy to the end of the warning that `sandberth doctor` gives if it is missing.
+_OPTIONAL_POLICIES = {
+    POOL_POLICY: "; it limits the permissions that the operator gets for warm pools",
+    **dict.fromkeys(NETWORK_ADMISSION, "; it protects the network of closed Sandboxes"),
+}
+_INSPECTOR = "have an administrator bind the ClusterRole sandberth-inspector to you (docs/security.md)"
+
+
+def skipped(check: str, unread: Unread) -> Finding:
+    """Return the finding of a check that could not read its input."""
+    fix = _INSPECTOR if unread.is_forbidden else ""
+    return Finding(Severity.SKIPPED, check, f"cannot be read: {unread.why}", fix)
+
+
+def check_server(installation: Installation) -> Iterator[Finding]:
+    """Check that the API server is not older than the oldest supported Kubernetes version."""
+    check, server = "kubernetes", installation.server
+    if isinstance(server, Unread):
+        yield skipped(check, server)
+        return
+    major, minor = (int("".join(filter(str.isdigit, str(server.get(key))))[:6] or 0) for key in ("major", "minor"))
+    version = server.get("gitVersion")
+    if (major, minor) < (1, OLDEST_MINOR):
+        yield error(
+            check, f"{version} is older than 1.{OLDEST_MINOR}", f"upgrade Kubernetes to 1.{OLDEST_MINOR} or later"
+        )
+    else:
+        yield ok(check, f"{version}")
+
+
+def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
+    """Check that the CRDs exist, are served and match this version of Sandberth."""
+    check = "crds"
+    for name, wanted in shipped.of("CustomResourceDefinition").items():
+        found = installation.definitions[name]
+        finding, effect = (warning, ", so warm pools are off") if name == POOL_CRD else (error, "")
+        if isinstance(found, Unread):
+            yield (
+                finding(check, f"{name} is not installed{effect}", _APPLY_CRDS)
+                if found.is_absent
+                else skipped(check, found)
+            )
+        elif condition_of(found, "Established").get("status") != "True":
+            yield finding(check, f"{name} is not served{effect}", f"kubectl describe crd {name}")
+        elif not contained(_schemas(wanted), _schemas(found)):
+            yield warning(check, f"{name} does not match this version", _APPLY_CRDS)
+        else:
+            yield ok(check, f"{name} is installed, as in this version")
+
+
+def _schemas(definition: Object) -> Mapping[str, object]:
+    return {version["name"]: version.get("schema") for version in definition["spec"]["versions"]}
+
+
+def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
+    """Check that the admission policies exist, are enforced and match this version of Sandberth."""
+    check = "admission"
+    good = []
+    for name, wanted in shipped.of("ValidatingAdmissionPolicy").items():
+        policy, binding = installation.policies[name], installation.bindings.get(name)
+        wanted_binding = shipped.of("ValidatingAdmissionPolicyBinding").get(name, {})
+        unread = next((part for part in (policy, binding) if isinstance(part, Unread)), None)
+        finding, effect = (warning, _OPTIONAL_POLICIES[name]) if name in _OPTIONAL_POLICIES else (error, "")
+        if unread is not None:
+            lacks = f"policy {name} is not installed" if policy is unread else f"policy {name} is not bound"
+            yield (
+                finding(check, f"{lacks}, so it is not enforced{effect}", INSTALL)
+                if unread.is_absent
+                else skipped(check, unread)
+            )
+        elif isinstance(policy, Mapping) and isinstance(binding, Mapping):
+            if "Deny" not in (binding["spec"].get("validationActions") or ()):
+                yield finding(
+                    check, f"policy {name} does not deny anything: its binding lacks the Deny action{effect}", INSTALL
+                )
+            elif not (
+                contained(wanted["spec"], policy["spec"]) and contained(wanted_binding.get("spec"), binding["spec"])
+            ):
+                yield warning(check, f"policy {name} does not match this version", INSTALL)
+            else:
+                good.append(name)
+    if good:
+        yield ok(check, f"in force, as in this version: {', '.join(good)}")
+
+
+def check_rights(installation: Installation) -> Iterator[Finding]:
+    """Check that the service accounts have the required permissions."""
+    check, rights = "rights", installation.rights
+    if isinstance(rights, Unread):
+        yield skipped(check, rights)
+        return
+    for account in dict.fromkeys(right.account for right in rights):
+        lacking = [right for right, allowed in rights.items() if right.account == account and not allowed]
+        if lacking:
+            file = "rbac-operator.yaml" if account == names.OPERATOR_SERVICE_ACCOUNT else "rbac-reporter.yaml"
+            effects = dict.fromkeys(map(effect_of_lacking, lacking))
+            finding, effect = (error, "") if "" in effects else (warning, f", so {' and '.join(effects)}")
+            texts = [right.text for right in sorted(lacking, key=lambda right: bool(effect_of_lacking(right)))]
+            yield finding(check, f"{account} may not {some(texts)}{effect}", f"{INSTALL}; the roles are in {file}")
+        else:
+            count = sum(right.account == account for right in rights)
+            yield ok(check, f"{account} has all of its {count} permissions")

@@ -1,0 +1,200 @@
+"""Reads an installation with concurrent requests and no writes. An object that cannot be read becomes `Unread`."""
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from sandberth.cli.doctor.checks.installation import Installation, Object, Right, Unread
+from sandberth.cli.doctor.checks.shipped import POOL_CRD, Shipped
+from sandberth.kube import names
+from sandberth.kube.api.client import Client, decoded
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.installedflags import read_installed_flags
+from sandberth.kube.api.listing import METADATA_LIST, list_objects, pages
+from sandberth.kube.api.paths import (
+    capacity_path,
+    configmap_path,
+    lease_path,
+    namespace_path,
+    network_policy_path,
+    node_path,
+    path_of,
+    pod_path,
+    pool_path,
+    sandbox_path,
+)
+from sandberth.lab.cluster.running import programs_of_cluster
+
+T = TypeVar("T")
+
+_ADMISSION = "admissionregistration.k8s.io"
+_UNSCHEDULED = {"fieldSelector": f"spec.schedulerName={names.SCHEDULER_NAME},spec.nodeName="}
+_LIVE = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
+_REVIEWS = path_of("authorization.k8s.io", "v1", "subjectaccessreviews")
+
+
+async def read_installation(client: Client, namespace: str, shipped: Shipped) -> Installation:
+    """Read all objects that the checks need. Raises Unreachable, or ApiError if the credentials are rejected (401)."""
+
+    async def by_name(group: str, plural: str, kind: str) -> Mapping[str, Object | Unread]:
+        return await _read_all({name: client.get(path_of(group, "v1", plural, name=name)) for name in shipped.of(kind)})
+
+    reads: dict[str, Awaitable[Any]] = {
+        "definitions": by_name("apiextensions.k8s.io", "customresourcedefinitions", "CustomResourceDefinition"),
+        "policies": by_name(_ADMISSION, "validatingadmissionpolicies", "ValidatingAdmissionPolicy"),
+        "bindings": by_name(_ADMISSION, "validatingadmissionpolicybindings", "ValidatingAdmissionPolicyBinding"),
+        "lease": client.get(lease_path(namespace, names.OPERATOR_LEASE)),
+        "flags": client.get(configmap_path(namespace, names.FLAGS_CONFIGMAP)),
+        "nodes": list_objects(client, node_path()),
+        "capacities": list_objects(client, capacity_path()),
+        "sandboxes": list_objects(client, sandbox_path()),
+        "scheduler": client.get(_workload("deployments", namespace, names.SCHEDULER_SERVICE_ACCOUNT)),
+        "scheduler_lease": client.get(lease_path(namespace, names.SCHEDULER_SERVICE_ACCOUNT)),
+        "unscheduled_pods": list_objects(client, pod_path(), _UNSCHEDULED),
+        "ownerless_pods": _ownerless_pods(client),
+        "network_policies": list_objects(client, network_policy_path()),
+        "vpc_cni": _vpc_cni(client),
+    }
+    found: dict[str, Any]
+    (server, operator, reporter, api_reporter), found = await asyncio.gather(
+        read_programs(client, namespace), _read_all(reads)
+    )
+    accounts = [names.OPERATOR_SERVICE_ACCOUNT]
+    accounts += [names.REPORTER_SERVICE_ACCOUNT] if not isinstance(reporter, Unread) else []
+    accounts += [names.API_REPORTER_SERVICE_ACCOUNT] if not isinstance(api_reporter, Unread) else []
+    flags = None if isinstance(found["flags"], Unread) else found["flags"]
+    return Installation(
+        namespace=namespace,
+        server=server,
+        operator=operator,
+        reporter=reporter,
+        api_reporter=api_reporter,
+        local_pids=programs_of_cluster(client.access.server),
+        rights=await _rights(client, namespace, shipped.rights(*accounts)),
+        installed_flags=await read_installed_flags(client, namespace, flags),
+        stray_flags=await read_stray_flags(client, namespace),
+        namespaces=await _namespaces(client, namespace),
+        pools=await _pools(client, found["definitions"][POOL_CRD]),
+        # List the network-restricted Pods after the Sandboxes, so that the list cannot miss the Pod of a Sandbox that
+        # just started.
+        closed_pods=await _or_unread(_pod_metadata(client, {"labelSelector": names.NETWORK_LABEL})),
+        live_pods=() if isinstance(found["vpc_cni"], Unread) else await _or_unread(_pod_metadata(client, _LIVE)),
+        **found,
+    )
+
+
+async def _ownerless_pods(client: Client) -> list[Object]:
+    """List the Pods that Sandberth created and that have no owner. Only metadata is read, because there may be many."""
+    listed = pages(client, pod_path(), {"labelSelector": names.ATTEMPT_LABEL}, METADATA_LIST)
+    pods = (decoded(bytes(raw)) async for page in listed for raw in page.items or ())
+    return [pod async for pod in pods if not pod["metadata"].get("ownerReferences")]
+
+
+async def _pod_metadata(client: Client, selector: dict[str, str]) -> list[Object]:
+    listed = pages(client, pod_path(), selector, METADATA_LIST)
+    return [decoded(bytes(raw)) async for page in listed for raw in page.items or ()]
+
+
+async def _vpc_cni(client: Client) -> Object | Unread:
+    """Return the DaemonSet of Amazon's VPC CNI, unless it leaves NetworkPolicies to another plugin."""
+    found = await client.get(_workload("daemonsets", "kube-system", "aws-node"))
+    containers = found["spec"]["template"]["spec"]["containers"]
+    if any("--enable-network-policy=true" in (each.get("args") or ()) for each in containers):
+        return found
+    return Unread("it does not enforce NetworkPolicies", is_absent=True)
+
+
+async def _pools(client: Client, definition: Object | Unread) -> Sequence[Object] | Unread:
+    """List the SandboxPools. Return none if their CRD is not installed, even if the user may not list them."""
+    found = await _or_unread(list_objects(client, pool_path()))
+    return () if any(isinstance(each, Unread) and each.is_absent for each in (definition, found)) else found
+
+
+async def read_stray_flags(client: Client, namespace: str) -> list[str]:
+    """Return the namespaces, other than the operator's, in which the user can see a flags ConfigMap."""
+    named = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
+    for scope in ("", client.access.namespace):
+        found = await _or_unread(list_objects(client, configmap_path(scope), named))
+        if not isinstance(found, Unread):
+            return sorted({each["metadata"]["namespace"] for each in found} - {namespace})
+    return []
+
+
+async def _namespaces(client: Client, namespace: str) -> Sequence[Object]:
+    """Return all namespaces, or only the operator's for a user who may not list them."""
+    found = await _or_unread(list_objects(client, path_of("", "v1", "namespaces")))
+    if not isinstance(found, Unread):
+        return found
+    own = await _or_unread(client.get(namespace_path(namespace)))
+    return [] if isinstance(own, Unread) else [own]
+
+
+async def read_programs(
+    client: Client, namespace: str
+) -> tuple[Object | Unread, Object | Unread, Object | Unread, Object | Unread]:
+    """Return the API server's version and the workloads of the operator, the reporter and the API reporter."""
+    server, operator, reporter, api_reporter = await asyncio.gather(
+        _or_unread(client.get("/version")),
+        _or_unread(client.get(_workload("deployments", namespace, names.OPERATOR_SERVICE_ACCOUNT))),
+        _or_unread(client.get(_workload("daemonsets", namespace, names.REPORTER_SERVICE_ACCOUNT))),
+        _or_unread(client.get(_workload("deployments", namespace, names.API_REPORTER_SERVICE_ACCOUNT))),
+    )
+    return server, operator, reporter, api_reporter
+
+
+async def read_served_versions(client: Client) -> list[str] | Unread:
+    """Return the versions of Sandberth's API group that the server serves, or [] if it does not know the group."""
+    group = await _or_unread(client.get(f"/apis/{names.GROUP}"))
+    if isinstance(group, Unread):
+        return [] if not group.is_forbidden else group
+    return [str(version["version"]) for version in group.get("versions") or ()]
+
+
+def _workload(plural: str, namespace: str, name: str) -> str:
+    return path_of("apps", "v1", plural, namespace=namespace, name=name)
+
+
+async def _read_all(reads: Mapping[str, Awaitable[T]]) -> dict[str, T | Unread]:
+    return dict(zip(reads, await asyncio.gather(*map(_or_unread, reads.values())), strict=True))
+
+
+async def _or_unread(answer: Awaitable[T]) -> T | Unread:
+    try:
+        return await answer
+    except ApiError as error:
+        if error.status == 401:
+            raise
+        is_unserved = error.not_found and not error.is_absence
+        why = "the cluster does not serve it" if is_unserved else error.message
+        return Unread(why, is_absent=error.not_found, is_forbidden=error.status == 403)
+
+
+async def _rights(client: Client, namespace: str, rights: Iterable[Right]) -> Mapping[Right, bool] | Unread:
+    asked = list(rights)
+    answers = await asyncio.gather(*(_or_unread(client.post(_REVIEWS, _review(right, namespace))) for right in asked))
+    found: dict[Right, bool] = {}
+    for right, answer in zip(asked, answers, strict=True):
+        if isinstance(answer, Unread):
+            return answer
+        found[right] = bool((answer.get("status") or {}).get("allowed"))
+    return found
+
+
+def _review(right: Right, namespace: str) -> dict[str, Any]:
+    attributes = {
+        "verb": right.verb,
+        "group": right.group,
+        "resource": right.resource,
+        "subresource": right.subresource,
+        "name": right.name,
+        "namespace": right.namespace,
+    }
+    return {
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SubjectAccessReview",
+        "spec": {
+            "user": f"system:serviceaccount:{namespace}:{right.account}",
+            "groups": ["system:serviceaccounts", f"system:serviceaccounts:{namespace}", "system:authenticated"],
+            "resourceAttributes": {key: value for key, value in attributes.items() if value},
+        },
+    }

@@ -1,0 +1,93 @@
+"""Checks user settings for invalid, implausible or unused values."""
+
+from collections.abc import Iterator
+from difflib import get_close_matches
+
+from sandberth.cli.doctor.checks.finding import Finding, error, ok, warning
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
+from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.core.views import View
+from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, read_configmap, short
+from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
+from sandberth.kube.podbuilding.template import HOST_FEATURES, parse_host_features
+
+WITHOUT_CONFIGMAP = "all flags have their installed values or defaults"
+_OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
+
+
+def check_flags(installation: Installation) -> Iterator[Finding]:
+    """Check the flags ConfigMap for invalid values and unknown keys."""
+    check, flags = "flags", installation.flags
+    if isinstance(flags, Unread) and not flags.is_absent:
+        yield skipped(check, flags)
+        return
+    body = None if isinstance(flags, Unread) else flags
+    reading = read_configmap(body, installed_lines=installation.installed_flags)
+    for problem in reading.problems:
+        yield error(
+            check,
+            f"{problem.claim}; the operator keeps the last good value",
+            f"sandberth flags set {problem.key}=VALUE, or sandberth flags unset {problem.key}",
+        )
+    if reading.warning:
+        yield warning(check, reading.warning, f"sandberth flags set {OVERCOMMIT}=PERCENT")
+    yield from lost_annotation(body, installation.installed_flags)
+    for namespace in installation.stray_flags:
+        yield stray_flags(namespace, installation.namespace)
+    for key in reading.unknown:
+        yield warning(
+            check, f"{short(key)} is not a known flag and has no effect", f"sandberth flags unset {short(key)}"
+        )
+    if not reading.problems and not reading.unknown:
+        yield ok(
+            check,
+            "all values are valid" if body is not None else f"there is no ConfigMap: {WITHOUT_CONFIGMAP}",
+        )
+
+
+def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Finding]:
+    """Warn if accounting is off because the flags ConfigMap lost the annotation that enabled it before 0.2.0."""
+    if body is None or _OPTIMISTIC in (body.get("data") or {}):
+        return
+    reading = read_configmap(body, installed_lines=installed_lines)
+    if reading.flags.view is View.METRICS and not reading.installed:
+        yield warning(
+            "flags",
+            f"accounting is off, so bursts pile up on few nodes: the ConfigMap lacks {INSTALLED_ANNOTATION}",
+            f"sandberth flags set {_OPTIMISTIC}=true best-of-k-projected-usage=true",
+        )
+
+
+def stray_flags(found_in: str, installed_in: str) -> Finding:
+    """Return a warning about a flags ConfigMap outside the operator's namespace."""
+    return warning(
+        "flags",
+        f"ConfigMap {found_in}/{FLAGS_CONFIGMAP} has no effect: the operator reads the one in {installed_in}",
+        f"use --namespace {found_in} if Sandberth is there; if not, `sandberth flags set` its keys and delete it",
+    )
+
+
+def check_node_settings(installation: Installation) -> Iterator[Finding]:
+    """Warn about each NodeCapacity whose spec.overcommitPercent is implausibly low."""
+    for capacity in () if isinstance(installation.capacities, Unread) else installation.capacities:
+        name, percent = capacity["metadata"]["name"], (capacity.get("spec") or {}).get("overcommitPercent")
+        if isinstance(percent, int) and (message := low_overcommit("spec.overcommitPercent", percent)):
+            yield warning("node settings", f"{name}: {message}", f"kubectl edit nodecapacity {name}")
+
+
+def check_host_features(installation: Installation) -> Iterator[Finding]:
+    """Warn if the annotation that allows host features is misspelled or is not on the operator's namespace."""
+    check = "host features"
+    fix = (
+        f"kubectl annotate --overwrite namespace {installation.namespace} {HOST_FEATURES_ANNOTATION}=A,B "
+        f"with names from {', '.join(HOST_FEATURES)}"
+    )
+    for namespace in installation.namespaces:
+        name = namespace["metadata"]["name"]
+        for place in ("annotation", "label"):
+            for key, value in (namespace["metadata"].get(f"{place}s") or {}).items():
+                if (name, place, key) == (installation.namespace, "annotation", HOST_FEATURES_ANNOTATION):
+                    for word in sorted(parse_host_features(value).difference(HOST_FEATURES)):
+                        yield warning(check, f"{short(word)} is not a host feature, so it allows nothing", fix)
+                elif get_close_matches(key.lower(), [HOST_FEATURES_ANNOTATION], cutoff=0.85):
+                    yield warning(check, f"the {place} {key} of namespace {name} has no effect", fix)

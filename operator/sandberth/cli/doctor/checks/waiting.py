@@ -1,0 +1,76 @@
+"""Finds Sandboxes that have been pending for over a minute or wait for a dead node, and reports why."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from datetime import datetime
+
+from sandberth.cli.doctor.checks.finding import Finding, error, ok, some, warning
+from sandberth.cli.doctor.checks.installation import Installation, Object, Unread, condition_of, instant
+from sandberth.cli.doctor.checks.objects import skipped
+from sandberth.core.wording import counted
+from sandberth.kube.names import Phase, PlacedReason, ReadyReason
+
+LONG_SECONDS = 60
+_UNSEEN = "not seen"
+_FIXES: dict[str, str] = {
+    PlacedReason.QUOTA_EXCEEDED: "raise the namespace's ResourceQuota, or delete Sandboxes in it",
+    PlacedReason.REFUSED_BY_POLICY: "correct the Sandbox, or repair the policy or webhook that the message names",
+    PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
+    PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
+    PlacedReason.INTERNET_NOT_ALLOWED: "enable Internet for the namespace as the message says, or use Isolated",
+    PlacedReason.NETWORK_POLICY_MISSING: "the message says why; see also the findings about permissions",
+    PlacedReason.SUSPENDED: "it was resumed; if this lasts, find out why its last Pod does not end: kubectl get pods",
+}
+
+
+def check_waiting(installation: Installation, now: datetime) -> Iterator[Finding]:
+    """Report the Sandboxes that have waited for a node for over a minute, grouped by reason."""
+    check, sandboxes = "sandboxes", installation.sandboxes
+    if isinstance(sandboxes, Unread):
+        yield skipped(check, sandboxes)
+        return
+    by_reason: dict[str, list[tuple[float, Object]]] = defaultdict(list)
+    for sandbox in sandboxes:
+        seconds = _waits_seconds(sandbox, now)
+        if seconds > LONG_SECONDS:
+            by_reason[str(condition_of(sandbox, "Placed").get("reason") or _UNSEEN)].append((seconds, sandbox))
+    for reason, found in sorted(by_reason.items()):
+        seconds, sandbox = max(found, key=lambda each: each[0])
+        name, namespace = sandbox["metadata"]["name"], sandbox["metadata"]["namespace"]
+        subject = counted(len(found), "Sandbox", "Sandboxes")
+        if reason == _UNSEEN:
+            fix = "no operator is active: see the findings about it"
+            yield error(check, f"{subject} without any status for over a minute, first {namespace}/{name}", fix)
+            continue
+        message = condition_of(sandbox, "Placed").get("message")
+        longest = f"the longest {namespace}/{name} ({seconds:.0f} s): {message}"
+        fix = _FIXES.get(reason) or f"sandberth explain sandbox/{name} -n {namespace}"
+        yield warning(check, f"{subject} Pending for over a minute, {reason}; {longest}", fix)
+    if not by_reason:
+        yield ok(check, f"none of {counted(len(sandboxes), 'Sandbox', 'Sandboxes')} has waited for over a minute")
+
+
+def check_stranded(installation: Installation) -> Iterator[Finding]:
+    """Report the Sandboxes on nodes that are not ready. Only an admin can tell whether their programs still run."""
+    sandboxes = () if isinstance(installation.sandboxes, Unread) else installation.sandboxes
+    found = [each for each in sandboxes if condition_of(each, "Ready").get("reason") == ReadyReason.NODE_UNREACHABLE]
+    if found:
+        nodes = sorted({str(each["status"].get("nodeName")) for each in found})
+        yield warning(
+            "sandboxes",
+            f"{counted(len(found), 'Sandbox', 'Sandboxes')} on a node that is not ready: {some(nodes)}",
+            "repair the node, or make sure that it is off and then: "
+            f"kubectl taint node {nodes[0]} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+        )
+
+
+def _waits_seconds(sandbox: Object, now: datetime) -> float:
+    """Return for how long a Sandbox has had no node, 0 if it has one, has ended or is suspended."""
+    phase = (sandbox.get("status") or {}).get("phase")
+    if phase not in {None, Phase.PENDING} or sandbox["metadata"].get("deletionTimestamp"):
+        return 0.0
+    if isinstance(spec := sandbox.get("spec"), dict) and spec.get("suspended"):
+        return 0.0
+    placed = condition_of(sandbox, "Placed")
+    since = instant(placed.get("lastTransitionTime") or sandbox["metadata"]["creationTimestamp"])
+    return 0.0 if since is None else (now - since).total_seconds()

@@ -1,0 +1,87 @@
+"""`sandberth doctor`: finds problems in an installation and suggests fixes."""
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer
+from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask, namespace_name
+from sandberth.kube import names
+
+if TYPE_CHECKING:
+    from sandberth.cli.doctor.checks.finding import Finding
+    from sandberth.kube.api.client import Client
+
+_STYLES = {"ok": "green", "warning": "yellow", "error": "bold red", "skipped": "dim"}
+_COLUMNS = (Column("RESULT"), Column("CHECK"), Column("FINDING", folds=True))
+
+
+def examine_installation(
+    *,
+    output: OutputOption = Output.TABLE,
+    namespace: InstalledNamespace = names.NAMESPACE,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    probe_namespace: Annotated[
+        str | None,
+        typer.Option(
+            "--probe-network",
+            metavar="NAMESPACE",
+            callback=lambda text: text if text is None else namespace_name(text),
+            help="Also try whether NetworkPolicies are enforced, with four short-lived Sandboxes in this namespace.",
+        ),
+    ] = None,
+    probe_image: Annotated[str, typer.Option(help="Image of those Sandboxes; it needs python3.")] = "python:3.12-slim",
+) -> None:
+    """Check an installation. Only --probe-network changes anything. Exit code 1 if an error is found.
+
+    Checks that you lack permissions for are skipped. The ClusterRole sandberth-inspector grants all of them.
+
+    Example: sandberth doctor
+
+    Example: sandberth doctor --probe-network default
+    """
+    from sandberth.cli.doctor.checks.examination import examine  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.finding import Severity  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.installation import Installation  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.reading import read_installation  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.shipped import shipped  # noqa: PLC0415
+
+    wanted = shipped(namespace)
+
+    async def question(client: "Client") -> Installation:
+        return await read_installation(client, namespace, wanted)
+
+    findings = examine(ask(kubeconfig, context, question), wanted, datetime.now(UTC))
+    if probe_namespace is not None:
+
+        async def probe(connection: "Client") -> list["Finding"]:
+            from sandberth.cli.doctor.checks.probe import probe_network  # noqa: PLC0415
+            from sandberth.client import AsyncClient  # noqa: PLC0415
+
+            async with AsyncClient(access=connection.access, namespace=probe_namespace) as client:
+                return await probe_network(client, probe_image)
+
+        findings += ask(kubeconfig, context, probe)
+    errors = sum(finding.severity is Severity.ERROR for finding in findings)
+    document = {
+        "errors": errors,
+        "warnings": sum(finding.severity is Severity.WARNING for finding in findings),
+        "findings": [
+            {"severity": each.severity.value, "check": each.check, "message": each.message, "fix": each.fix or None}
+            for each in findings
+        ],
+    }
+    rows = [row for finding in findings for row in _rows(finding)]
+    print_answer(output, _COLUMNS, rows, document, [f"{each.check}: {each.severity}" for each in findings])
+    if errors:
+        raise typer.Exit(1)
+
+
+def _rows(finding: "Finding") -> list[tuple[Cell, ...]]:
+    severity = finding.severity.value
+    rows: list[tuple[Cell, ...]] = [(Styled(severity, _STYLES[severity]), finding.check, finding.message)]
+    if finding.fix:
+        rows.append(("", "", Styled(f"fix: {finding.fix}", "bold")))
+    return rows

@@ -1,0 +1,339 @@
+"""`sandberth flags`: shows, validates and changes the feature flags."""
+
+import difflib
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, printable
+from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, NoAnswer, ask
+from sandberth.kube import names
+
+if TYPE_CHECKING:
+    from sandberth.flags import Reading
+    from sandberth.kube.api.client import Client
+
+app = typer.Typer(name="flags", invoke_without_command=True, rich_markup_mode="rich")
+
+_ATTEMPTS = 5
+_BINARY = "(binaryData)"
+_COLUMNS = (
+    Column("FLAG"),
+    Column("VALUE"),
+    Column("DEFAULT"),
+    Column("SOURCE"),
+    Column("MEANING", folds=True),
+)
+
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate on the API server without changing anything.")]
+
+
+class Source(StrEnum):
+    """Where a flag's value comes from."""
+
+    DEFAULT = "default"
+    INSTALLED = "installed"
+    CONFIGMAP = "ConfigMap"
+    LAST_GOOD = "last good"
+    # The flag for projected usage or for image locality is inactive: it has no effect while the flags for optimistic
+    # accounting and ID reconciliation are both off.
+    INACTIVE = "inactive"
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """The flags ConfigMap, the values chosen at installation, and the values that replace invalid ones."""
+
+    body: Mapping[str, Any] | None  # `body` is None if the flags ConfigMap does not exist.
+    installed_lines: str = ""
+    last_good: Mapping[str, str] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def data(self) -> dict[str, str]:
+        """The keys and values that the flags ConfigMap contains."""
+        body = self.body or {}
+        return dict.fromkeys(body.get("binaryData") or (), _BINARY) | dict(body.get("data") or {})
+
+
+def complete_flag(context: typer.Context, incomplete: str) -> list[str]:
+    """Return shell completions for a flag's key, or for its value if the word already contains `=`."""
+    from sandberth.flags import KEYS  # noqa: PLC0415
+
+    before = [str(word) for word in context.params.get("settings") or ()]
+    if before[-1:] == ["="]:  # Bash splits words at `=` and expects completions only for the part after it.
+        before.pop()
+    if before and before[-1] in KEYS:
+        return [value for value in _values(before[-1]) if value.startswith(incomplete)]
+    key, equals, value = incomplete.partition("=")
+    if not equals:
+        return [f"{each}=" for each in sorted(KEYS) if each.startswith(incomplete)]
+    return [f"{key}={each}" for each in _values(key) if each.startswith(value)]
+
+
+def _values(key: str) -> list[str]:
+    """Return a flag's values for shell completion: all for a boolean or choice, a few for the sample size."""
+    from sandberth.flags import Flags  # noqa: PLC0415
+
+    default = Flags().by_key().get(key)
+    offered = {"true": ["true", "false"], "false": ["true", "false"], "uniform": ["uniform", "deck"]}
+    return ["2", "3", "5", "all"] if key == "best-of-k-sample-size" else offered.get(default or "", [])
+
+
+def complete_key(incomplete: str) -> list[str]:
+    """Return the flag keys that start with `incomplete`, for shell completion."""
+    from sandberth.flags import KEYS  # noqa: PLC0415
+
+    return [key for key in sorted(KEYS) if key.startswith(incomplete)]
+
+
+@app.callback()
+def show_flags(
+    call: typer.Context,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    namespace: InstalledNamespace = names.NAMESPACE,
+    output: OutputOption = Output.TABLE,
+) -> None:
+    """Show every feature flag: its current value, default, source and meaning.
+
+    If a value is invalid, the operator keeps the last good one. Until the operator has published that value, it is
+    shown as a dash (null in JSON).
+
+    Example: sandberth flags
+
+    Example: sandberth flags set best-of-k-sample-size=5
+    """
+    if call.invoked_subcommand is not None:
+        _reject_options_before(call)
+        return
+    state = ask(kubeconfig, context, lambda client: _state(client, namespace))
+    reading = _reading(state)
+    if state.body is None:
+        values = "installed values or defaults" if state.installed_lines else "defaults"
+        where = f"{namespace}/{names.FLAGS_CONFIGMAP}"
+        typer.echo(f"sandberth: there is no ConfigMap {where}: all flags have their {values}", err=True)
+    for problem in reading.problems:
+        typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
+    for key in reading.unknown:
+        typer.echo(f"sandberth: {printable(key)} is not a known flag{_suggestion(key)}", err=True)
+    for warning in filter(None, (reading.warning, *state.warnings)):
+        typer.echo(f"sandberth: {warning}", err=True)
+    flags = described(state, reading)
+    document = {
+        "configMap": {"namespace": namespace, "name": names.FLAGS_CONFIGMAP, "exists": state.body is not None},
+        "flags": flags,
+        "unknown": {key: state.data.get(key, "") for key in reading.unknown},
+    }
+    print_answer(output, _COLUMNS, [_row(flag) for flag in flags], document, [flag["key"] for flag in flags])
+
+
+def described(state: State, reading: "Reading") -> list[dict[str, Any]]:
+    """Return the value, default, source and meaning of every flag as a JSON object."""
+    from sandberth.flags import NEEDS_ACCOUNTING, Flags  # noqa: PLC0415
+
+    values, defaults, data = reading.flags.by_key(), Flags().by_key(), state.data
+    problems = {problem.key: problem for problem in reading.problems}
+    flags: list[dict[str, Any]] = []
+    for definition in Flags.model_fields.values():
+        key = definition.alias or ""
+        source = _source_of(key, data, reading)
+        flag: dict[str, Any] = {"key": key, "value": values[key], "default": defaults[key], "source": source.value}
+        if problem := problems.get(key):
+            flag |= {"value": state.last_good.get(key), "source": Source.LAST_GOOD.value}
+            flag["problem"] = {"value": problem.value, "message": problem.message}
+        if source is Source.INACTIVE:
+            flag["reason"] = NEEDS_ACCOUNTING
+        flags.append({**flag, "meaning": definition.description})
+    return flags
+
+
+def _source_of(key: str, data: Mapping[str, str], reading: "Reading") -> Source:
+    if key in reading.inactive:
+        return Source.INACTIVE
+    if key in data:
+        return Source.CONFIGMAP
+    return Source.INSTALLED if key in reading.installed else Source.DEFAULT
+
+
+def _row(flag: Mapping[str, Any]) -> tuple[Cell, ...]:
+    source = flag["source"]
+    style = {Source.CONFIGMAP: "bold", Source.LAST_GOOD: "red"}.get(Source(source), "")
+    value = None if flag["value"] is None else Styled(flag["value"], style)
+    meaning = f"{flag['meaning']}; {flag['reason']}" if "reason" in flag else flag["meaning"]
+    return flag["key"], value, flag["default"], Styled(source, style), meaning
+
+
+def _reading(state: State) -> "Reading":
+    from sandberth.flags import read_configmap  # noqa: PLC0415
+
+    return read_configmap(state.body, installed_lines=state.installed_lines)
+
+
+@app.command("set")
+def set_flags(
+    settings: Annotated[
+        list[str],
+        typer.Argument(metavar="KEY=VALUE", help="Flags with their new values.", autocompletion=complete_flag),
+    ],
+    *,
+    dry_run: DryRun = False,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    namespace: InstalledNamespace = names.NAMESPACE,
+) -> None:
+    """Validate flags as the operator does and set them in the ConfigMap. Either all are set or none.
+
+    Example: sandberth flags set best-of-k-sample-size=5 sandbox-placement-id-reconciliation=true
+    """
+    _apply(dict(checked(settings)), kubeconfig, context, namespace, dry_run=dry_run)
+
+
+@app.command("unset")
+def unset_flags(
+    keys: Annotated[
+        list[str], typer.Argument(metavar="KEY", help="Flags, or unknown keys.", autocompletion=complete_key)
+    ],
+    *,
+    dry_run: DryRun = False,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    namespace: InstalledNamespace = names.NAMESPACE,
+) -> None:
+    """Remove keys from the ConfigMap. A flag returns to its installed value or default.
+
+    Example: sandberth flags unset best-of-k-sample-size
+    """
+    _apply(dict.fromkeys(keys), kubeconfig, context, namespace, dry_run=dry_run)
+
+
+def checked(settings: Iterable[str]) -> dict[str, str]:
+    """Parse KEY=VALUE texts into normalised flags. Raises BadParameter for an invalid one."""
+    from sandberth.flags import Flags, read  # noqa: PLC0415
+
+    changes = {}
+    for text in settings:
+        key, equals, value = text.partition("=")
+        if not equals:
+            raise typer.BadParameter(f"{text!r} is not KEY=VALUE")
+        changes[key] = value
+    reading = read(changes, Flags())
+    for key in reading.unknown:
+        raise typer.BadParameter(f"{key!r} is not a known flag{_suggestion(key)}. `sandberth flags` shows all")
+    for problem in reading.problems:
+        raise typer.BadParameter(problem.claim)
+    if reading.warning:
+        typer.echo(f"sandberth: warning: {reading.warning}", err=True)
+    normalised = reading.flags.by_key()
+    return {key: normalised[key] for key in changes}
+
+
+def _suggestion(key: str) -> str:
+    from sandberth.flags import KEYS  # noqa: PLC0415
+
+    close = difflib.get_close_matches(key, sorted(KEYS), n=1, cutoff=0.8)
+    return f" (did you mean {close[0]}?)" if close else ""
+
+
+def _apply(
+    changes: dict[str, str | None], kubeconfig: Path | None, context: str | None, namespace: str, *, dry_run: bool
+) -> None:
+    """Write changes to the flags ConfigMap and print each old and new value. A value of None removes its key."""
+    from sandberth.flags import NEEDS_ACCOUNTING  # noqa: PLC0415
+
+    before = ask(kubeconfig, context, lambda client: _write_changes(client, namespace, changes, dry_run=dry_run))
+    suffix = " (dry run, nothing was changed)" if dry_run else ""
+    data = {key: value for key, value in (before.data | changes).items() if value is not None}
+    after = replace(before, body={**(before.body or {}), "data": data, "binaryData": None})
+    for key in changes:
+        was, now = _reported_value(key, before), _reported_value(key, after)
+        typer.echo(printable(f"{key}: {was} -> {now}" if was != now else f"{key}: {now} already") + suffix)
+    for key in sorted(_reading(after).inactive - _reading(before).inactive):
+        typer.echo(f"sandberth: {key} becomes inactive: {NEEDS_ACCOUNTING}", err=True)
+
+
+def _reported_value(key: str, state: State) -> str:
+    if key in state.data:
+        return state.data[key]
+    reading = _reading(state)
+    value = reading.flags.by_key().get(key)
+    return "(not set)" if value is None else f"{value} ({_source_of(key, state.data, reading)})"
+
+
+async def _write_changes(
+    client: "Client", namespace: str, changes: Mapping[str, str | None], *, dry_run: bool
+) -> State:
+    """Apply changes to the flags ConfigMap, creating it if needed. Return the state before the change."""
+    from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
+    from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
+
+    params = {"dryRun": "All"} if dry_run else {}
+    path = configmap_path(namespace, names.FLAGS_CONFIGMAP)
+    for _ in range(_ATTEMPTS):
+        state = await _read_configmaps(client, namespace)
+        data = {key: value for key, value in changes.items() if value != state.data.get(key)}
+        if not data:
+            return state
+        metadata: dict[str, str] = {"name": names.FLAGS_CONFIGMAP, "namespace": namespace}
+        try:
+            if state.body is None:
+                body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
+                await client.post(configmap_path(namespace), body, params)
+            else:
+                # Send the resourceVersion as a precondition, so that the command prints the flag value that it really
+                # replaced.
+                metadata["resourceVersion"] = state.body["metadata"]["resourceVersion"]
+                patch: dict[str, Any] = {"metadata": metadata, "data": data}
+                if state.body.get("binaryData"):  # A ConfigMap must not have the same key in data and binaryData.
+                    patch["binaryData"] = dict.fromkeys(data)
+                await client.patch(path, patch, params=params)
+        except ApiError as error:
+            if state.body is None and error.is_absence:
+                message = f"there is no namespace {namespace}; where is Sandberth installed (--namespace)?"
+                raise NoAnswer(message) from error
+            if not (error.conflict or error.already_exists or error.is_absence):
+                raise
+            last = error
+        else:
+            return state
+    raise NoAnswer(f"ConfigMap {namespace}/{names.FLAGS_CONFIGMAP} keeps changing: {last.message}")
+
+
+async def _state(client: "Client", namespace: str) -> State:
+    """Read the flags ConfigMap, warnings about it, and the values that the operator uses instead of invalid ones."""
+    from sandberth.cli.doctor.checks.reading import read_stray_flags  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.settings import lost_annotation, stray_flags  # noqa: PLC0415
+    from sandberth.cli.flags.lastgood import read_last_good  # noqa: PLC0415
+
+    state = await _read_configmaps(client, namespace)
+    warnings = [stray_flags(found_in, namespace) for found_in in await read_stray_flags(client, namespace)]
+    warnings += lost_annotation(state.body, state.installed_lines)
+    if state.body is not None and (problems := _reading(state).problems):
+        state = replace(state, last_good=await read_last_good(client, state.body, problems))
+    return replace(state, warnings=tuple(f"{each.message}; {each.fix}" for each in warnings))
+
+
+async def _read_configmaps(client: "Client", namespace: str) -> State:
+    from sandberth.kube.api.errors import ApiError  # noqa: PLC0415
+    from sandberth.kube.api.installedflags import read_installed_flags  # noqa: PLC0415
+    from sandberth.kube.api.paths import configmap_path  # noqa: PLC0415
+
+    try:
+        body = await client.get(configmap_path(namespace, names.FLAGS_CONFIGMAP))
+    except ApiError as error:
+        if not error.is_absence:
+            raise
+        body = None
+    return State(body, await read_installed_flags(client, namespace, body))
+
+
+def _reject_options_before(call: typer.Context) -> None:
+    """Reject options written before `set` or `unset`: ignoring them could send the change to the wrong cluster."""
+    for name in call.params:
+        source = call.get_parameter_source(name)
+        if source is not None and source.name == "COMMANDLINE":
+            raise typer.BadParameter(f"write --{name} after {call.invoked_subcommand}, not before it")

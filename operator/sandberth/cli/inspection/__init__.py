@@ -1,0 +1,1 @@
+"""`top`, `explain` and `what-if`, which show how the operator sees the cluster."""

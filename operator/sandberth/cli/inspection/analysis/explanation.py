@@ -1,0 +1,142 @@
+"""Explains why a Sandbox is on its node or pending, and computes where it would be placed now."""
+
+import re
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+
+from pydantic import ValidationError
+
+from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
+from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
+from sandberth.control.cache.streams import cached_sandbox
+from sandberth.core.errors import SandberthError
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import ImageChoice, ScoredNode, choose, evaluate_all
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.names import SandboxCondition
+from sandberth.kube.podbuilding.template import scheduler_features
+from sandberth.kube.resources.objects import describe
+from sandberth.kube.resources.sandbox import Sandbox
+
+# Extracts the pool and the reason for a cold start from the message of a Sandbox's Placed condition.
+_MISS = re.compile(r"cold start, not from (pool [^;]+)")
+
+
+class NoSuchSandbox(SandberthError):  # noqa: N818 - The exception reports a valid result, so its name omits Error.
+    """The requested Sandbox does not exist."""
+
+
+@dataclass(frozen=True, slots=True)
+class Now:
+    """The placement decision that the operator would make now. Only `refusal` is set if the Sandbox is invalid.
+
+    If the Sandbox already has a node, its capacity counts as used and the decision is for an identical Sandbox.
+    """
+
+    requirements: Requirements | None
+    refusal: str
+    candidates: tuple[ScoredNode, ...] = ()
+    obstacles: tuple[Obstacle, ...] = ()
+    by_scheduler: tuple[str, ...] = ()
+    starts: Starts = field(default_factory=Starts)
+    giving_way: int = 0  # The number of warm Pods that would be deleted to make room for the Sandbox.
+    # The name of the node that image locality would choose in place of the best-scoring node, and the reason.
+    by_image: tuple[str, ImageChoice] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """Says how a Sandbox got its Pod. `pool` is None for a cold start; `reason` is None if there are no pools."""
+
+    pod: str
+    pool: str | None
+    reason: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """A stored Sandbox and where it would be placed now. `waits` is true if the Sandbox still needs a node.
+
+    `now` is None if the user may read the Sandbox but not the placement inputs; `missing_right` is then the error.
+    """
+
+    sandbox: Sandbox
+    waits: bool
+    now: Now | None
+    missing_right: ApiError | None = None
+    start: Start | None = None  # How the Sandbox started (warm or cold), or None if it has no Pod.
+
+
+async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
+    """Read the cluster into `snapshot` and explain the placement of a Sandbox.
+
+    Raises NoSuchSandbox, ApiError or Unreachable, and SandberthError for a Sandbox that cannot be read.
+    """
+    sandbox = await _read(snapshot, namespace, name)
+    phase = sandbox.status.phase
+    waits = (
+        sandbox.status.node_name is None
+        and not sandbox.spec.suspended
+        and not (phase is not None and phase.is_terminal)
+    )
+    try:
+        await snapshot.take()
+        return Explanation(sandbox, waits, await now_of(snapshot, sandbox), start=_start(sandbox, snapshot))
+    except ApiError as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        return Explanation(sandbox, waits, None, error, _start(sandbox, None))
+
+
+def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> Start | None:
+    status = sandbox.status
+    if status.pod_name is None or status.node_name is None:
+        return None
+    if status.placement is not None and status.placement.pool:
+        return Start(status.pod_name, status.placement.pool)
+    placed = status.condition(SandboxCondition.PLACED)
+    if placed is not None and (miss := _MISS.search(placed.message)):
+        return Start(status.pod_name, None, miss[1])
+    if snapshot is None or not snapshot.uses_pools:
+        return Start(status.pod_name, None)
+    reason = "" if snapshot.pools_problem else why_no_pool(snapshot.state, sandbox)
+    return Start(status.pod_name, None, reason or "no reason is recorded; it may be older than the pools")
+
+
+async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
+    """Return the placement decision that the operator would make now. Raises ApiError or Unreachable."""
+    verdict = await snapshot.validate(sandbox)
+    if verdict.requirements is None:
+        return Now(None, verdict.message)
+    candidates, rejected = evaluate_all(
+        snapshot.fleet, verdict.requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
+    )
+    found = obstacles(rejected, verdict.requirements, snapshot.parameters)
+    placement = sandbox.status.placement
+    if placement is not None and (placement.cold_attempt or 0) > placement.attempt:
+        starts = Starts(cold_reason="it got no warm Pod when this attempt began")
+    else:
+        starts = claim(snapshot, sandbox, verdict.requirements, 1)
+    giving_way = len(victims(snapshot, verdict.requirements, 1 - starts.warm))
+    all_nodes = replace(snapshot.parameters, sample_size=None)
+    best = choose(
+        snapshot.fleet, verdict.requirements, parameters=all_nodes, rng=snapshot.state.rng, now_s=snapshot.now_s
+    )
+    by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
+    by_scheduler = tuple(scheduler_features(sandbox.spec))
+    return Now(verdict.requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image)
+
+
+async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:
+    body = await snapshot.state.api.get(sandbox_path(namespace, name))
+    if body is None:
+        fix = "use -n for another namespace, or pod/NAME for a Pod"
+        raise NoSuchSandbox(f"there is no Sandbox {name} in namespace {namespace}; {fix}")
+    seen = cached_sandbox(body)
+    try:
+        return seen.parse()
+    except ValidationError as error:
+        problem = seen.problem or describe(error)
+        raise SandberthError(f"Sandbox {namespace}/{name} cannot be read: {problem}") from error

@@ -1,0 +1,107 @@
+"""Builds the table rows that describe each node, and measures how evenly the nodes are loaded."""
+
+import re
+from dataclasses import dataclass
+
+from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.control.nodes.capacities import schedulable_reason
+from sandberth.core.constraints import Rejection
+from sandberth.core.evenness import Evenness, evenness
+from sandberth.core.fit import Requirements
+from sandberth.core.fleet import Node
+from sandberth.core.placement import evaluate_all
+from sandberth.core.report import Freshness
+from sandberth.core.resources import Resources
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRow:
+    """The table row of one node. `score` is None if the Sandbox does not fit; `rejection` is then the reason.
+
+    `accounted` is the load that the score counts under current flags. `in_progress` comes from the operator's last
+    status write and can be ten seconds old.
+    """
+
+    name: str
+    is_schedulable: bool
+    reason: str
+    allocatable: Resources
+    allocatable_pods: int
+    overcommit_percent: int
+    reported: Resources | None
+    used: Resources | None
+    accounted: Resources
+    requested: Resources
+    unconfirmed: Resources
+    unconfirmed_count: int
+    in_progress: int
+    sandboxes: int
+    starting: int
+    warm: int
+    warm_cpu_millicores: int
+    pods: int
+    report_age_seconds: float | None
+    freshness: Freshness
+    score: float | None
+    rejection: Rejection | None
+
+    @property
+    def load_fraction(self) -> float:
+        """The node's accounted CPU divided by its overcommitted CPU capacity, or 0 if the node has no CPU."""
+        cpu = self.overcommit_percent * self.allocatable.cpu_millicores
+        return 100 * self.accounted.cpu_millicores / cpu if cpu else 0.0
+
+
+def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
+    """Return all nodes sorted by name, each with its score for one more Sandbox with `requirements`."""
+    candidates, rejected = evaluate_all(
+        snapshot.fleet, requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
+    )
+    scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
+    reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
+    rows = [_row(snapshot, node, scores.get(uid), reasons.get(uid)) for uid, node in snapshot.fleet.nodes.items()]
+    return sorted(rows, key=lambda row: natural(row.name))
+
+
+def natural(name: str) -> tuple[tuple[int, int, str], ...]:
+    """Return a sort key that puts node-2 before node-10."""
+    return tuple((0, int(part), "") if part.isdecimal() else (1, 0, part) for part in re.findall(r"\d+|\D+", name))
+
+
+def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: Rejection | None) -> NodeRow:
+    account, facts = node.account, node.facts
+    default_percent = snapshot.parameters.overcommit_percent
+    is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
+    report = account.report
+    capacity = snapshot.state.streams.capacities.by_name("", facts.name)
+    view = None if capacity is None or capacity.owner_node_uid != facts.uid else capacity.status.view
+    return NodeRow(
+        name=facts.name,
+        is_schedulable=is_schedulable,
+        reason=reason.value,
+        allocatable=Resources(facts.allocatable.cpu_millicores, facts.allocatable.memory_bytes),
+        allocatable_pods=facts.allocatable.pods,
+        overcommit_percent=node.overcommit_percent(default_percent),
+        reported=None if report is None else report.allocated,
+        used=None if report is None else report.used,
+        accounted=account.accounted(snapshot.parameters.view, snapshot.now_s),
+        requested=Resources(account.requested_cpu, account.requested_memory),
+        unconfirmed=account.unconfirmed_size(),
+        unconfirmed_count=account.unconfirmed(),
+        in_progress=0 if view is None else view.in_progress,
+        sandboxes=account.sandboxes,
+        starting=account.starting,
+        warm=account.warm,
+        warm_cpu_millicores=account.warm_cpu,
+        pods=len(account.allocations),
+        report_age_seconds=account.report_age_seconds(snapshot.now_s),
+        freshness=account.freshness(snapshot.now_s),
+        score=score,
+        rejection=rejection,
+    )
+
+
+def evenness_of(rows: list[NodeRow]) -> Evenness:
+    """Return how evenly load is spread over the nodes that are schedulable or hold Sandboxes or warm Pods."""
+    counted = [row for row in rows if row.is_schedulable or row.sandboxes or row.warm]
+    return evenness([row.sandboxes for row in counted], [row.load_fraction for row in counted])

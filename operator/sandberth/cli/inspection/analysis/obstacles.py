@@ -1,0 +1,224 @@
+"""Explains why nodes cannot take a Sandbox and what must change, grouped by reason."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+
+from sandberth.cli.inspection.analysis.nodes import natural
+from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
+from sandberth.core.fit import Requirements, divided_cpu
+from sandberth.core.fleet import Node
+from sandberth.core.parameters import Parameters
+from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.wording import counted
+
+_EXAMPLES = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """A reason why nodes reject a Sandbox, the number of those nodes, and up to three that are closest to fitting.
+
+    `lacking` says what the closest node lacks, in exact quantities for JSON output. `lacking_rounded` says the same in
+    units that a reader can compare. `remedy` is the suggested fix.
+    """
+
+    reason: Rejection
+    count: int
+    nodes: tuple[str, ...]
+    lacking: str
+    lacking_rounded: str
+    remedy: str
+
+
+def obstacles(
+    rejected: Mapping[Rejection, Sequence[Node]], requirements: Requirements, parameters: Parameters
+) -> list[Obstacle]:
+    """Return the reasons why nodes cannot take a Sandbox, starting with the reason that excludes the most nodes."""
+    found = []
+    for reason, nodes in rejected.items():
+        lack = _LACKS.get(reason, _no_lack)
+        lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
+        lacks.sort(key=lambda each: (each[0].never_fits, each[0].amount, each[1]))
+        nearest, _, name = lacks[0]
+        remedy = _REMEDIES[reason].format(node=name)
+        if nearest.amount == inf:
+            remedy = "check the name of the resource, or add a node or a driver that provides it"
+        elif nearest.never_fits:
+            remedy = _TOO_LARGE + (_MORE_OVERCOMMIT if reason is Rejection.OVERCOMMIT else "")
+        examples = tuple(example for _, _, example in lacks[:_EXAMPLES])
+        lacking = nearest.text and f"{name} {nearest.text}"
+        rounded = f"{name} {nearest.rounded_text}" if nearest.rounded_text else lacking
+        found.append(Obstacle(reason, len(nodes), examples, lacking, rounded, remedy))
+    return sorted(found, key=lambda obstacle: (-obstacle.count, obstacle.reason))
+
+
+class Lack(NamedTuple):
+    """What a node lacks, as a sortable amount and as text. `never_fits` is true if even the empty node is too small."""
+
+    amount: float
+    text: str
+    never_fits: bool = False
+    # A version of `text` with rounded CPU and byte amounts. If it is empty, `text` is shown instead.
+    rounded_text: str = ""
+
+
+class _Formats(NamedTuple):
+    """The two ways to write an amount of a resource. `rounded` also gets the total whose unit it should use."""
+
+    exact: Callable[[int], str]
+    rounded: Callable[[int, int], str]
+
+
+_CORES = _Formats(format_cpu, lambda amount, _total: cores_text(amount))
+_BYTES = _Formats(format_bytes, lambda amount, total: bytes_text(amount, in_unit_of=total or amount))
+_COUNT = _Formats(str, lambda amount, _total: str(amount))
+
+
+def _no_lack(_node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+    return Lack(0.0, "")
+
+
+def _overcommit(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
+    percent = node.overcommit_percent(parameters.overcommit_percent)
+    limit = percent * node.facts.allocatable.cpu_millicores // 100
+    return _amount(node.account.held_cpu, requirements.nominal.cpu_millicores, limit, _CORES, f"CPU at {percent} %")
+
+
+def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
+    percent = node.overcommit_percent(parameters.overcommit_percent)
+    cpu = (
+        divided_cpu(requirements.nominal.cpu_millicores, percent)
+        if requirements.divides_cpu
+        else requirements.requests.cpu_millicores
+    )
+    limit = node.facts.allocatable.cpu_millicores
+    return _amount(node.account.requested_cpu, cpu, limit, _CORES, "CPU by requests")
+
+
+def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    account, limit = node.account, node.facts.allocatable.memory_bytes
+    nominal = _amount(account.held_memory, requirements.nominal.memory_bytes, limit, _BYTES, "memory")
+    requested = _amount(
+        account.requested_memory, requirements.requests.memory_bytes, limit, _BYTES, "memory by requests"
+    )
+    return max(nominal, requested, key=lambda lack: lack.amount)
+
+
+def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    asked, limit = requirements.requests.ephemeral_storage_bytes, node.facts.allocatable.ephemeral_storage_bytes
+    return _amount(node.account.requested_ephemeral_storage, asked, limit, _BYTES, "ephemeral storage")
+
+
+def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    listed = node.facts.allocatable.extended
+    if absent := [name for name, amount in requirements.requests.extended if amount and name not in listed]:
+        return Lack(inf, f"has no {', '.join(absent)}", never_fits=True)
+    lacks = [
+        _amount(node.account.requested_extended[name], amount, listed.get(name, 0), _COUNT, name)
+        for name, amount in requirements.requests.extended
+    ]
+    return max(lacks, key=lambda lack: lack.amount)
+
+
+def _amount(taken: int, asked: int, limit: int, formats: _Formats, what: str) -> Lack:
+    lacking, never_fits = taken + asked - limit, asked > limit
+
+    def text(formatted: Callable[[int], str]) -> str:
+        words = f"lacks {formatted(max(0, lacking))} of {what}: {formatted(taken)} of {formatted(limit)} are taken"
+        return f"{words}, and even the total is too small" if never_fits else words
+
+    return Lack(lacking, text(formats.exact), never_fits, text(lambda amount: formats.rounded(amount, limit)))
+
+
+def _pods(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+    limit = node.facts.allocatable.pods
+    count = len(node.account.allocations)
+    return Lack(count - limit, f"has {counted(count, 'Pod')} of {limit}")
+
+
+def _sandboxes(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+    limit = node.settings.max_sandboxes or 0
+    count = node.account.sandboxes + node.account.warm
+    kinds = ("warm Pod", "Sandboxes and warm Pods") if node.account.warm else ("Sandbox", "Sandboxes")
+    return Lack(count - limit, f"has {counted(count, *kinds)}, its maxSandboxes is {limit}")
+
+
+def _starting(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
+    limit = node.settings.max_starting or parameters.starting_cap or 0
+    starting = counted(node.account.starting, "starting Sandbox", "starting Sandboxes")
+    return Lack(node.account.starting - limit, f"has {starting}, its limit is {limit}")
+
+
+def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    taints = [
+        f"{taint.key}{'=' * bool(taint.value)}{taint.value}:{taint.effect}"
+        for taint in node.facts.taints
+        if taint.effect != "PreferNoSchedule"
+        and not any(each.tolerates(taint) for each in requirements.constraints.tolerations)
+    ]
+    return Lack(len(taints), f"has the taint {', '.join(taints)}")
+
+
+def _selector(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    missing = [
+        f"{key}={value}" for key, value in requirements.constraints.node_selector if node.facts.labels.get(key) != value
+    ]
+    return Lack(len(missing), f"lacks the label {', '.join(missing)}")
+
+
+def _operating_system(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    return Lack(0.0, f"runs {node.facts.labels.get(OS_LABEL, LINUX)}, not {requirements.constraints.operating_system}")
+
+
+def _ports(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
+    taken = [
+        f"{protocol} {port}"
+        for address, protocol, port in requirements.requests.host_ports
+        if node.account.host_port_taken(address, protocol, port)
+    ]
+    return Lack(len(taken), f"has a Pod on port {', '.join(taken)}")
+
+
+_LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
+    Rejection.OVERCOMMIT: _overcommit,
+    Rejection.CPU: _cpu,
+    Rejection.MEMORY: _memory,
+    Rejection.EPHEMERAL_STORAGE: _storage,
+    Rejection.EXTENDED: _extended,
+    Rejection.PODS: _pods,
+    Rejection.MAX_SANDBOXES: _sandboxes,
+    Rejection.STARTING: _starting,
+    Rejection.TAINTED: _tainted,
+    Rejection.NODE_SELECTOR: _selector,
+    Rejection.OPERATING_SYSTEM: _operating_system,
+    Rejection.HOST_PORT: _ports,
+}
+_FREE_CAPACITY = "wait for a Sandbox or another Pod on such a node to end, add a node, or request less"
+_MORE_OVERCOMMIT = "; or raise best-of-k-max-overcommit (sandberth flags)"
+_TOO_LARGE = "request less, or add a larger node: even an empty one is too small"
+_REMEDIES: Mapping[Rejection, str] = {
+    Rejection.NODE_NOT_READY: "the node must become Ready: kubectl describe node {node}",
+    Rejection.CORDONED: "kubectl uncordon {node}",
+    Rejection.DISABLED: "remove spec.unschedulable from the NodeCapacity {node}",
+    Rejection.NO_ALLOCATABLE_CPU: "its kubelet must report allocatable CPU: kubectl describe node {node}",
+    Rejection.TAINTED: "tolerate the taint in podTemplate.spec.tolerations, or remove it from the node",
+    Rejection.NODE_SELECTOR: "add the label to a node, or change spec.placement.nodeSelector",
+    Rejection.NODE_AFFINITY: "change the required node affinity of podTemplate.spec.affinity, or label a node to match",
+    Rejection.ARCHITECTURE: "add a node of that architecture, or change spec.placement.architecture",
+    Rejection.OPERATING_SYSTEM: "add a node with that operating system, or set podTemplate.spec.os.name",
+    Rejection.VOLUME: "the Sandbox's volume can be mounted only on other nodes: free capacity there",
+    Rejection.EXCLUDED: "such a node is retried when it changes, and with backoff",
+    Rejection.OVERCOMMIT: _FREE_CAPACITY + _MORE_OVERCOMMIT,
+    Rejection.CPU: _FREE_CAPACITY,
+    Rejection.MEMORY: _FREE_CAPACITY,
+    Rejection.EPHEMERAL_STORAGE: _FREE_CAPACITY,
+    Rejection.EXTENDED: _FREE_CAPACITY,
+    Rejection.PODS: "a Pod on such a node must end, or its kubelet allow more (maxPods)",
+    Rejection.HOST_PORT: "the Pod that has the port must end, or ask for another port",
+    Rejection.STARTING: "wait for those Sandboxes to start, or raise maxStarting of the NodeCapacity {node}",
+    Rejection.MAX_SANDBOXES: "a Sandbox there must end, or raise maxSandboxes of the NodeCapacity {node}",
+    Rejection.STARTS_FAILING: "repair the node; kubectl describe nodecapacity {node} shows the last failure",
+    Rejection.KEPT: "wait for the Sandbox that is ahead of this one, or set a higher priorityClassName",
+}

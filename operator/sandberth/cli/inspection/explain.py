@@ -1,0 +1,265 @@
+"""`sandberth explain`: shows why a Sandbox or Pod is on its node, and where a Sandbox would be placed now."""
+
+from dataclasses import asdict
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from sandberth.cli.common.amounts import readable_cpu
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, print_answer, print_table, printable
+from sandberth.cli.common.question import Context, Kubeconfig, Namespace, OperatorNamespace, ask
+from sandberth.cli.dashboard.command import cluster_of
+from sandberth.cli.inspection.querying import query_snapshot
+from sandberth.cli.inspection.what_if import example, obstacle_entry, print_starts, starts_entry
+from sandberth.cli.sandboxes.listing import QUALIFIED, name_of
+from sandberth.core.constraints import Rejection
+from sandberth.core.quantity import format_cpu
+from sandberth.core.wording import counted
+from sandberth.kube import names
+
+if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.explanation import Explanation, Now
+    from sandberth.cli.inspection.analysis.podexplanation import PodExplanation
+    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+    from sandberth.kube.api.client import Client
+    from sandberth.kube.resources.sandbox import Decision
+
+_CANDIDATES = (
+    Column("  NODE"),
+    Column("SCORE", is_number=True),
+    Column("ACCOUNTED", is_number=True),
+    Column("IN-PROGRESS", is_number=True),
+    Column("REPORT-AGE", is_number=True),
+)
+_OBSTACLES = (Column("PASSED OVER"), Column("NODES", is_number=True), Column("SUCH AS", folds=True))
+_HELP = (*_OBSTACLES, Column("WHAT WOULD HELP", folds=True))
+_SHOWN = 5
+
+
+def show_explanation(
+    *,
+    what: Annotated[
+        list[str], typer.Argument(metavar="SANDBOX", help="NAME, sandbox/NAME, sandbox NAME, or pod/NAME.")
+    ],
+    output: OutputOption = Output.TABLE,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    namespace: Namespace = None,
+    operator_namespace: OperatorNamespace = names.NAMESPACE,
+) -> None:
+    """Explain a Sandbox: the recorded decision, its conditions in plain words, and what would happen now.
+
+    For a pending Sandbox it shows what must change. The nodes closest to fitting come first.
+
+    For a Pod with `schedulerName: sandberth` it shows the compared nodes, and whether kube-scheduler chose another.
+
+    Example: sandberth explain sandbox/box-7 -n team-a
+
+    Example: sandberth explain box-7 --output json
+
+    Example: sandberth explain pod/job-x7k2p
+    """
+    if (pod := _pod_name(what)) is not None:
+        from sandberth.cli.inspection.analysis.podexplanation import explain_pod  # noqa: PLC0415
+        from sandberth.lab.cluster import services  # noqa: PLC0415 - Import late to keep --help fast.
+        from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
+
+        cluster, _ = cluster_of(None, kubeconfig)
+        local = None if cluster is None else partial(services.get, LocalCluster(cluster), services.SCORES)
+
+        async def about_pod(client: "Client") -> "PodExplanation":
+            return await explain_pod(client, namespace or client.access.namespace, pod, operator_namespace, local)
+
+        _print_pod(ask(kubeconfig, context, about_pod), output)
+        return
+    try:
+        name = name_of(what)
+    except typer.BadParameter as error:
+        raise typer.BadParameter(f"{error.message}; for a Pod use pod/NAME") from error
+
+    async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Explanation]":
+        from sandberth.cli.inspection.analysis.explanation import explain  # noqa: PLC0415 - Import late to keep --help fast.
+
+        return snapshot, await explain(snapshot, namespace or snapshot.own_namespace, name)
+
+    snapshot, answer = query_snapshot(kubeconfig, context, operator_namespace, question)
+    if output in {Output.TABLE, Output.WIDE}:
+        _print(snapshot, answer, wide=output is Output.WIDE)
+    else:
+        print_answer(output, (), (), _document(answer), (f"{QUALIFIED}{name}",))
+
+
+def _pod_name(words: list[str]) -> str | None:
+    """Return the name in `pod/NAME` or `pod NAME`, or None for another kind. `pod` alone names a Sandbox."""
+    kind, *rest = words[0].split("/") if len(words) == 1 else words
+    if not rest or kind.lower() not in {"pod", "pods", "po"}:
+        return None
+    if len(rest) > 1 or not rest[0] or "/" in rest[0]:
+        raise typer.BadParameter(f"{' '.join(words)!r} is not pod/NAME or pod NAME")
+    return rest[0]
+
+
+def _print_pod(answer: "PodExplanation", output: Output) -> None:
+    namespace, name = answer.pod["metadata"]["namespace"], answer.pod["metadata"]["name"]
+    phase, node = answer.pod["status"].get("phase"), answer.pod["spec"].get("nodeName")
+    if output in {Output.TABLE, Output.WIDE}:
+        typer.echo(printable(f"Pod {namespace}/{name}: {phase}{f' on {node}' if node else ''}"))
+        typer.echo(printable(f"  {answer.message}."))
+        if answer.record is not None:
+            typer.echo("")
+            _print_record(answer.record.decision, waits=False, has_attempts=False)
+        return
+    document = {
+        "namespace": namespace,
+        "name": name,
+        "phase": phase,
+        "node": node,
+        "schedulerName": answer.pod["spec"]["schedulerName"],
+        "reason": answer.reason,
+        "message": answer.message,
+        "recorded": None if answer.record is None else answer.record.decision.to_api(),
+    }
+    print_answer(output, (), (), document, (f"pod/{name}",))
+
+
+def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) -> None:
+    sandbox, status = answer.sandbox, answer.sandbox.status
+    where = f" on {status.node_name}" if status.node_name else ""
+    typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
+    _print_conditions(answer)
+    if (start := answer.start) is not None and start.pool:
+        typer.echo("\n" + printable(f"Warm start: Pod {start.pod} from pool {start.pool}."))
+    elif start is not None and start.reason:
+        typer.echo("\n" + printable(f"Cold start: {start.reason}."))
+    typer.echo("")
+    _print_record(status.placement, waits=answer.waits)
+    typer.echo("")
+    if answer.now is not None:
+        _print_now(snapshot, answer.now, waits=answer.waits, wide=wide)
+    elif answer.missing_right is not None:
+        why = printable(answer.missing_right.message)
+        typer.echo(f"Cannot compute the current decision: {why}; the ClusterRole sandberth-inspector allows it.")
+
+
+def _print_conditions(answer: "Explanation") -> None:
+    from sandberth.cli.inspection.analysis.wording import in_words  # noqa: PLC0415
+
+    for condition in answer.sandbox.status.conditions:
+        text = f"{condition.type}={condition.status} ({condition.reason})"
+        if words := in_words(condition, answer.sandbox.status.phase):
+            text += f": {words}"
+        typer.echo(printable(f"  {text}"))
+        if condition.message:
+            typer.echo(printable(f"    {condition.message}"))
+
+
+def _print_record(record: "Decision | None", *, waits: bool, has_attempts: bool = True) -> None:
+    if record is None or record.decided_at is None:
+        found = f"; its Pod was found on {record.node}" if record and record.node else ""
+        typer.echo(f"No decision is recorded{found}.")
+        return
+    flags = record.flags
+    settings = ""
+    if flags is not None:
+        settings = f", K={flags.k} ({flags.sampler}), R={flags.overcommit_percent}%, alpha={flags.alpha}%"
+    chosen = f"{record.node} with score {record.score:.4f}" if record.node and record.score is not None else "no node"
+    when = record.decided_at.isoformat().replace("+00:00", "Z")
+    attempt = f", attempt {record.attempt}" if record.node and has_attempts else ""
+    typer.echo(printable(f"Decided at {when}{attempt}: {chosen} ({record.view} mode{settings})"))
+    if record.candidates:
+        typer.echo(f"  compared {record.sampled}:")
+        rows = [_row(c.node, c.score, c.accounted, c.in_progress, c.report_age_seconds) for c in record.candidates]
+        print_table(_CANDIDATES, rows)
+    if record.rejected:
+        passed_over = ", ".join(f"{count} {why}" for why, count in record.rejected.items())
+        typer.echo(printable(f"  passed over: {passed_over}"))
+    if waits and Rejection.EXCLUDED in record.rejected:
+        typer.echo("  only the operator knows which nodes rejected it; the list below does not exclude them")
+    if waits and Rejection.KEPT in record.rejected:
+        typer.echo("  only the operator knows which nodes are kept; the list below does not exclude them")
+
+
+def _row(node: str, score: float, accounted: str, in_progress: int, age_seconds: float | None) -> tuple[Cell, ...]:
+    age = None if age_seconds is None else f"{int(age_seconds)}s"
+    return f"  {node}", f"{score:.4f}", readable_cpu(accounted), str(in_progress), age
+
+
+def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bool) -> None:
+    if now.requirements is None:
+        typer.echo(printable(f"Now: it may not run: {now.refusal}"))
+        return
+    who = "it" if waits else "one more like it"
+    total = len(snapshot.fleet.nodes)
+    needs_warm_pods = not now.candidates and (now.starts.warm or now.giving_way)
+    if needs_warm_pods:
+        typer.echo(f"Now: warm Pods hold the room for {who}")
+    else:
+        typer.echo(
+            f"Now: {len(now.candidates)} of {counted(total, 'node')} could take {who} "
+            f"({snapshot.parameters.view.value} mode)"
+        )
+    if snapshot.uses_pools:
+        print_starts(now.starts, now.giving_way, "  ")
+    shown = now.candidates if wide else now.candidates[:_SHOWN]
+    if shown:
+        rows = [
+            _row(c.node.facts.name, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
+            for c in shown
+        ]
+        print_table(_CANDIDATES, rows)
+    if len(now.candidates) > len(shown):
+        typer.echo(f"  ... and {len(now.candidates) - len(shown)} more (--output wide)")
+    if now.by_image is not None:
+        node, choice = now.by_image
+        typer.echo(printable(f"  {node} would come first, because it {choice.reason} {choice.image}"))
+    if now.obstacles and not needs_warm_pods:
+        typer.echo("")
+        needs_help = waits and not now.candidates
+        print_table(
+            _HELP if needs_help else _OBSTACLES,
+            [
+                (each.reason.value, str(each.count), example(each), *((each.remedy,) if needs_help else ()))
+                for each in now.obstacles
+            ],
+        )
+    if now.by_scheduler:
+        typer.echo(f"\nkube-scheduler binds its Pod and makes the final decision: {', '.join(now.by_scheduler)}")
+
+
+def _document(answer: "Explanation") -> dict[str, Any]:
+    from sandberth.cli.inspection.analysis.wording import in_words  # noqa: PLC0415
+
+    sandbox, now = answer.sandbox, answer.now
+    status = sandbox.status
+    return {
+        "namespace": sandbox.namespace,
+        "name": sandbox.name,
+        "phase": status.phase,
+        "node": status.node_name,
+        "waits": answer.waits,
+        "conditions": [{**each.to_api(), "inWords": in_words(each, status.phase)} for each in status.conditions],
+        "recorded": None if status.placement is None else status.placement.to_api(),
+        "start": None if answer.start is None else {"warm": bool(answer.start.pool), **asdict(answer.start)},
+        "now": None if now is None else _now_entry(now),
+    }
+
+
+def _now_entry(now: "Now") -> dict[str, Any]:
+    return {
+        "refusal": now.refusal or None,
+        "candidates": [
+            {
+                "node": each.node.facts.name,
+                "score": round(each.score, 6),
+                "accounted": format_cpu(each.accounted_cpu),
+                "inProgress": each.in_progress,
+                "reportAgeSeconds": None if each.report_age_seconds is None else round(each.report_age_seconds, 1),
+            }
+            for each in now.candidates
+        ],
+        "passedOver": [obstacle_entry(each) for each in now.obstacles],
+        "firstByImage": None if now.by_image is None else {"node": now.by_image[0], "image": now.by_image[1].image},
+        "boundByScheduler": list(now.by_scheduler),
+        "warm": starts_entry(now.starts, now.giving_way),
+    }

@@ -1,0 +1,45 @@
+"""Runs queries on a snapshot of the whole cluster, for `top`, `explain` and `what-if`."""
+
+import gc
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import typer
+
+from sandberth.cli.common.output import one_line
+from sandberth.cli.common.question import ask
+
+if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+    from sandberth.kube.api.client import Client
+
+T = TypeVar("T")
+
+
+def query_snapshot(
+    kubeconfig: Path | None,
+    context: str | None,
+    operator_namespace: str,
+    question: Callable[["ClusterSnapshot"], Awaitable[T]],
+    *,
+    seed: int | None = None,
+) -> T:
+    """Call `question` with a ClusterSnapshot that has read nothing yet, and return its result.
+
+    Raises the same errors as `ask`.
+    """
+    gc.disable()  # Most commands exit too soon to need garbage collection. --watch enables it again.
+    logging.basicConfig(format="sandberth: %(message)s", level=logging.WARNING)
+
+    async def asking(client: "Client") -> T:
+        from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot  # noqa: PLC0415 - Import late to keep --help fast.
+
+        snapshot = ClusterSnapshot(client, operator_namespace, seed=seed)
+        answer = await question(snapshot)
+        for problem in snapshot.flag_problems:
+            typer.echo(f"sandberth: {one_line(problem)}", err=True)
+        return answer
+
+    return ask(kubeconfig, context, asking)

@@ -1,0 +1,316 @@
+"""`sandberth top`: shows the load of every node and its placement score for one more Sandbox."""
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from sandberth.cli.common.checking import checked_by
+from sandberth.cli.common.labels import labels_of
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, table_lines
+from sandberth.cli.common.question import Context, Kubeconfig, OperatorNamespace
+from sandberth.cli.inspection.querying import query_snapshot
+from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.wording import counted
+from sandberth.kube import names
+
+if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.nodes import NodeRow
+    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+    from sandberth.control.dashboard.pools import PoolRow
+    from sandberth.core.resources import Resources
+    from sandberth.kube.resources.sandbox import Sandbox
+
+_BAR = 20
+_GIBIBYTE = 2**30  # The table shows all memory in this unit, so that nodes can be compared.
+_WARM_AT = 3  # The columns for warm Pods are inserted at this index, after SANDBOXES.
+_WARM_COLUMNS = (Column("WARM", is_number=True), Column("WARM-CPU", is_number=True))
+_POOL_COLUMNS = (
+    Column("NAMESPACE"),
+    Column("POOL"),
+    *(Column(name, is_number=True) for name in ("DESIRED", "READY", "STARTING", "USED", "HITS", "MISSES")),
+    Column("REASON"),
+)
+_COLUMNS = (
+    Column("NODE"),
+    Column("STATUS"),
+    Column("SANDBOXES", is_number=True),
+    Column("SCORE"),
+    Column("CPU", is_number=True),
+    Column("ACCOUNTED", is_number=True),
+    Column("REPORTED", is_number=True),
+    Column("UNCONFIRMED", is_number=True),
+    Column("IN-PROGRESS", is_number=True),
+    Column("USED", is_number=True),
+    Column("MEMORY", is_number=True),
+    Column("AGE", is_number=True),
+    Column("STARTING", is_number=True, is_wide=True),
+    Column("PODS", is_number=True, is_wide=True),
+    Column("REQUESTED-CPU", is_number=True, is_wide=True),
+    Column("REQUESTED-MEMORY", is_number=True, is_wide=True),
+    Column("OVERCOMMIT", is_number=True, is_wide=True),
+)
+
+
+class Sorting(StrEnum):
+    """What the nodes are sorted by."""
+
+    NAME = "name"
+    SCORE = "score"
+    SANDBOXES = "sandboxes"
+    ACCOUNTED = "accounted"
+    USED = "used"
+    AGE = "age"
+
+
+class Bars(StrEnum):
+    """The per-node value that the HISTOGRAM column of `sandberth top` shows."""
+
+    SANDBOXES = "sandboxes"
+    SCORE = "score"
+    NONE = "none"
+
+
+def show_top(
+    *,
+    cpu: Annotated[str, typer.Option(help="Score for a Sandbox of this size.")] = "1",
+    memory: Annotated[str, typer.Option(help="Memory of that Sandbox.")] = "1Gi",
+    selector: Annotated[
+        str,
+        typer.Option(
+            "--selector", "-l", callback=checked_by(labels_of), help="Only nodes with these labels, KEY=VALUE,..."
+        ),
+    ] = "",
+    sort: Annotated[Sorting, typer.Option(help="Sort key.")] = Sorting.NAME,
+    bars: Annotated[Bars, typer.Option("--histogram", help="What the bars show.")] = Bars.SANDBOXES,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until Ctrl-C.")] = False,
+    interval: Annotated[float, typer.Option(min=0.2, max=3600, help="With --watch: seconds between refreshes.")] = 2.0,
+    output: OutputOption = Output.TABLE,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    operator_namespace: OperatorNamespace = names.NAMESPACE,
+) -> None:
+    """Show every node: its reported and accounted load, and its score for one more Sandbox.
+
+    ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
+    since then. IN-PROGRESS counts creates without a response, and can be ten seconds old. The lowest SCORE wins; a node
+    that cannot take the Sandbox shows why instead. If there are pools, they are listed, and WARM counts their
+    unclaimed Pods.
+
+    Example: sandberth top --cpu 2 --memory 4Gi --sort score
+
+    Example: sandberth top --watch --selector topology.kubernetes.io/zone=a
+    """
+    labels, sandbox = labels_of(selector), _sandbox(cpu, memory)
+    if watch and output not in {Output.TABLE, Output.WIDE}:
+        raise typer.BadParameter("--watch requires --output table or wide")
+    view = View(sandbox, labels, sort, bars, output)
+
+    async def question(snapshot: "ClusterSnapshot") -> None:
+        await snapshot.take()
+        if snapshot.pools_problem:
+            typer.echo(f"sandberth: {snapshot.pools_problem}", err=True)
+        if watch:
+            from sandberth.cli.inspection.live import show_live  # noqa: PLC0415
+
+            await show_live(snapshot, interval, lambda: view.lines(snapshot))
+        else:
+            view.print(snapshot)
+
+    query_snapshot(kubeconfig, context, operator_namespace, question)
+
+
+def _sandbox(cpu: str, memory: str) -> "Sandbox":
+    from sandberth.cli.inspection.analysis.manifest import InvalidManifest, sized  # noqa: PLC0415
+
+    try:
+        return sized(cpu, memory, {}, "default")
+    except InvalidManifest as error:
+        raise typer.BadParameter(str(error).replace("spec.resources.", "--")) from error
+
+
+class View:
+    """Prints a cluster snapshot with the filter, sort order and output format that the user chose."""
+
+    def __init__(self, sandbox: "Sandbox", labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
+        from sandberth.control.scheduling.requirements import requirements_of  # noqa: PLC0415
+
+        self._requirements = requirements_of(sandbox.spec)
+        self._labels = labels
+        self._sort = sort
+        self._bars = bars
+        self._output = output
+
+    def print(self, snapshot: "ClusterSnapshot") -> None:
+        """Print the load of each node in the cluster snapshot, in the chosen output format."""
+        if self._output in {Output.TABLE, Output.WIDE}:
+            typer.echo("\n".join(self.lines(snapshot)))
+            return
+        rows = self._rows(snapshot)
+        document = {
+            "nodes": [_entry(row) for row in rows],
+            "pools": [pool._asdict() for pool in _pools(snapshot)],
+            "summary": _summary(rows),
+            "flags": snapshot.state.flags.by_key(),
+        }
+        print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
+
+    def lines(self, snapshot: "ClusterSnapshot") -> list[str]:
+        """Return the lines that `sandberth top` prints: the table of nodes and the summary below it."""
+        rows = self._rows(snapshot)
+        figures = [self._figure(row) for row in rows]
+        most = max(figures, default=0.0)
+        columns = [*_COLUMNS] if self._bars is Bars.NONE else [*_COLUMNS, Column("HISTOGRAM")]
+        if snapshot.uses_pools:
+            columns[_WARM_AT:_WARM_AT] = _WARM_COLUMNS
+        pools = [[None if value is None else str(value) for value in pool] for pool in _pools(snapshot)]
+        cells = [
+            (*_cells(row, warm=snapshot.uses_pools), *(() if self._bars is Bars.NONE else (_bar(figure, most),)))
+            for row, figure in zip(rows, figures, strict=True)
+        ]
+        return [
+            *table_lines(columns, cells, wide=self._output is Output.WIDE),
+            "",
+            *([*table_lines(_POOL_COLUMNS, pools), ""] if pools else ()),
+            _summary_line(rows),
+            _flags_line(snapshot),
+        ]
+
+    def _figure(self, row: "NodeRow") -> float:
+        return (row.score or 0.0) if self._bars is Bars.SCORE else float(row.sandboxes)
+
+    def _rows(self, snapshot: "ClusterSnapshot") -> "list[NodeRow]":
+        from sandberth.cli.inspection.analysis.nodes import rows_of  # noqa: PLC0415
+
+        nodes = (node.facts for node in snapshot.fleet.nodes.values())
+        selected = {node.name for node in nodes if self._labels.items() <= node.labels.items()}
+        return sorted((row for row in rows_of(snapshot, self._requirements) if row.name in selected), key=self._order)
+
+    def _order(self, row: "NodeRow") -> float:
+        return {
+            Sorting.NAME: 0.0,  # The rows are already in name order, which a stable sort with a constant key preserves.
+            Sorting.SCORE: float("inf") if row.score is None else row.score,
+            Sorting.SANDBOXES: -row.sandboxes,
+            Sorting.ACCOUNTED: -row.load_fraction,
+            Sorting.USED: 0.0 if row.used is None else -row.used.cpu_millicores,
+            Sorting.AGE: float("-inf") if row.report_age_seconds is None else -row.report_age_seconds,
+        }[self._sort]
+
+
+def _pools(snapshot: "ClusterSnapshot") -> "list[PoolRow]":
+    from sandberth.control.dashboard.pools import pool_rows  # noqa: PLC0415
+
+    return pool_rows(snapshot.state.streams.pools)
+
+
+def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
+
+    def cpu(amount: "Resources | None") -> str | None:
+        return None if amount is None else cores_text(amount.cpu_millicores)
+
+    def memory(amount: "Resources") -> str:
+        return bytes_text(amount.memory_bytes, in_unit_of=_GIBIBYTE)
+
+    status_style = "" if row.reason == "Schedulable" else "yellow" if row.is_schedulable else "red"
+    return (
+        row.name,
+        Styled(row.reason, status_style),
+        str(row.sandboxes),
+        *((str(row.warm), cores_text(row.warm_cpu_millicores)) if warm else ()),
+        Styled(row.rejection or "", "red") if row.score is None else f"{row.score:.4f}",
+        cpu(row.allocatable),
+        cpu(row.accounted),
+        cpu(row.reported),
+        cpu(row.unconfirmed),
+        str(row.in_progress),
+        cpu(row.used),
+        f"{memory(row.accounted)}/{memory(row.allocatable)}",
+        _age(row),
+        str(row.starting),
+        f"{row.pods}/{row.allocatable_pods}",
+        cpu(row.requested),
+        memory(row.requested),
+        f"{row.overcommit_percent}%",
+    )
+
+
+def _age(row: "NodeRow") -> Cell:
+    if row.report_age_seconds is None:
+        return None
+    seconds = int(row.report_age_seconds)
+    text = f"{seconds}s" if seconds < 600 else f"{seconds // 60}m" if seconds < 36_000 else f"{seconds // 3600}h"
+    return text if row.freshness == "Fresh" else Styled(text, "yellow")
+
+
+def _bar(figure: float, most: float) -> str:
+    from sandberth.lab.sim.histogram import bar_length  # noqa: PLC0415
+
+    return "#" * bar_length(figure, most, _BAR)
+
+
+def _summary(rows: "list[NodeRow]") -> dict[str, Any]:
+    from sandberth.cli.inspection.analysis.nodes import evenness_of  # noqa: PLC0415
+
+    even = evenness_of(rows)
+    counts = [row.sandboxes for row in rows]
+    return {
+        "nodes": len(rows),
+        "schedulable": sum(row.is_schedulable for row in rows),
+        "sandboxes": sum(counts),
+        "warm": sum(row.warm for row in rows),
+        "unconfirmed": sum(row.unconfirmed_count for row in rows),
+        "mostSandboxes": max(counts, default=0),
+        "cvSandboxes": round(even.cv_count, 4),
+        "cvAccounted": round(even.cv_allocated, 4),
+        "maxOverMeanAccounted": round(even.max_over_mean, 4),
+    }
+
+
+def _summary_line(rows: "list[NodeRow]") -> str:
+    found = _summary(rows)
+    return (
+        f"{counted(found['nodes'], 'node')}, {found['schedulable']} schedulable; "
+        f"{counted(found['sandboxes'], 'Sandbox', 'Sandboxes')}, at most {found['mostSandboxes']} on a node, "
+        f"CV {found['cvSandboxes']:.3f}; share of CPU accounted: "
+        f"CV {found['cvAccounted']:.3f}, max/mean {found['maxOverMeanAccounted']:.2f}"
+    ) + (f"; {counted(found['warm'], 'warm Pod')}" if found["warm"] else "")
+
+
+def _flags_line(snapshot: "ClusterSnapshot") -> str:
+    parameters = snapshot.parameters
+    k = "all" if parameters.sample_size is None else parameters.sample_size
+    return (
+        f"{parameters.view.value} mode, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
+        f"alpha={parameters.alpha_percent}%"
+    )
+
+
+def _entry(row: "NodeRow") -> dict[str, Any]:
+
+    def amounts(amount: "Resources | None") -> dict[str, str] | None:
+        if amount is None:
+            return None
+        return {"cpu": format_cpu(amount.cpu_millicores), "memory": format_bytes(amount.memory_bytes)}
+
+    age = row.report_age_seconds
+    return {
+        "name": row.name,
+        "schedulable": row.is_schedulable,
+        "reason": row.reason,
+        "allocatable": {**(amounts(row.allocatable) or {}), "pods": row.allocatable_pods},
+        "overcommitPercent": row.overcommit_percent,
+        "reported": amounts(row.reported),
+        "used": amounts(row.used),
+        "accounted": amounts(row.accounted),
+        "requested": amounts(row.requested),
+        "unconfirmed": {**(amounts(row.unconfirmed) or {}), "count": row.unconfirmed_count},
+        "inProgress": row.in_progress,
+        "sandboxes": row.sandboxes,
+        "starting": row.starting,
+        "warm": {"count": row.warm, "cpu": format_cpu(row.warm_cpu_millicores)},
+        "pods": row.pods,
+        "reportAgeSeconds": None if age is None else round(age, 1),
+        "freshness": row.freshness.value,
+        "score": None if row.score is None else round(row.score, 6),
+        "rejection": row.rejection,
+    }

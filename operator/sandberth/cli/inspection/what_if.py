@@ -1,0 +1,202 @@
+"""`sandberth what-if`: shows how many more Sandboxes would fit, on which nodes, and why the rest would not."""
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from sandberth.cli.common.checking import checked_by
+from sandberth.cli.common.labels import labels_of
+from sandberth.cli.common.output import Column, Output, OutputOption, print_answer, print_table, printable
+from sandberth.cli.common.question import Context, Kubeconfig, Namespace, OperatorNamespace
+from sandberth.cli.inspection.querying import query_snapshot
+from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
+from sandberth.core.wording import counted
+from sandberth.kube import names
+
+if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.estimate import Estimate
+    from sandberth.cli.inspection.analysis.obstacles import Obstacle
+    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+    from sandberth.cli.inspection.analysis.warmstarts import Starts
+    from sandberth.core.parameters import Parameters
+    from sandberth.kube.resources.sandbox import Sandbox
+
+_COLUMNS = (Column("NODE"), Column("NOW", is_number=True), Column("MORE", is_number=True), Column(""))
+_OBSTACLES = (Column("STOPPED BY"), Column("NODES", is_number=True), Column("SUCH AS", folds=True))
+_BAR = 40
+_SHOWN = 20
+
+
+def show_forecast(
+    *,
+    cpu: Annotated[str, typer.Option(help="Nominal CPU of each.")] = "1",
+    memory: Annotated[str, typer.Option(help="Nominal memory of each.")] = "1Gi",
+    count: Annotated[int, typer.Option(min=1, max=1_000_000, help="Number of Sandboxes.")] = 1,
+    selector: Annotated[
+        str,
+        typer.Option(
+            "--selector", "-l", callback=checked_by(labels_of), help="Their spec.placement.nodeSelector, KEY=VALUE,..."
+        ),
+    ] = "",
+    file: Annotated[
+        Path | None,
+        typer.Option("--filename", "-f", help="A manifest with a Sandbox instead of size and selector; - is stdin."),
+    ] = None,
+    seed: Annotated[int, typer.Option(min=0, help="Seed for the random choice of nodes.")] = 0,
+    output: OutputOption = Output.TABLE,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+    namespace: Namespace = None,
+    operator_namespace: OperatorNamespace = names.NAMESPACE,
+) -> None:
+    """Show how many Sandboxes of a size would find a node, on which, and what stops the rest. Nothing is written.
+
+    The operator's placement code runs on the current cluster state. The number that fit is exact. The choice of nodes
+    is random, so MORE is one possible outcome. Quotas, policies and webhooks for Pods are not checked. Exit code 1 if
+    not all fit. A file is read as by kubectl apply, and checked in a dry run if you may create Sandboxes.
+    Warm Pods that match the file are used first, and others give way.
+
+    Example: sandberth what-if --cpu 1 --memory 2Gi --count 200 --selector pool=a
+
+    Example: sandberth what-if -f sandbox.yaml --count 50
+    """
+    sandbox, manifest = _requested_sandbox(file, cpu, memory, labels_of(selector), namespace)
+
+    async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
+        from sandberth.cli.inspection.analysis.estimate import estimate  # noqa: PLC0415 - Import late to keep --help fast.
+        from sandberth.cli.inspection.analysis.manifest import InvalidManifest, check_with_server  # noqa: PLC0415
+
+        if manifest is not None:
+            try:
+                await check_with_server(snapshot.state.api.client, manifest)
+            except InvalidManifest as error:
+                raise typer.BadParameter(printable(f"--filename {file}: {error}")) from error
+        await snapshot.take()
+        return snapshot, await estimate(snapshot, sandbox, count)
+
+    snapshot, answer = query_snapshot(kubeconfig, context, operator_namespace, question, seed=seed)
+    if output in {Output.TABLE, Output.WIDE}:
+        _print(answer, snapshot, wide=output is Output.WIDE)
+    else:
+        print_answer(output, (), (), _document(answer), (f"node/{name}" for name in answer.forecast.by_node))
+    if answer.forecast.fit < count:
+        raise typer.Exit(1)
+
+
+def _requested_sandbox(
+    file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None
+) -> "tuple[Sandbox, dict[str, Any] | None]":
+    from sandberth.cli.inspection.analysis.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
+    from sandberth.kube.documents import text_of  # noqa: PLC0415
+
+    try:
+        if file is None:
+            return sized(cpu, memory, labels, namespace or ""), None
+        if labels:
+            raise typer.BadParameter("--selector cannot be used with --filename; set the selector in the manifest")
+        content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
+        manifest = manifest_of(text_of(content), namespace or "")
+        return sandbox_of(manifest), manifest
+    except InvalidManifest as error:
+        text = str(error) if file is None else f"--filename {file}: {error}"
+        raise typer.BadParameter(printable(text) if file else text.replace("spec.resources.", "--")) from error
+    except (OSError, ValueError) as error:
+        raise typer.BadParameter(f"--filename: {error}") from error
+
+
+def _print(answer: "Estimate", snapshot: "ClusterSnapshot", *, wide: bool) -> None:
+    from sandberth.lab.sim.histogram import bar_length  # noqa: PLC0415
+
+    found = answer.forecast
+    typer.echo(printable(_headline(answer, snapshot.parameters)))
+    if snapshot.uses_pools:
+        print_starts(answer.starts, answer.giving_way)
+    if found.at_once < found.fit:
+        typer.echo(f"{found.at_once} at once, the others as those start: the number of starting Sandboxes is limited.")
+    most = max(found.by_node.values(), default=0)
+    ranked = sorted(found.by_node.items(), key=lambda item: -item[1])
+    if ranked:
+        typer.echo("")
+        shown = ranked if wide else ranked[:_SHOWN]
+        print_table(
+            _COLUMNS,
+            [(name, str(answer.present[name]), str(more), "#" * bar_length(more, most, _BAR)) for name, more in shown],
+        )
+        if len(ranked) > len(shown):
+            typer.echo(f"... and {counted(len(ranked) - len(shown), 'more node')} (--output wide)")
+    if answer.obstacles:
+        typer.echo("")
+        print_table(_OBSTACLES, [(o.reason.value, str(o.count), example(o)) for o in answer.obstacles])
+    for note in answer.notes:
+        typer.echo(f"\n{note}")
+
+
+def print_starts(starts: "Starts", giving_way: int, indent: str = "") -> None:
+    """Print how many Sandboxes would start warm, why the rest would not, and how many warm Pods would be deleted."""
+    lines = [f"{count} would start warm, from pool {pool}." for pool, count in starts.by_pool.items()]
+    if starts.cold_reason:
+        lines.append(f"No {'further ' if starts.warm else ''}warm start: {starts.cold_reason}.")
+    if starts.unknown_reason:
+        lines.append(f"Warm starts are not predicted: {starts.unknown_reason}.")
+    if giving_way:
+        lines.append(f"{counted(giving_way, 'warm Pod')} would give way.")
+    for line in lines:
+        typer.echo(printable(indent + line))
+
+
+def starts_entry(starts: "Starts", giving_way: int) -> dict[str, Any]:
+    """Return the predicted warm starts as a JSON object. `starts` is null if no prediction is possible."""
+    return {
+        "starts": None if starts.unknown_reason else starts.warm,
+        "pools": [{"name": name, "starts": count} for name, count in starts.by_pool.items()],
+        "reason": starts.cold_reason or starts.unknown_reason or None,
+        "givingWay": giving_way,
+    }
+
+
+def example(obstacle: "Obstacle") -> str:
+    """Return what the node closest to fitting lacks, or else the names of a few rejected nodes."""
+    return obstacle.lacking_rounded or ", ".join(obstacle.nodes)
+
+
+def _headline(answer: "Estimate", parameters: "Parameters") -> str:
+
+    nominal = answer.requirements.nominal
+    selector = "".join(f", {key}={value}" for key, value in answer.requirements.constraints.node_selector)
+    k = "all" if parameters.sample_size is None else parameters.sample_size
+    return (
+        f"{answer.forecast.fit} of {answer.forecast.asked} fit (cpu {cores_text(nominal.cpu_millicores)}, memory "
+        f"{bytes_text(nominal.memory_bytes)}{selector}; {parameters.view.value} mode, K={k}, "
+        f"R={parameters.overcommit_percent}%)"
+    )
+
+
+def _document(answer: "Estimate") -> dict[str, Any]:
+
+    found, nominal = answer.forecast, answer.requirements.nominal
+    return {
+        "asked": found.asked,
+        "fit": found.fit,
+        "atOnce": found.at_once,
+        "size": {"cpu": format_cpu(nominal.cpu_millicores), "memory": format_bytes(nominal.memory_bytes)},
+        "nodes": [
+            {"name": name, "now": answer.present[name], "more": more}
+            for name, more in sorted(found.by_node.items(), key=lambda item: -item[1])
+        ],
+        "stopped": [obstacle_entry(obstacle) for obstacle in answer.obstacles],
+        "notes": list(answer.notes),
+        "warm": starts_entry(answer.starts, answer.giving_way),
+    }
+
+
+def obstacle_entry(obstacle: "Obstacle") -> dict[str, Any]:
+    """Return one reason why nodes reject a Sandbox as a JSON object."""
+    return {
+        "reason": obstacle.reason.value,
+        "count": obstacle.count,
+        "nodes": list(obstacle.nodes),
+        "lacking": obstacle.lacking,
+        "remedy": obstacle.remedy,
+    }

@@ -1,0 +1,1 @@
+"""The commands for trying and measuring: `cluster`, `demo`, `bench` and `simulate`."""

@@ -1,0 +1,146 @@
+"""The `sandberth cluster` commands for kind."""
+
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from sandberth.cli.common.outcome import interruptible, one_line_errors, this_command
+from sandberth.lab.cluster.errors import ClusterError
+
+if TYPE_CHECKING:
+    from sandberth.lab.cluster.kind.deploy import Sample
+    from sandberth.lab.cluster.progress import Progress
+
+
+class TimedProgress:
+    """Wraps a progress display and records the duration of each step."""
+
+    def __init__(self, shown: "Progress") -> None:
+        self._shown = shown
+        self.steps: list[tuple[str, float]] = []
+
+    def say(self, line: str) -> None:
+        """Pass a message on to the wrapped progress display."""
+        self._shown.say(line)
+
+    @contextmanager
+    def step(self, label: str) -> Iterator[None]:
+        """Show a step, and record its duration if it succeeds."""
+        began = time.monotonic()
+        with self._shown.step(label):
+            yield
+        self.steps.append((label, time.monotonic() - began))
+
+
+def up(name: str, workers: int, node_image: str, *, operator: bool, build: bool, samples: bool) -> None:
+    """Start the cluster, install Sandberth, and print what runs and how long each step took."""
+    with one_line_errors(), interruptible():
+        from sandberth.lab.cluster.interrupts import undisturbed  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.deploy import apply_samples, deploy  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415
+        from sandberth.lab.cluster.kind.image import build_image  # noqa: PLC0415
+        from sandberth.lab.cluster.progress import QuietProgress, progress_for_stderr  # noqa: PLC0415
+
+        began = time.monotonic()
+        progress = TimedProgress(progress_for_stderr())
+        was_there = KindCluster(name).exists()
+        running: list[Sample] = []
+        with ThreadPoolExecutor(1) as pool:
+            image = pool.submit(build_image, find_docker(), QuietProgress()) if operator and build else None
+            cluster = KindCluster.up(name, workers=workers, image=node_image, progress=progress)
+            try:
+                if image is not None:
+                    with progress.step("building the Sandberth image in parallel"):
+                        image.result()
+                if operator:
+                    deploy(cluster, progress, build=False)
+                    if samples:
+                        running = apply_samples(cluster, progress)
+            except KeyboardInterrupt:
+                # Remove a half-created cluster only after Ctrl-C. After an error, keep it for debugging.
+                if not was_there:
+                    with undisturbed():
+                        cluster.down()
+                raise
+        status = cluster.status()
+    typer.echo("\n".join(["", *time_lines(progress.steps, time.monotonic() - began), ""]))
+    typer.echo("\n".join(container_lines(status)))
+    if running:
+        typer.echo("\n".join(["", *sample_lines(running)]))
+    selector = "" if name == "default" else f" --name {name}"
+    typer.echo(f"\ncluster {name} is up at {cluster.server}")
+    typer.echo(f'point your shell at it:  eval "$({this_command()} cluster env{selector})"')
+    if operator:
+        typer.echo("inspect it:              kubectl get nodecapacities,sandboxes -A -o wide")
+    if not status["pulls_images"]:
+        typer.echo(f"its nodes cannot pull:   {this_command()} cluster load IMAGE{selector}")
+    typer.echo(f"stop it:                 {this_command()} cluster down{selector}")
+
+
+def build() -> None:
+    """Build the images of the nodes and of Sandberth. Raises ClusterError."""
+    from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.image import DEFAULT_TAG, build_image  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.nodeimage import AUTO, ensure_node_image  # noqa: PLC0415
+    from sandberth.lab.cluster.programs import ensure_programs  # noqa: PLC0415
+    from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
+
+    docker, progress = find_docker(), progress_for_stderr()
+    node_image = ensure_node_image(docker, AUTO, progress)
+    ensure_programs(("kind", "kubectl"), progress)
+    build_image(docker, progress)
+    typer.echo(f"Docker has {node_image} and {DEFAULT_TAG}")
+
+
+def image(tag: str, base: str | None) -> None:
+    """Build the Sandberth image and print its size. Raises ClusterError."""
+    from sandberth.lab.cluster.kind.docker import find_docker  # noqa: PLC0415
+    from sandberth.lab.cluster.kind.image import build_image  # noqa: PLC0415
+    from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
+
+    docker = find_docker()
+    identity = build_image(docker, progress_for_stderr(), tag, base)
+    size = int(docker.run("image", "inspect", "--format", "{{.Size}}", tag))
+    typer.echo(f"{tag} is {identity}, {size / 1e6:.0f} MB")
+
+
+def load(name: str, images: Sequence[str]) -> None:
+    """Load local Docker images into the nodes of a kind cluster. Raises ClusterError."""
+    from sandberth.lab.cluster.kind.cluster import KindCluster  # noqa: PLC0415
+    from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
+
+    cluster = KindCluster.find(name)
+    if cluster is None:
+        raise ClusterError(f"there is no kind cluster {name}; start it with: {KindCluster(name).start_command}")
+    cluster.load(images, progress_for_stderr())
+    typer.echo(f"every running node of cluster {name} has {', '.join(images)}")
+
+
+def time_lines(steps: Sequence[tuple[str, float]], total_seconds: float) -> list[str]:
+    """Return the lines of a table that shows how many seconds each startup step took."""
+    rows = [*steps, ("everything", total_seconds)]
+    width = max(len(label) for label, _ in rows)
+    return [f"{'STEP':<{width}}  SECONDS", *(f"{label:<{width}}  {seconds:>7.1f}" for label, seconds in rows)]
+
+
+def sample_lines(samples: Sequence["Sample"]) -> list[str]:
+    """Return a table of the Sandboxes and their nodes."""
+    rows = [f"{each.name:<12}  {each.phase:<9}  {each.node}" for each in samples]
+    return [f"{'SANDBOX':<12}  {'PHASE':<9}  NODE", *rows]
+
+
+def container_lines(report: dict[str, Any]) -> list[str]:
+    """Return a table of the kind nodes' containers, followed by the start command if any is stopped."""
+    containers = report["containers"]
+    width = max((len(each["name"]) for each in containers), default=4)
+    lines = [f"{'NODE':<{width}}  CONTAINER"]
+    lines += [f"{each['name']:<{width}}  {'running' if each['running'] else 'stopped'}" for each in containers]
+    if report["state"] != "up" or report["nodes"] is None:
+        selector = "" if report["name"] == "default" else f" --name {report['name']}"
+        lines += ["", f"start the stopped nodes with: {this_command()} cluster up --provider kind{selector}"]
+    return lines

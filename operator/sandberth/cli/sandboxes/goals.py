@@ -1,0 +1,63 @@
+"""Decides whether a Sandbox has reached an awaited state or never will. No I/O and no clock."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+from sandberth.cli.doctor.checks.installation import condition_of
+from sandberth.cli.sandboxes.listing import state_text
+from sandberth.kube.names import FinishedReason, Phase
+
+
+class Goal(StrEnum):
+    """The state of a Sandbox that `sandberth wait` waits for."""
+
+    READY = "ready"
+    RUNNING = "running"
+    FINISHED = "finished"
+    DELETED = "deleted"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The result of waiting for one Sandbox; `text` completes a sentence that begins with its name."""
+
+    is_met: bool
+    text: str
+
+
+def verdict(sandbox: Mapping[str, Any] | None, goal: Goal, *, existed: bool) -> Verdict | None:
+    """Return the result of waiting for a Sandbox, or None to keep waiting. `sandbox` is None if it does not exist.
+
+    An ended Sandbox never runs again, so waiting for ready or running fails. Waiting for finished fails if the Sandbox
+    is Failed.
+    """
+    if sandbox is None:
+        text = "was deleted meanwhile" if existed else "does not exist"
+        return Verdict(is_met=goal is Goal.DELETED, text="is deleted" if goal is Goal.DELETED and existed else text)
+    return None if goal is Goal.DELETED else _verdict_on(sandbox, goal)
+
+
+def _verdict_on(sandbox: Mapping[str, Any], goal: Goal) -> Verdict | None:
+    phase = (sandbox.get("status") or {}).get("phase")
+    if goal is Goal.FINISHED:
+        return _verdict_on_finished(sandbox, phase)
+    if phase in {Phase.FAILED, Phase.SUCCEEDED}:
+        return Verdict(is_met=False, text=f"will not be {goal}: it is {state_text(sandbox)}")
+    if sandbox["metadata"].get("deletionTimestamp"):
+        return Verdict(is_met=False, text=f"will not be {goal}: it is being deleted")
+    met = phase == Phase.RUNNING if goal is Goal.RUNNING else condition_of(sandbox, "Ready").get("status") == "True"
+    return Verdict(is_met=True, text=f"is {goal}") if met else None
+
+
+def _verdict_on_finished(sandbox: Mapping[str, Any], phase: str | None) -> Verdict | None:
+    if phase == Phase.SUCCEEDED:
+        # Older versions of the operator set the phase Succeeded even if a Sandbox expired before it started.
+        expired = condition_of(sandbox, "Finished").get("reason") == FinishedReason.EXPIRED
+        if expired and not sandbox["status"].get("startedAt"):
+            return Verdict(is_met=False, text=f"is finished, and never ran: {state_text(sandbox)}")
+        return Verdict(is_met=True, text=f"is finished: {state_text(sandbox)}")
+    if phase == Phase.FAILED:
+        return Verdict(is_met=False, text=f"is finished, without success: {state_text(sandbox)}")
+    return None

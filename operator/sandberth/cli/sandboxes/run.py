@@ -1,0 +1,159 @@
+"""`sandberth run`: runs a program in a new Sandbox."""
+
+import os
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from sandberth.cli.common.checking import checked_by
+from sandberth.cli.common.durations import duration_seconds
+from sandberth.cli.common.labels import labels_of
+from sandberth.cli.common.output import one_line
+from sandberth.cli.common.question import Context, Kubeconfig, Namespace
+from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, variables_of
+from sandberth.cli.sandboxes.connected import Timeout, with_client
+from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir_of
+from sandberth.core.errors import SandberthError
+from sandberth.kube import defaults
+from sandberth.kube.names import Network
+
+if TYPE_CHECKING:
+    from sandberth.client import SandboxFields
+
+# With --detach --rm, a finished Sandbox is deleted after this delay. `sandberth run` still waits for the program to
+# start, and would report an error if a short program's Sandbox were already gone.
+_DETACHED_TTL_SECONDS = 5
+_OWN_FAILURE = 125  # Like docker, exit with 125 if Sandberth fails, to differ from the program's exit codes.
+
+
+class _User(StrEnum):
+    ROOT = "Root"
+    ALWAYS_ROOT = "AlwaysRoot"
+    NON_ROOT = "NonRoot"
+
+
+def _keep_alive_seconds(text: str) -> float:
+    if text == "0":
+        return 0
+    if duration_seconds(text) < defaults.SHORTEST_KEEP_ALIVE_SECONDS:
+        raise typer.BadParameter(f"give at least {defaults.SHORTEST_KEEP_ALIVE_SECONDS}s, or 0 to turn it off")
+    return duration_seconds(text)
+
+
+def run_program(
+    image: Annotated[str, typer.Argument(metavar="IMAGE", help="The container image.")],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="COMMAND", help="The command, or the arguments if the image has an entrypoint."),
+    ] = None,
+    *,
+    name: Annotated[str | None, typer.Option(help="Name of the Sandbox; default: a random one.")] = None,
+    stdin: Stdin = False,
+    tty: Tty = False,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the Sandbox afterwards.")] = False,
+    remove: Annotated[bool, typer.Option("--rm", help="Delete the Sandbox afterwards, even with --detach.")] = False,
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the name once it runs, and leave it.")] = False,
+    env: Env = None,
+    cpu: Annotated[str, typer.Option("--cpu", "--cpus", callback=cpu_of, help="CPUs: 2, 0.5, 500m.")] = defaults.CPU,
+    memory: Annotated[
+        str, typer.Option("--memory", "-m", callback=memory_of, help="Memory: 512Mi, 2g.")
+    ] = defaults.MEMORY,
+    run_as: Annotated[
+        _User | None,
+        typer.Option(
+            case_sensitive=False,
+            metavar="USER",
+            help="Root (the image's own user), AlwaysRoot (user 0) or NonRoot (user 65532); default: the operator's.",
+        ),
+    ] = None,
+    labels: Annotated[
+        list[str] | None, typer.Option("--label", "-l", metavar="KEY=VALUE", help="A label. Repeatable.")
+    ] = None,
+    network: Annotated[
+        Network | None,
+        typer.Option(
+            "--network",
+            case_sensitive=False,
+            metavar="NETWORK",
+            help="What the Sandbox can reach: Open, Internet or Isolated; default: the installation's.",
+        ),
+    ] = None,
+    entrypoint: Annotated[str | None, typer.Option(help="Replaces the image's entrypoint; '' removes it.")] = None,
+    by_exec: Annotated[
+        bool,
+        typer.Option(
+            "--exec", help="Run the command by exec, without the entrypoint: stderr stays apart and bytes unchanged."
+        ),
+    ] = False,
+    copies: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--copy",
+            metavar="LOCAL:REMOTE",
+            help="Copy a file or folder first; without :REMOTE to the working folder. Implies --exec. Repeatable.",
+        ),
+    ] = None,
+    workdir: Annotated[
+        str | None, typer.Option("--workdir", "-w", callback=workdir_of, help="Working folder. Implies --exec.")
+    ] = None,
+    keep_alive: Annotated[
+        str | None,
+        typer.Option(
+            callback=lambda text: text and checked_by(_keep_alive_seconds)(text),
+            help=f"Time to cleanup if this command is killed; default: {defaults.KEEP_ALIVE_SECONDS}s; 0: off.",
+        ),
+    ] = None,
+    start_timeout: Timeout = "5m",
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not print the size and why it waits.")] = False,
+    namespace: Namespace = None,
+    kubeconfig: Kubeconfig = None,
+    context: Context = None,
+) -> None:
+    """Run a program in a new Sandbox, show its output and delete the Sandbox.
+
+    The exit code is the program's, or 125 if the Sandbox failed. Ctrl-C stops the Sandbox.
+
+    Example: sandberth run python:3.12-slim -- python --version
+    """
+    from sandberth.cli.sandboxes.shell.running import Run, run  # noqa: PLC0415 - Import late to keep --help fast.
+
+    words = [*([entrypoint] if entrypoint else []), *(command or [])]
+    by_exec = by_exec or bool(copies or workdir)
+    needs_command = not detach if by_exec else entrypoint == ""
+    if needs_command and not words:
+        raise typer.BadParameter("--exec, --copy, --workdir and an empty --entrypoint need a command after the image")
+    if keep and remove:
+        raise typer.BadParameter("give either --keep or --rm")
+    if keep_alive and (keep or detach):
+        raise typer.BadParameter("--keep-alive would delete the Sandbox that --keep or --detach leaves")
+    fields: SandboxFields = {"image": image.strip(), "cpu": cpu, "memory": memory, "recovery": "Never"}
+    fields["labels"] = labels_of(",".join(labels or ()))
+    if run_as:
+        fields["run_as"] = run_as.value
+    if network is not None:
+        fields["network"] = network.value
+    if not (keep or detach):
+        fields["keep_alive"] = (_keep_alive_seconds(keep_alive) if keep_alive else defaults.KEEP_ALIVE_SECONDS) or None
+    elif remove:
+        fields["ttl_seconds_after_finished"] = _DETACHED_TTL_SECONDS
+    options = Run(
+        name=name,
+        fields=fields,
+        command=words,
+        replaces_entrypoint=entrypoint is not None,
+        env=variables_of(env or (), os.environ),
+        copies=[(text, ".") if os.path.lexists(text) else copy_of(text) for text in copies or ()],
+        workdir=workdir,
+        by_exec=by_exec,
+        stdin=stdin,
+        tty=usable_tty(stdin=stdin and not detach, tty=tty),
+        keep=keep,
+        detach=detach,
+        start_seconds=duration_seconds(start_timeout),
+    )
+    try:
+        with_client(kubeconfig, context, namespace, lambda client: run(client, options), quiet=quiet)
+    except SandberthError as error:
+        typer.echo(f"sandberth: {one_line(str(error))}", err=True)
+        raise typer.Exit(_OWN_FAILURE) from error

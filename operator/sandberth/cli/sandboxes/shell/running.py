@@ -1,0 +1,186 @@
+"""The steps of `sandberth run`: create, wait, copy, run and clean up."""
+
+import asyncio
+import logging
+import posixpath
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+
+from sandberth.cli.sandboxes.shell import following, programs, streams
+from sandberth.cli.sandboxes.shell.waiting import wait_for_start
+from sandberth.client import AsyncClient, AsyncSandbox, Exit, Phase, SandberthError, SandboxEnded, SandboxFields
+from sandberth.client.files.paths import local_source, remote_path
+from sandberth.client.tasks import cancel
+from sandberth.kube.defaults import IDLE
+
+LOG = logging.getLogger(__name__)
+_NOT_STARTED = (Phase.PENDING, Phase.STARTING)
+_SIGNAL_SECONDS = 5.0
+_KILLED = 137
+_START_FILE = "/dev/shm/.sandberth-start"  # noqa: S108 - Every user in the Sandbox can write to /dev/shm.
+_HEARTBEAT_FILE = "/dev/shm/.sandberth-heartbeat"  # noqa: S108
+_TERMINATION_LOG = "/dev/termination-log"
+_HEARTBEAT_SECONDS = 5.0
+_SILENT_SECONDS = 30
+_NO_COPY = (
+    "the files of --copy are missing: a suspend has removed them, or their upload broke off; use sandberth run again"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The options of `sandberth run`. `fields` holds the options that are passed to the Sandbox unchanged."""
+
+    name: str | None
+    fields: SandboxFields
+    command: Sequence[str]
+    replaces_entrypoint: bool
+    env: Mapping[str, str]
+    copies: Sequence[tuple[str, str]]
+    workdir: str | None
+    by_exec: bool
+    stdin: bool
+    tty: bool
+    keep: bool
+    detach: bool
+    start_seconds: float
+
+    @property
+    def sleeps(self) -> bool:
+        """Whether the container only sleeps, so that commands run by exec. A detached command is run directly."""
+        return self.by_exec and not (self.detach and self.command)
+
+
+async def run(client: AsyncClient, options: Run) -> int:
+    """Run a program in a new Sandbox and return its exit code, or 0 after a detached start."""
+    for source, destination in options.copies:
+        local_source(source)
+        remote_path(destination)
+    fields = _fields(options)
+    stays = options.keep or options.detach
+    async with client.sandbox(name=options.name, prefix="run", until=None, keep=stays, **fields) as sandbox:
+        LOG.info("%s: cpu %s, memory %s", sandbox.name, fields["cpu"], fields["memory"])
+        try:
+            ended = await _prepare(sandbox, options)
+            return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
+        except BaseException as error:
+            # With --keep, an error leaves a started Sandbox running, because it may hold results. An interrupt such as
+            # Ctrl-C still stops the Sandbox.
+            is_spared = options.keep and isinstance(error, Exception) and sandbox.phase not in _NOT_STARTED
+            if stays and not is_spared:
+                with suppress(SandberthError):  # If stopping or deleting the Sandbox fails, raise the original error.
+                    await (sandbox.stop() if options.keep else sandbox.delete())
+            raise
+
+
+def _fields(options: Run) -> SandboxFields:
+    fields = options.fields.copy()
+    if options.env:
+        fields["env"] = {name: _literal(value) for name, value in options.env.items()}
+    if options.sleeps:
+        fields["command"] = IDLE
+        return fields
+    words = [_literal(word) for word in _in_workdir(options)]
+    if options.copies:
+        fields["command"] = ["sh", "-c", _literal(_after_copies()), "sh", *words]
+    elif options.by_exec or options.replaces_entrypoint:
+        fields["command"] = words
+    elif words:
+        fields["args"] = words
+    if options.stdin or options.tty:
+        fields["stdin"], fields["tty"] = options.stdin, options.tty
+    return fields
+
+
+def _after_copies() -> str:
+    """Return a script that starts a detached command once `run` has copied its files.
+
+    Nobody sends the files to the new Pod of a resumed Sandbox, or after `run` was killed. The script cannot tell that
+    from a slow upload, so it fails when the heartbeats of `run` stay away.
+    """
+    return (
+        f"trap 'exit 143' TERM; sb_polls=0; until [ -e {_START_FILE} ]; do "
+        f"if [ -s {_HEARTBEAT_FILE} ]; then : >{_HEARTBEAT_FILE}; sb_polls=0; fi; "
+        f"if [ $((sb_polls += 1)) -gt {_SILENT_SECONDS * 5} ]; then echo 'sandberth: {_NO_COPY}' >&2; "
+        f"[ -w {_TERMINATION_LOG} ] && echo '{_NO_COPY}' >{_TERMINATION_LOG}; exit 125; fi; "
+        'sleep 0.2; done; exec "$@"'
+    )
+
+
+def _in_workdir(options: Run) -> Sequence[str]:
+    """Return the command, wrapped so that it creates and enters the working folder, if there is one."""
+    script = 'mkdir -p "$0" && cd "$0" || exit 126; exec "$@"'
+    return ["sh", "-c", script, options.workdir, *options.command] if options.workdir else options.command
+
+
+def _literal(text: str) -> str:
+    """Escape dollar signs, so that Kubernetes does not expand $(NAME) and $$ in commands and variables."""
+    return text.replace("$", "$$") if "$$" in text or "$(" in text else text
+
+
+async def _prepare(sandbox: AsyncSandbox, options: Run) -> Exit | None:
+    """Wait for the Sandbox to start and upload the --copy files. Return how its program ended, or None if it runs."""
+    ended = await wait_for_start(sandbox, options.start_seconds)
+    if ended and _NO_COPY in ended.message:
+        raise SandberthError(f"the Sandbox's status showed its start over {_SILENT_SECONDS} s late; check the operator")
+    if ended and (options.sleeps or options.copies):
+        raise SandberthError(f"--exec and --copy need sh and sleep in the image: {ended.message or ended.reason}")
+    async with AsyncExitStack() as stack:
+        if options.copies and not options.sleeps:
+            stack.push_async_callback(cancel, asyncio.create_task(_send_heartbeats(sandbox)))
+        for source, destination in options.copies:
+            base = "" if destination.startswith("~") else options.workdir or ""
+            await sandbox.files.upload(source, posixpath.join(base, destination))
+    return ended
+
+
+async def _send_heartbeats(sandbox: AsyncSandbox) -> None:
+    while True:
+        await asyncio.sleep(_HEARTBEAT_SECONDS)
+        with suppress(SandberthError):  # A lasting failure also ends the upload, which reports it.
+            await sandbox.exec(["sh", "-c", f"echo >{_HEARTBEAT_FILE}"])
+
+
+async def _leave(sandbox: AsyncSandbox, options: Run, ended: Exit | None) -> int:
+    if options.copies and options.command:
+        # Create the file that the Sandbox's command waits for before it starts. A very short command can end the
+        # container before this exec returns, so ignore SandboxEnded.
+        with suppress(SandboxEnded):
+            await sandbox.exec(["sh", "-c", f": >{_START_FILE}"], check=True)
+    await streams.write(f"{sandbox.name}\n".encode())
+    if ended and ended.message:  # `Exit.message` is set only if the container runtime could not start the program.
+        _explain(ended, options)
+        return ended.code
+    return 0
+
+
+async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
+    if options.by_exec:
+        try:
+            code = await programs.run_command(sandbox, _in_workdir(options), stdin=options.stdin, tty=options.tty)
+        except SandboxEnded as error:
+            if "OOMKilled" in error.message:
+                _explain(Exit(_KILLED, "OOMKilled", ""), options)
+            raise
+        if code == _KILLED:
+            LOG.warning("the program was killed; if it needs more than %s, raise --memory", options.fields["memory"])
+        if options.keep:
+            LOG.info("%s keeps running until you delete it", sandbox.name)
+        return code
+    try:
+        ended = await following.follow_program(sandbox, stdin=options.stdin, tty=options.tty)
+    except asyncio.CancelledError:
+        # Send SIGINT, because as PID 1 a program such as Python ignores the SIGTERM that deleting the Pod sends.
+        with suppress(SandberthError, TimeoutError):
+            await asyncio.wait_for(sandbox.exec(["sh", "-c", "kill -INT 1"]), _SIGNAL_SECONDS)
+        raise
+    _explain(ended, options)
+    return ended.code
+
+
+def _explain(ended: Exit, options: Run) -> None:
+    if ended.reason == "OOMKilled":
+        LOG.warning("the program needed more than %s of memory; raise --memory", options.fields["memory"])
+    elif ended.message:
+        LOG.warning("%s: %s", ended.reason, ended.message)

@@ -1,0 +1,225 @@
+"""Tests what `top`, `explain`, `what-if`, the dashboard and the metrics show for a node full of warm Pods."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from sandberth.cli.inspection.analysis.manifest import sandbox_of
+from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.cli.root import app
+from sandberth.control.dashboard.snapshot import Queues
+from sandberth.control.dashboard.view import Page
+from sandberth.control.nodes.metrics import exposition
+from sandberth.control.scheduling.requirements import requirements_of
+from sandberth.control.scheduling.warmstart import Miss, find_warm_pod
+from sandberth.kube import names
+from sandberth.kube.api.errors import ApiError
+from sandberth.kube.api.paths import node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.names import RunAs
+from sandberth.kube.podbuilding.matching import shape_of
+from sandberth.kube.podbuilding.warmpod import build_warm_pod
+from sandberth.kube.resources.sandboxpool import SandboxPool
+from tests.builders import a_node, a_report, a_size
+
+Object = dict[str, Any]
+SPEC = {"image": "python", "resources": {"cpu": "1", "memory": "1Gi"}}
+OTHER = {**SPEC, "image": "ruby"}
+READY = {"type": "Ready", "status": "True", "reason": "Full", "lastTransitionTime": "2026-01-02T03:04:05Z"}
+OTHER_IMAGE = 'spec.image ("ruby" instead of "python")'
+
+
+def an_object(name: str, namespace: str = "team", **fields: Any) -> Object:
+    metadata = {"name": name, "namespace": namespace, "uid": f"uid-of-{name}", "resourceVersion": "5", "generation": 1}
+    return {"metadata": metadata, **fields}
+
+
+POOL = an_object(
+    "python",
+    spec={"ready": 4, "template": {"spec": SPEC}},
+    status={"ready": 3, "starting": 1, "used": 5, "hits": 6, "misses": 7, "conditions": [READY]},
+)
+
+
+def warm_pods(user: RunAs = RunAs.ROOT) -> list[Object]:
+    """Return three ready Pods and a starting one."""
+    pool, pods = SandboxPool.from_object(POOL), []
+    digest, requirements = shape_of(pool.sandbox, pool.spec, user).digest, requirements_of(pool.sandbox.spec)
+    for slot in range(1, 5):
+        pod = build_warm_pod(
+            pool, slot, requirements, digest=digest, node=a_node(), overcommit_percent=400, run_as=user
+        )
+        pod["metadata"] |= {"uid": f"pod-{slot}", "resourceVersion": "5"}
+        pods.append(pod | {"status": {"phase": "Running", "conditions": [READY]} if slot < 4 else {"phase": "Pending"}})
+    return pods
+
+
+class Cluster:
+    """A fake API client that returns the object, list or HTTP status that `content` holds for each path."""
+
+    access = SimpleNamespace(namespace="team")
+
+    def __init__(self) -> None:
+        status = {"allocatable": {"cpu": "8", "memory": "4Gi", "pods": "110"}, "conditions": [READY]}
+        self.content: Object = {
+            node_path(): [an_object("node-a", "", status=status)],
+            pod_path(): warm_pods(),
+            pool_path(): [POOL],
+        }
+
+    async def get(self, path: str, *_: Any, **__: Any) -> Any:
+        return self.content.get(path, an_object("empty"))
+
+    post = get
+
+    async def list(self, path: str, *_: Any, **__: Any) -> bytes:
+        items = self.content.get(path, [])
+        if isinstance(items, int):
+            raise ApiError(items, "", "no")
+        return json.dumps({"metadata": {"resourceVersion": "9"}, "items": items}).encode()
+
+    def snapshot(self: Any) -> ClusterSnapshot:
+        snapshot = ClusterSnapshot(self)
+        asyncio.run(snapshot.take())
+        return snapshot
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    made: Any = Cluster()
+    for command in ("top", "explain", "what_if"):
+        monkeypatch.setattr(
+            f"sandberth.cli.inspection.{command}.query_snapshot", lambda *args, **_: asyncio.run(args[-1](ClusterSnapshot(made)))
+        )
+    return made
+
+
+def run(command: str, spec: Object = SPEC) -> str:
+    manifest = json.dumps({"apiVersion": names.API_VERSION, "kind": "Sandbox", "spec": spec})
+    return " ".join(CliRunner().invoke(app, command, input=manifest, catch_exceptions=False).output.split())
+
+
+def test_top_command_counts_warm_pods_separately_and_lists_pools(cluster: Cluster) -> None:
+    text, [node] = run("top"), json.loads(run("top -o json"))["nodes"]
+
+    assert "SANDBOXES WARM WARM-CPU SCORE" in text
+    assert "DESIRED READY STARTING USED HITS MISSES REASON team python 4 3 1 5 6 7 Full" in text
+    assert (node["sandboxes"], node["starting"], node["warm"]) == (0, 0, {"count": 4, "cpu": "4"})
+
+
+def test_dashboard_and_metrics_count_warm_pods_separately_from_sandboxes(cluster: Cluster) -> None:
+    state = cluster.snapshot().state
+
+    page = json.loads(Page(state, role=str, leader=str, queues=lambda: Queues(0, 0)).compose())
+    metrics = exposition(state.fleet, 0, state.flags.parameters)
+
+    row = dict(zip(page["nodes"]["fields"], page["nodes"]["rows"][0], strict=True))
+    assert [row[key] for key in ("sandboxes", "starting", "warm", "warm_cpu")] == [0, 0, 4, 4000]
+    assert page["pools"][0]["hits"] == 6
+    assert 'sandberth_node_warm_pods{node="node-a"} 4' in metrics
+    assert 'sandberth_node_starting_sandboxes{node="node-a"} 0' in metrics
+
+
+def test_cli_counts_a_warm_pod_only_once_if_a_sandbox_took_it_after_the_last_node_report(cluster: Cluster) -> None:
+    claimed = cluster.content[pod_path()][0]["metadata"]
+    claimed["ownerReferences"][0] |= {"kind": "Sandbox", "name": "box", "uid": "box"}
+    claimed["labels"][names.ATTEMPT_LABEL], claimed["annotations"][names.CLAIMED_ANNOTATION] = "box.1", claimed["uid"]
+    snapshot = ClusterSnapshot(cluster)  # type: ignore[arg-type]
+    asyncio.run(snapshot.refresh())
+    assert snapshot.fleet.accept_report(a_report(sandboxes={"uid-of-python.1": a_size()}), snapshot.now_s)
+
+    asyncio.run(snapshot.take())
+
+    assert snapshot.state.ledger.account("uid-of-node-a").reconciled.cpu_millicores == 4000
+
+
+def test_cli_forgets_a_deleted_sandbox_pool_when_it_rereads_the_cluster(cluster: Cluster) -> None:
+    snapshot = cluster.snapshot()
+    cluster.content[pool_path()] = []
+
+    asyncio.run(snapshot.refresh())
+
+    assert list(snapshot.state.streams.pools) == []
+
+
+@pytest.mark.parametrize("user", RunAs)
+def test_what_if_command_predicts_the_number_of_warm_starts_for_each_value_of_the_run_as_field(
+    cluster: Cluster, user: RunAs
+) -> None:
+    cluster.content[pod_path()] = warm_pods(user)
+
+    answer = json.loads(run("what-if -f - --count 9 -o json"))
+
+    assert (answer["fit"], answer["warm"]["starts"], answer["warm"]["givingWay"]) == (4, 3, 1)
+    assert answer["nodes"] == [{"name": "node-a", "now": 0, "more": 4}]
+
+
+def test_what_if_command_says_why_a_sandbox_does_not_match_a_pool(
+    cluster: Cluster,
+) -> None:
+    text = run("what-if -f - --count 2", OTHER)
+
+    assert text.startswith("2 of 2 fit")
+    assert f"pool python: it differs from the template in {OTHER_IMAGE}. 2 warm Pods would give way." in text
+    assert "use --filename" in run("what-if")
+
+
+def test_explain_command_names_the_pool_and_the_pod_of_a_warm_start(cluster: Cluster) -> None:
+    status = {"nodeName": "node-a", "podName": "python-9", "placement": {"attempt": 1, "pool": "python"}}
+    cluster.content[sandbox_path("team", "box")] = an_object("box", spec=SPEC, status=status)
+
+    assert " Warm start: Pod python-9 from pool python." in run("explain box")
+
+
+def test_explain_command_shows_why_the_operator_did_not_use_a_warm_pod(cluster: Cluster) -> None:
+    box = cluster.content[sandbox_path("team", "box")] = an_object("box", spec=OTHER)
+    miss = find_warm_pod(cluster.snapshot().state, sandbox_of(box), requirements_of(sandbox_of(box).spec))
+    assert isinstance(miss, Miss)
+    placed = READY | {"type": "Placed", "message": f"runs on node-a; {miss.message}; warning: other"}
+    box["status"] = {"nodeName": "node-a", "podName": "box", "conditions": [placed]}
+
+    text = run("explain box")
+
+    assert f" Cold start: pool python: it differs from the template in {OTHER_IMAGE}." in text
+    assert text.endswith("1 warm Pod would give way.")
+
+
+@pytest.mark.parametrize("pools", [[], 403, 404])
+@pytest.mark.parametrize("command", ["top", "explain box", "what-if -f -"])
+def test_top_explain_and_what_if_commands_do_not_mention_warm_pools_if_there_are_none(
+    cluster: Cluster, command: str, pools: object
+) -> None:
+    box = an_object("box", spec=SPEC, status={"nodeName": "node-a", "podName": "box"})
+    cluster.content |= {pool_path(): pools, pod_path(): [], sandbox_path("team", "box"): box}
+
+    text = run(command).lower()
+
+    assert "node-a" in text
+    assert "warm" not in text
+    assert "pool" not in text
+
+
+def test_what_if_command_assumes_that_warm_pods_can_be_evicted_even_if_the_user_may_not_list_pools(
+    cluster: Cluster,
+) -> None:
+    cluster.content[pool_path()] = 403
+
+    answer = json.loads(run("what-if -f - -o json"))
+
+    assert (answer["fit"], answer["warm"]["starts"]) == (1, None)
+    assert "you may not list SandboxPools" in run("top")
+
+
+def test_top_and_what_if_commands_round_quantities_in_text_output_but_not_in_json(cluster: Cluster) -> None:
+    cluster.content[node_path()][0]["status"]["allocatable"] |= {"cpu": "7910m", "memory": "24681188Ki"}
+    too_large = "what-if --cpu 1 --memory 30G"
+
+    assert " 7.91 " in run("top")
+    assert "4Gi/23.54Gi" in run("top")
+    assert "memory 27.94Gi" in run(too_large)
+    assert "Gi of 23.54Gi are taken" in run(too_large)
+    assert "24681188Ki" in run("top -o json")
+    assert "of 24681188Ki are taken" in run(f"{too_large} -o json")

@@ -1,0 +1,76 @@
+"""Tests how the command of `sandberth run --detach --copy` waits for its files, with local processes as the Sandbox."""
+
+import asyncio
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from subprocess import PIPE
+from types import SimpleNamespace
+
+import pytest
+
+from sandberth.cli.sandboxes.shell import running
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the test needs sh")
+
+
+@pytest.fixture
+def options(tmp_path, monkeypatch):
+    for name in ("_START_FILE", "_HEARTBEAT_FILE", "_TERMINATION_LOG"):
+        monkeypatch.setattr(running, name, str(tmp_path / name))
+    (tmp_path / "_TERMINATION_LOG").touch()
+    monkeypatch.setattr(running, "_SILENT_SECONDS", 2)
+    monkeypatch.setattr(running, "_HEARTBEAT_SECONDS", 0.1)
+    unset = dict.fromkeys(("replaces_entrypoint", "stdin", "tty", "keep"), False) | {"name": None, "workdir": None}
+    copies = [(str(tmp_path), ".")]
+    return running.Run(
+        fields={}, command=["echo", "ran"], env={}, copies=copies, by_exec=True, detach=True, start_seconds=9, **unset
+    )
+
+
+@asynccontextmanager
+async def container(options):
+    """Yield the Sandbox's main process. Like a kubelet, this turns $$ in its command into $."""
+    words = [word.replace("$$", "$") for word in running._fields(options)["command"]]
+    process = await asyncio.create_subprocess_exec(*words, stdout=PIPE, stderr=PIPE)
+    try:
+        async with asyncio.timeout(30):
+            yield process
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+@pytest.mark.parametrize("has_upload_begun", [False, True], ids=["resumed", "run_was_killed"])
+async def test_detached_command_fails_with_the_cause_if_nobody_copies_its_files(options, tmp_path, has_upload_begun):
+    if has_upload_begun:
+        (tmp_path / "_HEARTBEAT_FILE").write_text("\n")
+
+    async with container(options) as process:
+        output, errors = await process.communicate()
+
+    assert (process.returncode, output) == (125, b"")
+    assert b"the files of --copy are missing" in errors
+    assert "a suspend has removed them" in (tmp_path / "_TERMINATION_LOG").read_text()
+
+
+async def test_detached_command_starts_after_an_upload_that_outlasts_its_patience(options):
+    async def upload(*_):
+        # A second container, which gets no heartbeats, shows when the first would have given up.
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(running, "_HEARTBEAT_FILE", "/nonexistent")
+            patch.setattr(running, "_SILENT_SECONDS", 3)
+            neglected = await stack.enter_async_context(container(options))
+        await neglected.communicate()
+
+    async def execute(words, **_):
+        await (await asyncio.create_subprocess_exec(*words)).wait()
+
+    async def wait(*_, **__):
+        pass
+
+    sandbox = SimpleNamespace(name="box", wait=wait, exec=execute, files=SimpleNamespace(upload=upload))
+    async with container(options) as process, AsyncExitStack() as stack:
+        await running._leave(sandbox, options, await running._prepare(sandbox, options))
+
+        assert await process.communicate() == (b"ran\n", b"")
