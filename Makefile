@@ -113,7 +113,7 @@ test-rest: test-programs ## the tests that make test-all adds to make test
 	$(PARALLEL_PYTEST) -m "not main_path and not soak" tests/integration
 
 test-page: programs chromium ## test the dashboard in a real browser: build/screenshots
-	$(BIN)/pytest -q tests/integration/test_web_*.py
+	$(BIN)/pytest -q tests/integration/monitoring/test_web_*.py
 
 test-programs: ## build and install the programs that integration tests need
 	@$(MAKE) --no-print-directory --jobs=3 venv go-kwok kubespawner
@@ -142,7 +142,7 @@ soak-kind: venv docker ## long tests on real kubelets: drains, kills, node outag
 	$(BIN)/pytest -q -m soak tests/kind
 
 faults: programs ## every kind of broken stream and failed write; a minute in which half of all creates fail
-	SANDBERTH_STORM_SECONDS=60 $(BIN)/pytest -q -s tests/integration/test_fault_*.py
+	SANDBERTH_STORM_SECONDS=60 $(BIN)/pytest -q -s tests/integration/faults/test_fault_*.py
 
 killtest: programs ## SIGKILL of the active operator at N seeded moments of a burst (N=30, SEED=1, POOL=15, OPTIONS=--two-leaders)
 	$(BIN)/python -m tests.chaos.killtest --kills $(N) --seed $(SEED) --pool $(or $(POOL),0) $(OPTIONS)

@@ -24,7 +24,7 @@ from tests.chaos.deletions import Deletion, deletions_in
 from tests.chaos.environment import NAMESPACE, Environment
 from tests.chaos.history import History, PodHistory
 from tests.chaos.programs import Replica
-from tests.integration.sandboxes import view_differences
+from tests.integration.support.sandboxes import view_differences
 
 Object = dict[str, Any]
 

@@ -11,7 +11,7 @@ from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pool_path, sandbox_path
-from tests.integration.sandboxes import simulate
+from tests.integration.support.sandboxes import simulate
 
 _SIZES = (("100m", "256Mi"), ("500m", "512Mi"), ("1", "1Gi"), ("2", "2Gi"))
 _RETRY_SECONDS = 0.3

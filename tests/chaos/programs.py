@@ -21,7 +21,7 @@ from sandberth.lab.cluster.ports import HeldPorts
 from tests.chaos.calls import WRITES
 from tests.chaos.proxy import LOOPBACK, Proxy
 from tests.chaos.waiting import until
-from tests.integration.harness import OperatorProgram, Program, reporter_program
+from tests.integration.support.harness import OperatorProgram, Program, reporter_program
 
 RESTART_SECONDS = 1.0  # The restart delay imitates a kubelet that restarts a container from a cached image.
 _PROBE_SECONDS = 0.2

@@ -14,11 +14,11 @@ from sandberth import Client
 from sandberth.kube import names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
-from tests.integration.applying import wait_for_policies
-from tests.integration.faulty import Faulty, faulty_operator
-from tests.integration.harness import AuditLog, Objects, OperatorProgram, operator_program, wait_for
-from tests.integration.history import History, history_of
-from tests.integration.node_group import node_group_in
+from tests.integration.support.applying import wait_for_policies
+from tests.integration.support.faulty import Faulty, faulty_operator
+from tests.integration.support.harness import AuditLog, Objects, OperatorProgram, operator_program, wait_for
+from tests.integration.support.history import History, history_of
+from tests.integration.support.node_group import node_group_in
 
 ROOT = Path(__file__).parents[2]
 NODES = 10

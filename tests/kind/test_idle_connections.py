@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 from sandberth import Client
-from tests.integration.relay import relayed
+from tests.integration.support.relay import relayed
 from tests.kind.driver import IMAGE
 from tests.kind.test_files_and_ports import ECHO
 

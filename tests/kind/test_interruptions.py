@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from sandberth import Client, ExecInterrupted, SandboxEnded, SandboxFailed
-from tests.integration.relay import relayed
+from tests.integration.support.relay import relayed
 from tests.kind.driver import IMAGE
 
 # This fake `tar` stalls after 100 kB, so that uploads and downloads are still running when the test interrupts them.

@@ -17,13 +17,13 @@ from tempfile import TemporaryDirectory
 import yaml
 
 from sandberth import Client
-from sandberth.cluster import services
-from sandberth.cluster.local import LocalCluster
 from sandberth.kube import names
-from tests.integration.harness import Objects, operator_program, reporter_program, wait_for
-from tests.integration.node_group import a_sized_template
-from tests.integration.pools import SMALL, Pool, settled_pod
-from tests.integration.sandboxes import KWOK_PREFIX, Sandboxes, simulate
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.local import LocalCluster
+from tests.integration.support.harness import Objects, operator_program, reporter_program, wait_for
+from tests.integration.support.node_group import a_sized_template
+from tests.integration.support.pools import SMALL, Pool, settled_pod
+from tests.integration.support.sandboxes import KWOK_PREFIX, Sandboxes, simulate
 
 # The upgrade tests restore objects that an earlier release stored. All Pods among them run on NODE.
 NODE, OTHER_NODE = "node-0", "node-1"

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from sandberth.kube.defaults import IDLE
-from tests.integration.harness import wait_for
+from tests.integration.support.harness import wait_for
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the tests read /proc")
 

@@ -22,7 +22,7 @@ from tests.chaos.churn import Sample, growth, judge, slope_per_hour
 from tests.chaos.deletions import Deletion
 from tests.chaos.figures import percentile
 from tests.chaos.history import History
-from tests.integration.sandboxes import view_differences
+from tests.integration.support.sandboxes import view_differences
 
 Object = dict[str, Any]
 

@@ -92,7 +92,8 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     made: Any = Cluster()
     for command in ("top", "explain", "what_if"):
         monkeypatch.setattr(
-            f"sandberth.cli.inspection.{command}.query_snapshot", lambda *args, **_: asyncio.run(args[-1](ClusterSnapshot(made)))
+            f"sandberth.cli.inspection.{command}.query_snapshot",
+            lambda *args, **_: asyncio.run(args[-1](ClusterSnapshot(made))),
         )
     return made
 

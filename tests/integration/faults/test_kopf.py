@@ -1,0 +1,92 @@
+"""Tests which events reach the kopf handlers, and which connection kopf uses, on a real API server."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from unittest.mock import Mock
+
+import aiohttp
+import pytest
+
+from sandberth.control.cache import kopfrunner
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.kopfsession import session_for
+from sandberth.control.cache.streams import Streams
+from sandberth.control.nodes.controller import NodeController
+from sandberth.control.sandboxes.controller import SandboxController
+from sandberth.control.settings import Settings
+from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
+from tests.integration.support.harness import wait_for
+from tests.integration.support.sandboxes import Sandboxes
+from tests.scripted_server import scripted_server
+
+pytestmark = pytest.mark.integration
+
+
+@asynccontextmanager
+async def running_kopf(access, streams):
+    state = State(Settings(), Mock(), Mock(), streams)
+    handlers = [SandboxController(state, Mock()).register]
+    task = asyncio.create_task(kopfrunner.run(streams, handlers, access, Settings(), started=Mock(), listed=Mock()))
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_kopf_watch_skips_sandbox_events_whose_resource_version_the_operator_has_already_seen(
+    cluster, objects, namespace, no_operator
+):
+    sandboxes, streams = Sandboxes(objects, namespace), Streams()
+    sandboxes.apply("known")
+    for sandbox in objects.list("Sandbox"):
+        streams.observe_sandbox(sandbox)
+    listed = sandboxes.apply("listed")
+
+    async with running_kopf(cluster_access(cluster.kubeconfig), streams):
+        await asyncio.to_thread(wait_for, lambda: listed in streams.sandboxes)
+        # Send this PATCH request synchronously, so that its response is recorded before kopf can see the watch event.
+        answer = objects.patch("Sandbox", "known", {"status": {"phase": "Pending"}}, namespace, status=True)
+        streams.observe_sandbox(answer)
+        added = sandboxes.apply("added")
+        sandboxes.delete("listed")
+        await asyncio.to_thread(wait_for, lambda: added in streams.sandboxes and listed not in streams.sandboxes)
+
+    assert streams.event_counts["sandboxes"] == 3
+
+
+async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluster):
+    state, listed = State(Settings(), Mock(), Mock()), set()
+
+    def fail_at_the_last_list(resource):
+        listed.add(resource)
+        if listed >= {"nodes", "nodecapacities"}:
+            raise LookupError
+
+    handlers, access = [NodeController(state, Mock(), Mock()).register], cluster_access(cluster.kubeconfig)
+    before = asyncio.all_tasks()
+
+    with pytest.raises(LookupError):
+        await kopfrunner.run(state.streams, handlers, access, Settings(), started=Mock(), listed=fail_at_the_last_list)
+
+    assert asyncio.all_tasks() == before
+
+
+async def test_kopf_checks_the_server_certificate_against_the_server_name_in_the_kubeconfig(cluster):
+    access = replace(cluster_access(cluster.kubeconfig), server_hostname="other.test")
+
+    async with session_for(access, access.login(), {}, Mock()) as session:
+        with pytest.raises(aiohttp.ClientConnectorCertificateError, match=r"other\.test"):
+            await session.get(f"{access.server}/version")
+
+
+async def test_kopf_uses_the_proxy_of_the_kubeconfig():
+    async with scripted_server() as proxy:
+        proxy.answer({"through": "proxy"})
+        access = ClusterAccess("http://127.0.0.1:1", proxy=proxy.url)
+        async with (
+            session_for(access, access.login(), {}, Mock()) as session,
+            session.get(f"{access.server}/version") as answer,
+        ):
+            assert await answer.json() == {"through": "proxy"}

@@ -1,0 +1,59 @@
+"""Tests what the operator's periodic resync requests from a real API server, and what it receives."""
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from sandberth.control.api import Api
+from sandberth.control.cache.cluster import State
+from sandberth.control.cache.flags import FlagSource
+from sandberth.control.cache.resync import Resync
+from sandberth.control.settings import Settings
+from sandberth.control.telemetry.metrics import Metrics
+from sandberth.kube.api.client import Client
+from sandberth.kube.api.kubeconfig import ClusterAccess, cluster_access
+from sandberth.kube.api.paths import pod_path, sandbox_path
+from sandberth.lab.cluster.local import LocalCluster
+from tests.integration.support.harness import Objects, OperatorProgram
+from tests.integration.support.sandboxes import Sandboxes
+
+pytestmark = pytest.mark.integration
+
+
+PATHS = (pod_path(), sandbox_path())
+
+
+class RecordingClient(Client):
+    """A client that records the result of each list, and sets an event once all PATHS have been listed."""
+
+    def __init__(self, access: ClusterAccess) -> None:
+        super().__init__(access)
+        self.results: dict[str, list[Any]] = {}
+        self.listed_all = asyncio.Event()
+
+    async def list(self, path: str, *args: Any, **options: Any) -> bytes:
+        content = await super().list(path, *args, **options)
+        self.results.setdefault(path, []).append(json.loads(content)["items"])
+        if self.results.keys() >= {*PATHS}:
+            self.listed_all.set()
+        return content
+
+
+async def test_periodic_resync_lists_only_one_pod_and_only_the_metadata_of_sandboxes(
+    cluster: LocalCluster, operator: OperatorProgram, objects: Objects, namespace: str
+) -> None:
+    sandboxes = Sandboxes(objects, namespace)
+    for number in range(3):
+        sandboxes.apply(f"box-{number}")
+    sandboxes.all_run(3)
+    async with RecordingClient(cluster_access(cluster.kubeconfig)) as client:
+        metrics = Metrics()
+        state = State(Settings(resync_interval_seconds=0.1), Api(client, metrics), metrics)
+        resync = asyncio.create_task(Resync(state, FlagSource(state, lambda: None)).run())
+        await asyncio.wait_for(client.listed_all.wait(), 20)
+        resync.cancel()
+
+    assert {len(items) for items in client.results[pod_path()]} == {1}
+    assert {item["kind"] for items in client.results[sandbox_path()] for item in items} == {"PartialObjectMetadata"}

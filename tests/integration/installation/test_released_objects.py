@@ -1,0 +1,325 @@
+"""Upgrades and rollbacks: each version manages the objects that another one stored, without rewriting them."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from hack.generate.flags import installed
+from sandberth import Client, InvalidSandbox, SandboxNotPlaced
+from sandberth.kube import names
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.kubectl import run_kubectl
+from tests.integration.support.harness import AuditLog, Objects, operator_program, wait_for
+from tests.integration.support.pools import Pool, settled_pod
+from tests.integration.support.sandboxes import Sandboxes
+from tests.released import objects as released
+
+pytestmark = pytest.mark.integration
+
+ROOT = Path(__file__).parents[3]
+RELEASES = {folder.name.removeprefix("objects-"): folder for folder in (ROOT / "tests/released").glob("objects-*")}
+
+
+class UpgradeCluster:
+    """A two-node cluster. Stored objects are on one node and new Sandboxes go to the other, so the first is idle."""
+
+    def __init__(self, cluster, folder):
+        self.cluster = cluster
+        self.objects = Objects(cluster, folder / "discovery.json")
+        self.audit = AuditLog(cluster.audit_log)
+        self.new = 0
+        self._folder = folder
+
+    def operator(self, name, **environment):
+        folder = self._folder / name
+        folder.mkdir()
+        program = operator_program(self.cluster, folder, lease_duration="10s")
+        program.environment = environment
+        return program
+
+    def assert_objects_unchanged(self, program, sandboxes):
+        """Start an operator, and fail if it writes to an existing object or cannot read one."""
+        since, before = self.audit.position(), self.versions()
+
+        program.restart()
+        self.new += 1
+        name = f"new-{self.new}"
+        sandboxes.apply(name, placement=released.on(released.OTHER_NODE))
+        sandboxes.has_phase("Running", name, 30)  # The Lease of a killed operator must expire first.
+        wait_for(lambda: self.new_ones_counted() == self.new, 40, "the nodes have been gone through")
+
+        own = {
+            "sandberth-operator",
+            names.FLAGS_STATUS_CONFIGMAP,
+            names.INTERNET_POLICY,  # `assert_policy_was_migrated` checks this write.
+            released.OTHER_NODE,
+            *(f"new-{number + 1}" for number in range(self.new)),
+        }
+        assert [write for write in self.audit.writes(since) if write.name not in own] == []
+        assert before.items() <= self.versions().items()
+        assert "cannot be read" not in program.log.read_text()
+
+    def versions(self):
+        """Return the version of every object that an operator may write to."""
+        kept = [body for kind in ("SandboxPool", "Sandbox", "Pod") for body in self.objects.list(kind)]
+        kept += self.objects.list("NetworkPolicy", field_selector=f"metadata.name={names.ISOLATED_POLICY}")
+        kept.append(self.objects.get("NodeCapacity", released.NODE))
+        return {body["metadata"]["uid"]: body["metadata"]["resourceVersion"] for body in kept}
+
+    def new_ones_counted(self):
+        capacity = self.objects.get("NodeCapacity", released.OTHER_NODE) or {}
+        return capacity.get("status", {}).get("view", {}).get("sandboxes")
+
+
+@pytest.fixture
+def upgrade_cluster(tmp_path):
+    with released.cluster_of_two_nodes() as cluster:
+        yield UpgradeCluster(cluster, tmp_path)
+
+
+def assert_sandboxes_managed(sandboxes):
+    """Fail unless the running operator recovers, places and deletes the stored Sandboxes."""
+    lost = sandboxes.pod("running")["metadata"]["uid"]
+    sandboxes.delete_pod("running")
+    sandboxes.has_new_pod(lost, "running")
+    sandboxes.patch("pending", spec={"placement": None})
+    sandboxes.has_phase("Running", "pending")
+    for name in ("pending", "starting", "running", "succeeded", "failed"):
+        sandboxes.delete(name)
+        sandboxes.is_gone(name)
+
+
+def assert_warm_pod_is_claimed(claims):
+    (warm,) = claims.objects.list("Pod", claims.namespace, label_selector=names.WARM_LABEL)
+    claims.apply("later", claims.sandbox("claimed")["spec"])
+    assert settled_pod(claims, "later")["metadata"]["uid"] == warm["metadata"]["uid"]
+    used = claims.status("claimed")["podName"]
+    claims.delete("claimed")
+    claims.is_gone(used)
+
+
+def assert_policy_was_migrated(upgrade_cluster, folder):
+    """Check that the Internet policy has lost only its IPv6 rule, in one write. The cluster has only IPv4."""
+    (old,) = (each for each in released.stored(folder, "networkpolicies") if "egress" in each["spec"])
+    new = upgrade_cluster.objects.get("NetworkPolicy", names.INTERNET_POLICY, old["metadata"]["namespace"])
+    assert old["spec"]["egress"][1]["to"].pop()["ipBlock"]["cidr"] == "::/0"
+    assert new["spec"] == old["spec"]
+    assert upgrade_cluster.audit.count()["patch", "networkpolicies"] == 1
+
+
+def networks_still_work(objects):
+    """Check that a closed warm Pod can be claimed, and that a lost Pod's replacement is closed and runs as root."""
+    for namespace, network in released.CLOSED.items():
+        sandboxes = Sandboxes(objects, namespace)
+        assert_warm_pod_is_claimed(sandboxes)
+        lost = sandboxes.pod("cold")["metadata"]["uid"]
+        sandboxes.delete_pod("cold")
+        pod = sandboxes.has_new_pod(lost, "cold")
+        assert pod["metadata"]["labels"][names.NETWORK_LABEL] == network
+        assert pod["spec"]["containers"][0]["securityContext"]["runAsUser"] == 0
+
+
+def pools_and_suspension_still_work(sandboxes):
+    """Check that a stored warm Pod can be claimed, a claimed Pod is deleted with its Sandbox, and resuming works."""
+    for namespace in released.POOLS:
+        assert_warm_pod_is_claimed(Sandboxes(sandboxes.objects, namespace))
+    sandboxes.patch("suspended", spec={"suspended": False})
+    sandboxes.has_phase("Running", "suspended")
+    sandboxes.patch("kept-alive", spec={"lifetime": {"shutdownTime": "2000-01-01T00:00:00Z"}})
+    sandboxes.is_gone("kept-alive")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting_them(upgrade_cluster, release):
+    folder = RELEASES[release]
+    sandboxes = released.restore(folder, upgrade_cluster.objects)
+    (lease,) = released.stored(folder, "leases")
+    program = upgrade_cluster.operator("now")
+    try:
+        upgrade_cluster.assert_objects_unchanged(program, sandboxes)
+        program.kill()
+        upgrade_cluster.assert_objects_unchanged(program, sandboxes)
+
+        for key, value in released.FLAGS.items():
+            assert f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' in program.metrics()
+        holder = upgrade_cluster.objects.get("Lease", lease["metadata"]["name"], released.OPERATORS_HOME)["spec"][
+            "holderIdentity"
+        ]
+        assert holder != lease["spec"]["holderIdentity"]
+        assert_sandboxes_managed(sandboxes)
+        if released.stored(folder, "sandboxpools"):
+            pools_and_suspension_still_work(sandboxes)
+        if released.stored(folder, "networkpolicies"):
+            assert_policy_was_migrated(upgrade_cluster, folder)
+            networks_still_work(upgrade_cluster.objects)
+    finally:
+        program.kill()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback(upgrade_cluster, tmp_path, release):
+    source = source_of(release, tmp_path / "source")
+    now, then = upgrade_cluster.operator("now"), upgrade_cluster.operator("then", PYTHONPATH=str(source / "operator"))
+    try:
+        now.restart()
+        sandboxes = released.a_home(upgrade_cluster.objects, "stored-now")
+        released.fill(sandboxes)
+        now.kill()
+        run_kubectl(upgrade_cluster.cluster, "apply", "-k", str(source / "crds"))
+        if "installed-flags" in (configmaps := source / "manifests/base/configmaps.yaml").read_text():
+            # Roll back the flags' ConfigMaps too, or the earlier release would warn about flags that it does not know.
+            run_kubectl(upgrade_cluster.cluster, "apply", "-f", str(configmaps))
+
+        upgrade_cluster.assert_objects_unchanged(then, sandboxes)
+        assert_sandboxes_managed(sandboxes)
+    finally:
+        now.kill()
+        then.kill()
+
+
+def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests_are_upgraded(
+    upgrade_cluster, tmp_path
+):
+    source = source_of("02feb29", tmp_path / "source")
+    run_kubectl(upgrade_cluster.cluster, "delete", "crd", "sandboxpools.sandberth.dev")
+    run_kubectl(upgrade_cluster.cluster, "apply", "-k", str(source / "manifests/overlays/local"))
+    program = upgrade_cluster.operator("now")
+    try:
+        program.restart()
+        sandboxes = released.a_home(upgrade_cluster.objects, "without-pools")
+        sandboxes.apply("cold")
+        sandboxes.has_phase("Running", "cold")
+        assert program.has_logged("Warm pools are off")
+
+        services.install(upgrade_cluster.cluster)
+        pool = Pool(upgrade_cluster.objects, sandboxes.namespace).full()
+        pool.patch(ready=2)
+        pool.full()
+        sandboxes.apply()
+
+        assert sandboxes.has_phase("Running")["placement"]["pool"] == "pool"
+    finally:
+        program.kill()
+
+
+CLOSED = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "network": "Isolated"}
+
+
+def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installed_manifests_are_outdated(
+    upgrade_cluster, tmp_path
+):
+    cluster, old = upgrade_cluster.cluster, source_of("77b0173", tmp_path / "source")
+    run_kubectl(cluster, "apply", "-k", str(old / "manifests/overlays/local"))
+    sandboxes = released.a_home(upgrade_cluster.objects, "closed")
+    program = upgrade_cluster.operator("now")
+
+    def creation_error():
+        try:
+            client.create(name="box", **CLOSED)
+        except InvalidSandbox as error:
+            return str(error)
+        return ""
+
+    with Client(kubeconfig=cluster.kubeconfig, namespace="closed") as client, ExitStack() as stack:
+        stack.callback(program.kill)
+        program.restart()
+        sandboxes.apply("open")
+        sandboxes.has_phase("Running", "open")
+        assert "spec.network: the cluster's CRDs do not know this field; upgrade" in creation_error()
+
+        run_kubectl(cluster, "apply", "-k", str(ROOT / "crds"))
+        wait_for(lambda: "admission policies do not know this field; upgrade" in creation_error())
+
+        run_kubectl(cluster, "apply", "-f", str(ROOT / "manifests/base/admission-sandboxes.yaml"))
+        wait_for(lambda: not creation_error())
+        sandboxes.has_reason("Placed", "NetworkPolicyMissing")
+        with pytest.raises(SandboxNotPlaced, match="apply the RBAC of this version"):
+            client.get("box").wait(timeout=0.5)
+        assert sandboxes.pod() is None
+
+        # With outdated RBAC, the operator cannot see that the namespace requires isolation, and tries to create a Pod
+        # without it. Sandberth's admission policy must reject that Pod.
+        minimum = {"metadata": {"labels": {names.MINIMUM_NETWORK_LABEL: "Isolated"}}}
+        upgrade_cluster.objects.patch("Namespace", "closed", minimum)
+        sandboxes.apply("unaware")
+        assert (
+            "upgrade the operator and its RBAC"
+            in sandboxes.has_reason("Placed", "RefusedByPolicy", "unaware")["message"]
+        )
+
+        services.install(cluster)
+        for name in ("box", "unaware"):
+            sandboxes.has_phase("Running", name, 40)
+            assert sandboxes.pod(name)["metadata"]["labels"][names.NETWORK_LABEL] == "Isolated"
+
+
+def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sandbox(upgrade_cluster, tmp_path):
+    program = upgrade_cluster.operator("then", PYTHONPATH=str(source_of("77b0173", tmp_path / "source") / "operator"))
+    sandboxes = released.a_home(upgrade_cluster.objects, "closed")
+    with Client(kubeconfig=upgrade_cluster.cluster.kubeconfig, namespace="closed") as client, ExitStack() as stack:
+        stack.callback(program.kill)
+        program.restart()
+
+        with pytest.raises(InvalidSandbox, match="the operator does not know this field; upgrade"):
+            client.create(name="box", **CLOSED).wait(timeout=20)
+        assert sandboxes.pod() is None
+
+        sandboxes.apply("from-yaml", network="Isolated")
+        sandboxes.has_phase("Running", "from-yaml")
+        with pytest.raises(InvalidSandbox, match="its Pod is open"):
+            client.get("from-yaml").exec(["true"])
+
+
+def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_release(upgrade_cluster, tmp_path):
+    old = {"PYTHONPATH": str(source_of("77b0173", tmp_path / "source") / "operator")}
+    alpha, values = "best-of-k-alpha", iter(range(1, 100))
+
+    def flags(environment, *arguments):
+        command = [
+            sys.executable,
+            "-m",
+            "sandberth",
+            "flags",
+            *arguments,
+            "--kubeconfig",
+            upgrade_cluster.cluster.kubeconfig,
+        ]
+        return subprocess.check_output(command, env=os.environ | environment, text=True)
+
+    def shown(environment):
+        return {flag["key"]: flag["value"] for flag in json.loads(flags(environment, "-o", "json"))["flags"]}
+
+    for program in (upgrade_cluster.operator("now"), upgrade_cluster.operator("then", **old)):
+        try:
+            program.restart()
+            for setter in (old, {}):
+                value = str(next(values))
+                flags(setter, "set", f"{alpha}={value}")
+                wait_for(lambda: f'key="{alpha}",value="{value}"' in program.metrics(), 30)  # noqa: B023
+            invalid = {"data": {alpha: f"not {value}"}}
+            upgrade_cluster.objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, invalid, names.NAMESPACE)
+            expected = installed() | {alpha: value}
+            known_to_old = {key: each for key, each in expected.items() if key != "best-of-k-image-locality"}
+            wait_for(lambda: (shown(old), shown({})) == (known_to_old, expected), 60, "the last good value")  # noqa: B023
+        finally:
+            program.kill()
+
+
+def source_of(release, folder):
+    """Extract a release's operator, CRDs and manifests from git. Skip the test if the git history lacks it."""
+    folder.mkdir()
+    git = shutil.which("git") or "false"
+    packed = subprocess.run(
+        [git, "-C", ROOT, "archive", release, "operator", "crds", "manifests"], capture_output=True, check=False
+    )
+    if packed.returncode != 0:
+        text = f"the source of {release} is not in this checkout's history: {packed.stderr.decode().strip()}"
+        pytest.fail(text) if os.environ.get("CI") else pytest.skip(text)
+    subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
+    return folder

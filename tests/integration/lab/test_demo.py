@@ -1,0 +1,159 @@
+"""Tests the README's commands `sandberth cluster up` and `sandberth demo` at a small scale."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sandberth.lab.cluster import processes, services
+from sandberth.lab.cluster.display import QuietDisplay
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.state import ClusterState
+from sandberth.lab.demo.parameters import Parameters
+from sandberth.lab.demo.results import results
+from sandberth.lab.demo.runner import run_bursts
+from sandberth.lab.demo.statistics import Outcome, failures
+from tests.integration.support.applying import a_sandbox, an_image_spec
+from tests.integration.support.harness import wait_for
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture
+def spare_name() -> Iterator[str]:
+    """A name for a local cluster that the test creates. The cluster is removed afterwards."""
+    name = f"test-{os.getpid()}-readme"
+    yield name
+    LocalCluster(name).down()
+
+
+def sandberth(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run the command line as a user would, from a folder that is not the checkout."""
+    return subprocess.run(
+        [sys.executable, "-m", "sandberth", *arguments],
+        cwd="/",
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=300,
+    )
+
+
+def programs(name: str) -> dict[str, dict[str, Any]]:
+    status = json.loads(sandberth("cluster", "status", "--name", name, "--output", "json").stdout)
+    return {program["name"]: program for program in status["programs"]}
+
+
+def test_cluster_up_starts_a_working_installation_and_cluster_down_removes_all_of_it(spare_name: str) -> None:
+    answer = sandberth("cluster", "up", "--name", spare_name, "--nodes", "2", "--report-interval", "1s")
+
+    assert answer.returncode == 0, answer.stderr
+    assert "kubectl get nodecapacities,sandboxes" in answer.stdout
+    local_cluster = LocalCluster(spare_name)
+    kubectl = [str(local_cluster.kubectl), "--kubeconfig", str(local_cluster.kubeconfig)]
+    subprocess.run(
+        [*kubectl, "apply", "-f", "-"], input=a_sandbox("default", an_image_spec()), text=True, check=True, timeout=30
+    )
+    subprocess.run(
+        [*kubectl, "wait", "--for=jsonpath={.status.phase}=Running", "--timeout=60s", "sandbox/box"],
+        check=True,
+        timeout=90,
+    )
+    running = programs(spare_name)
+    assert running["operator"]["running"]
+    assert running["reporter"]["running"]
+    doctor = sandberth("doctor", "--kubeconfig", str(local_cluster.kubeconfig), "--output", "json")
+    assert [each for each in json.loads(doctor.stdout)["findings"] if each["severity"] != "ok"] == []
+    state = ClusterState.read(local_cluster.directory / "state.json")
+    assert state is not None
+
+    down = sandberth("cluster", "down", "--name", spare_name)
+
+    assert down.returncode == 0, down.stderr
+    started = [*state.processes.values(), *(service.process for service in state.services.values())]
+    assert len(started) == 6
+    assert not any(processes.is_running(process) for process in started)
+    assert not local_cluster.directory.exists()
+
+
+def test_starting_a_local_cluster_again_restarts_only_the_services_that_have_died(
+    spare_name: str,
+) -> None:
+    local_cluster = LocalCluster.up(spare_name, nodes=1, audit=False)
+    assert services.running(local_cluster) == set()
+
+    services.start_all(local_cluster, interval="1h", usage="none")
+    state = ClusterState.read(local_cluster.directory / "state.json")
+    assert state is not None
+    operator, reporter = state.services["operator"], state.services["reporter"]
+    processes.kill(operator.process)
+    wait_for(local_cluster.healthy, 60)
+    assert local_cluster.status()["state"] == "degraded"
+    assert not programs(spare_name)["operator"]["running"]
+
+    services.start_all(local_cluster, interval="1h", usage="none")
+
+    state = ClusterState.read(local_cluster.directory / "state.json")
+    assert state is not None
+    assert state.services["operator"].process != operator.process
+    assert state.services["reporter"] == reporter
+    wait_for(lambda: local_cluster.status()["state"] == "up", 60)
+
+    def sequence() -> int:
+        with local_cluster.api() as api:
+            (item,) = api.get("/apis/sandberth.dev/v1alpha1/nodecapacities")["items"]
+        return int(item["status"]["report"]["sequence"])
+
+    before = sequence()
+    services.report_now(local_cluster)
+    wait_for(lambda: sequence() > before, what="the node has a new report")
+
+
+@pytest.mark.main_path
+def test_demo_runs_a_burst_in_each_accounting_mode_and_removes_its_cluster(spare_name: str, tmp_path: Path) -> None:
+    parameters = Parameters(count=60, rate=30, nodes=4, interval_seconds=1, bed=spare_name, check=False)
+    shown: list[Outcome] = []
+
+    outcomes, wrong = run_bursts(parameters, QuietDisplay(), shown.append)
+
+    assert shown == outcomes
+    assert wrong == []
+    assert [outcome.setting for outcome in outcomes] == ["off", "optimistic", "reconciled"]
+    for outcome in outcomes:
+        assert (sum(outcome.counts), outcome.running, outcome.faults) == (60, 60, ())
+        assert len(outcome.counts) == 4
+    # Each node gets only about 15 Sandboxes, so a single extra one adds 7 %. The limit on the imbalance between nodes
+    # (coefficient of variation) must therefore be loose.
+    assert failures(outcomes[2:]) == [] or outcomes[2].cv_count < 0.15
+    assert set(results(parameters, outcomes, wrong)["settings"]) == {"off", "optimistic", "reconciled"}
+    assert not LocalCluster(spare_name).directory.exists()
+
+
+def test_demo_cluster_kept_after_the_run_exports_cpu_usage_for_every_node(spare_name: str) -> None:
+    parameters = Parameters(
+        count=10, rate=10, nodes=2, interval_seconds=1, settings=("reconciled",), bed=spare_name, check=False, keep=True
+    )
+
+    run_bursts(parameters, QuietDisplay(), lambda _outcome: None)
+
+    local_cluster = LocalCluster(spare_name)
+    wait_for(
+        lambda: services.metrics(local_cluster).count("\nsandberth_node_used_cpu_cores{") == 2, what="both nodes' usage"
+    )
+
+
+@pytest.mark.soak
+def test_failed_demo_removes_its_cluster_and_keeps_the_logs(spare_name: str) -> None:
+    parameters = Parameters(count=1, nodes=1, settings=("no such setting",), bed=spare_name)
+
+    with pytest.raises(KeyError):
+        run_bursts(parameters, QuietDisplay(), lambda _outcome: None)
+
+    folder = LocalCluster(spare_name).directory
+    assert [entry.name for entry in folder.iterdir()] == ["logs"]
+    assert (folder / "logs" / "operator.log").exists()

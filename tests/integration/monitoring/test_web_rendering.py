@@ -1,0 +1,352 @@
+"""The dashboard in a real browser with hand-written snapshots: hostile text, all states, widths and themes."""
+
+import re
+from collections.abc import Iterator
+
+import pytest
+from playwright.sync_api import Browser, expect
+
+from tests.integration.support.browser import PHONE, chromium, visit
+from tests.integration.support.harness import wait_for
+from tests.integration.support.snapshot_server import SnapshotServer, a_placement, a_row, a_snapshot, snapshot_server
+
+pytestmark = pytest.mark.integration
+
+MARKUP = '<img src=x onerror="window.pwned=1">'
+HOSTILE = (
+    MARKUP,
+    "'\"><script>window.pwned=1</script>",
+    "javascript:window.pwned=1",
+    "\u202egpj.exe\u2066",
+    "__proto__",
+    "${window.pwned=1}",
+    "w" * 253,
+)
+THEMES = pytest.mark.parametrize("theme", ["light", "dark"])
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture
+def server() -> Iterator[SnapshotServer]:
+    with snapshot_server() as server:
+        yield server
+
+
+def a_busy_moment() -> dict[str, object]:
+    states = ("Schedulable", "Cordoned", "Full", "NodeNotReady", "Tainted", "Disabled", "Stale", "NoReport")
+    rows = [
+        a_row(f"node-{i}", schedulable=state, fresh="Stale" if state == "Stale" else "Reported")
+        for i, state in enumerate(states)
+    ]
+    rows.append(
+        a_row("node-8", reported=None, used=None, report_age_seconds=None, fresh="NoReport", schedulable="NoReport")
+    )
+    no_room = a_placement(2, node=None, score=None, candidates=[], rejected={"too little memory": 9})
+    moment = a_snapshot(*rows, placements=[no_room, a_placement(1, rejected={"cordoned": 1})])
+    moment["schedulable"] = dict.fromkeys(states, 1)
+    moment["stale"] = {"count": 2, "names": ["node-6", "node-8"]}
+    moment["flags"][0] |= {"value": "true"}
+    return moment
+
+
+@pytest.mark.parametrize("text", HOSTILE)
+def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
+    browser: Browser, server: SnapshotServer, text: str
+) -> None:
+    moment = a_snapshot(a_row(text, schedulable=text), a_row("node-1"))
+    moment["process"] |= {"version": text, "role": "standby", "leader": text}
+    moment["schedulable"] = {text: 1, "Schedulable": 1}
+    moment["stale"] = {"count": 1, "names": [text]}
+    moment["view"] = text
+    moment["flags"] = [{"key": text, "value": text, "default": text, "meaning": text}]
+    candidates = [[text, 0.1, text, 1, 3]]
+    moment["placements"] = [
+        a_placement(2, namespace=text, name=text, node=text, message=text, view=text, candidates=candidates),
+        a_placement(1, name=text, node=None, candidates=[], rejected={text: 3}),
+    ]
+    server.show(moment)
+
+    for options in ({}, {"viewport": PHONE}):
+        with visit(browser, server.url, **options) as visitor:
+            visitor.is_live()
+            for summary in visitor.page.locator("#entries summary").all():
+                summary.click()
+
+            shown = visitor.page.locator("body").inner_text()
+            # The injected markup must appear as plain text in the nodes, the leader, decisions, candidates and flags.
+            assert shown.count(text) >= 12
+            assert visitor.page.evaluate("window.pwned") is None
+            assert visitor.page.locator("img, script[src], iframe, a[href^=javascript]").count() == 0
+            assert visitor.page.locator("script").count() == 1
+            assert visitor.overflow() <= 0, "however long it is"
+
+
+def test_dashboard_on_a_phone_has_no_horizontal_scrolling_and_large_touch_targets(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    server.show(a_busy_moment())
+
+    with visit(browser, server.url, viewport=PHONE, has_touch=True, is_mobile=True) as visitor:
+        visitor.is_live()
+        visitor.page.locator("#entries summary").last.click()
+
+        assert visitor.overflow() <= 0
+        for control in visitor.page.locator("input, select, button:visible, summary").all():
+            box = control.bounding_box()
+            assert box is not None
+            assert box["height"] >= 40, control.evaluate("e => e.outerHTML")
+
+
+@THEMES
+@pytest.mark.parametrize("width", [360, 1280])
+def test_all_dashboard_text_meets_wcag_aa_contrast(
+    browser: Browser, server: SnapshotServer, theme: str, width: int
+) -> None:
+    server.show(a_busy_moment())
+
+    with visit(browser, server.url, color_scheme=theme, viewport={"width": width, "height": 900}) as visitor:
+        visitor.is_live()
+        visitor.page.locator("#entries summary").last.click()
+        live = visitor.poor_contrast()
+        server.stop()
+        expect(visitor.page.locator("#notice")).to_be_visible()
+        away = visitor.poor_contrast()
+
+    assert live == []
+    assert away == []
+
+
+def test_dashboard_follows_the_light_or_dark_preference_of_the_browser(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    backgrounds = []
+    for theme in ("light", "dark"):
+        with visit(browser, server.url, color_scheme=theme) as visitor:
+            backgrounds.append(visitor.page.evaluate("getComputedStyle(document.body).backgroundColor"))
+
+    assert backgrounds == ["rgb(243, 245, 244)", "rgb(13, 22, 28)"]
+
+
+def test_dashboard_has_landmarks_and_accessible_names_for_screen_readers(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    server.show(a_busy_moment())
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        page = visitor.page
+
+        for landmark in ("banner", "main", "contentinfo"):
+            expect(page.get_by_role(landmark)).to_have_count(1)
+        expect(page.get_by_role("heading", level=1)).to_have_text("Sandberth")
+        headings = page.get_by_role("heading", level=2).all_inner_texts()
+        for heading in headings:
+            expect(page.get_by_role("region", name=heading, exact=True)).to_have_count(1)
+        assert headings == ["Nodes", "Spread over time", "Last decisions", "Effective flags"]
+        for name in ("Find", "Order", "Scale"):
+            expect(page.get_by_label(name)).to_be_visible()
+        table = page.get_by_role("table", name="Nodes")
+        expect(table.get_by_role("columnheader")).to_have_count(8)
+        expect(table.get_by_role("rowheader")).to_have_count(9)
+        bar = visitor.row("node-0").get_by_role("img")
+        expect(bar).to_have_accessible_name(
+            "20 % of 256 CPU: 40 confirmed, 8 created since, 4 being created; the report says 40"
+        )
+        expect(visitor.row("node-8").get_by_role("img")).to_have_accessible_name(re.compile("no report$"))
+        expect(page.locator("#curve")).to_have_accessible_name(re.compile("now 0.050, at most 0.400"))
+        live = page.locator("[role=status]:visible, [aria-live]:visible").all_inner_texts()
+        assert live == ["Live"], "nothing else speaks up by itself, least of all every second"
+
+
+def test_dashboard_controls_are_reachable_by_tab_in_order_with_a_visible_focus(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    server.show(a_busy_moment())
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        page, order = visitor.page, []
+        for _ in range(6):
+            page.keyboard.press("Tab")
+            seen = page.evaluate(
+                """() => {
+                  const e = document.activeElement, style = getComputedStyle(e);
+                  const name = e.id || e.className || e.tagName.toLowerCase();
+                  return [name, parseFloat(style.outlineWidth), style.outlineStyle];
+                }"""
+            )
+            order.append(seen[0])
+            assert seen[1] >= 2, seen
+            assert seen[2] == "solid", seen
+        page.keyboard.press("Enter")
+
+        assert order == ["skip", "find", "order", "scale", "summary", "summary"]
+        expect(page.get_by_role("columnheader", name="Candidate")).to_be_visible()
+
+
+def test_dashboard_has_no_transitions_when_reduced_motion_is_preferred(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    server.show(a_busy_moment())
+
+    with visit(browser, server.url, reduced_motion="reduce") as visitor:
+        visitor.is_live()
+
+        durations = visitor.page.evaluate(
+            """[...document.querySelectorAll("*")]
+              .map(e => getComputedStyle(e).transitionDuration)
+              .filter(duration => duration !== "0s")"""
+        )
+        assert durations == []
+
+
+def test_dashboard_pauses_the_list_of_placement_decisions_while_one_is_expanded(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    server.show(a_snapshot(a_row("node-1"), placements=[a_placement(1)]))
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        page = visitor.page
+        page.locator("#entries summary").click()
+        server.show(a_snapshot(a_row("node-1"), placements=[a_placement(3), a_placement(2), a_placement(1)]))
+        newer = page.get_by_role("button", name="Show 2 newer")
+        expect(newer).to_be_visible()
+        assert page.locator("#entries > li").count() == 1
+        expect(page.locator("#entries details[open]")).to_have_count(1)
+
+        newer.click()
+
+        expect(page.locator("#entries summary b")).to_have_text(["box-3", "box-2", "box-1"])
+        expect(page.locator("#entries summary").first).to_be_focused()
+
+
+def test_dashboard_can_sort_and_filter_the_node_table(browser: Browser, server: SnapshotServer) -> None:
+    rows = [
+        a_row("node-10"),
+        a_row("node-2", confirmed=200_000, reported=200_000),
+        a_row("node-1", schedulable="Cordoned"),
+    ]
+    server.show(a_snapshot(*rows))
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        page = visitor.page
+        names = page.locator("#rows th")
+        expect(names).to_have_text(["node-1", "node-2", "node-10"])
+        page.get_by_label("Order").select_option("fullest first")
+        expect(names.first).to_have_text("node-2")
+        page.get_by_label("Order").select_option("closed first")
+        expect(names.first).to_have_text("node-1")
+        page.get_by_label("Find").fill("cordon")
+        expect(names).to_have_text(["node-1"])
+        page.get_by_label("Find").fill("nothing like it")
+        expect(page.locator("#no-nodes")).to_have_text("No node has that in its name or state.")
+        page.get_by_label("Find").fill("")
+        expect(page.locator("#end")).to_have_text("100 %")
+
+
+def test_dashboard_shows_empty_state_messages_without_nodes_and_decisions(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    server.show(a_snapshot())
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+
+        expect(visitor.page.locator("#no-nodes")).to_have_text("The cluster has no nodes.")
+        expect(visitor.page.locator("#no-entries")).to_have_text("None yet. Apply a Sandbox, and it shows here.")
+        visitor.screenshot("empty")
+
+
+def test_dashboard_distinguishes_a_connection_outage_from_an_operator_restart(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    moment = a_snapshot(a_row("node-1"))
+    server.show(moment)
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        server.stop()
+        expect(visitor.page.locator("#notice")).to_contain_text("does not answer since")
+        expect(visitor.row("node-1")).to_be_visible()
+        visitor.screenshot("away")
+        server.start()
+        visitor.is_live()
+        expect(visitor.page.locator("#notice")).to_contain_text(re.compile(r"unreachable from [\d:]+ to [\d:]+\.$"))
+        server.stop()
+        expect(visitor.page.locator("#link")).to_contain_text("Disconnected")
+        server.show(moment | {"process": moment["process"] | {"started": "life-2"}})
+        server.start()
+        expect(visitor.page.locator("#notice")).to_contain_text("and has restarted.")
+
+
+def test_dashboard_of_a_standby_replica_names_the_leader(browser: Browser, server: SnapshotServer) -> None:
+    moment = a_snapshot(a_row("node-1"))
+    moment["process"] |= {"role": "standby", "leader": "sandberth-operator-b_1"}
+    server.show(moment)
+
+    with visit(browser, server.url) as visitor:
+        expect(visitor.page.locator("#role")).to_have_text("Stands by; sandberth-operator-b_1 leads")
+
+
+def test_dashboard_charts_all_of_a_thousand_nodes_and_paginates_the_table(
+    browser: Browser, server: SnapshotServer
+) -> None:
+    rows = [a_row(f"node-{i}", confirmed=1_000 * (i % 60)) for i in range(1_000)]
+    server.show(a_snapshot(*rows))
+
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        page = visitor.page
+
+        expect(page.locator("#rows tr")).to_have_count(25)
+        expect(page.locator("#skyline")).to_have_accessible_name(re.compile("^All 1,000 nodes by name"))
+        bars = page.locator("#skyline path.unconfirmed").get_attribute("d") or ""
+        assert bars.count("M") == 1_000
+        page.get_by_role("button", name="Show 100 more").click()
+        expect(page.locator("#rows tr")).to_have_count(125)
+        page.get_by_label("Find").fill("node-999")
+        expect(page.locator("#rows th")).to_have_text(["node-999"])
+        visitor.screenshot("thousand")
+
+
+def test_dashboard_closes_its_event_stream_while_the_tab_is_hidden(browser: Browser, server: SnapshotServer) -> None:
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        assert server._server is not None
+        watchers = server._server
+
+        visitor.page.evaluate(
+            """() => { Object.defineProperty(document, "hidden", {value: true, configurable: true});
+            document.dispatchEvent(new Event("visibilitychange")); }"""
+        )
+        wait_for(lambda: watchers.watchers == 0, what="the stream is closed")
+        visitor.page.evaluate(
+            """() => { Object.defineProperty(document, "hidden", {value: false, configurable: true});
+            document.dispatchEvent(new Event("visibilitychange")); }"""
+        )
+        visitor.is_live()
+
+
+def test_dashboard_shows_pools_and_warm_pods_only_while_pools_exist(browser: Browser, server: SnapshotServer) -> None:
+    counts = {"desired": 9, "ready": 2, "starting": 1, "used": 4, "hits": 1200, "misses": 6}
+    pool = {"namespace": "team", "name": MARKUP, "reason": "GivingWay", **counts}
+    server.show(a_snapshot(a_row("node-1", warm=3, warm_cpu=1500), pools=[pool]))
+
+    with visit(browser, server.url, viewport=PHONE) as visitor:
+        page = visitor.page
+        expect(page.locator("#pool-rows td")).to_have_text(
+            [f"team/{MARKUP}", "9", "2", "1", "4", "1,200", "6", "GivingWay"]
+        )
+        expect(page.get_by_text("3 warm Pods with 1.5 CPU")).to_be_visible()
+        expect(page.locator("#rows")).to_contain_text("26 + 3 warm")
+        assert visitor.overflow() <= 0
+
+        server.show(a_snapshot(a_row("node-1")))
+        expect(page.locator("#pools")).to_be_hidden()

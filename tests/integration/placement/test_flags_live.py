@@ -1,0 +1,386 @@
+"""Flags in the ConfigMap take effect without a restart, and an invalid value never affects the other flags."""
+
+import itertools
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from hack.generate.flags import installed
+from sandberth.flags import Flags as FlagValues
+from sandberth.flags import read_configmap
+from sandberth.kube import names
+from sandberth.lab.cluster.local import LocalCluster
+from tests.integration.support.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
+from tests.integration.support.node_group import NodeGroup, pod_creates
+
+pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.main_path]
+Flags = Callable[..., None]
+
+
+class FlagEvents:
+    """Lists the Events on the flags ConfigMap that were recorded after this object was created."""
+
+    def __init__(self, objects: Objects) -> None:
+        self._objects = objects
+        self._before = {event["metadata"]["uid"] for event in self._all()}
+
+    def _all(self) -> list[Object]:
+        return self._objects.list(
+            "Event", names.NAMESPACE, field_selector=f"involvedObject.name={names.FLAGS_CONFIGMAP}"
+        )
+
+    def new(self) -> list[Object]:
+        return [event for event in self._all() if event["metadata"]["uid"] not in self._before]
+
+    def messages(self, reason: str) -> list[str]:
+        return [event["message"] for event in self.new() if event["reason"] == reason]
+
+
+def _set(objects: Objects, data: dict[str, str | None]) -> None:
+    objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"data": data}, names.NAMESPACE)
+
+
+def _in_force(operator: OperatorProgram) -> dict[str, str]:
+    lines = [line for line in operator.metrics().splitlines() if line.startswith("sandberth_flag{")]
+    pairs = [line.partition("{")[2].partition("}")[0].split('"') for line in lines]
+    return {parts[1]: parts[3] for parts in pairs}
+
+
+# --- changes apply to the next placement ---
+
+
+def test_flag_change_takes_effect_with_the_next_placement(node_group: NodeGroup, flags: Flags) -> None:
+    node_group.add_nodes(3)
+    optimistic = "sandbox_placement_optimistic_resource_accounting"
+    reconciled = "sandbox_placement_id_reconciliation"
+    changes: list[tuple[dict[str, str], str, Any]] = [
+        ({optimistic: "true"}, "view", "optimistic"),
+        ({reconciled: "true"}, "view", "reconciled"),
+        ({reconciled: "false"}, "view", "optimistic"),
+        ({optimistic: "false"}, "view", "metrics"),
+        ({"best_of_k_sample_size": "2"}, "k", "2"),
+        ({"best_of_k_sample_size": "all"}, "k", "all"),
+        ({"best_of_k_max_overcommit": "250"}, "overcommitPercent", 250),
+        ({"best_of_k_alpha": "0"}, "alpha", 0),
+    ]
+
+    for number, (values, key, expected) in enumerate(changes):
+        flags(**values)
+        node_group.apply(f"box-{number}")
+        record = node_group.placed(f"box-{number}")["placement"]
+        assert (record | record["flags"])[key] == expected, values
+
+
+@pytest.mark.parametrize("spelling", ["1", " YES ", "On", "TRUE"])
+def test_boolean_flag_accepts_1_yes_on_and_true_in_any_case(
+    operator: OperatorProgram, flags: Flags, objects: Objects, spelling: str
+) -> None:
+    flags(best_of_k_projected_usage="false")
+
+    _set(objects, {"best-of-k-projected-usage": spelling})
+
+    wait_for(lambda: _in_force(operator)["best-of-k-projected-usage"] == "true", what=f"{spelling!r} is on")
+
+
+def test_flag_changes_during_a_burst_still_give_each_sandbox_exactly_one_pod(
+    node_group: NodeGroup, flags: Flags, audit: AuditLog, objects: Objects
+) -> None:
+    nodes = node_group.add_nodes(3, cpu="16", memory="128Gi")
+    settings: list[dict[str, str | None]] = [
+        {"sandbox-placement-optimistic-resource-accounting": "true", "best-of-k-sample-size": "all"},
+        {"sandbox-placement-id-reconciliation": "true", "best-of-k-max-overcommit": "100"},
+        {"best-of-k-max-overcommit": "nonsense", "best-of-k-too-many-starting": "true"},
+        {"sandbox-placement-id-reconciliation": "false", "best-of-k-max-overcommit": "300"},
+        {"sandbox-placement-optimistic-resource-accounting": "false", "best-of-k-too-many-starting": "false"},
+    ]
+    position = audit.position()
+    sandboxes = [f"box-{number}" for number in range(60)]
+
+    next_settings = itertools.cycle(settings)
+    for number, box in enumerate(sandboxes):
+        if number % 4 == 0:
+            _set(objects, next(next_settings))
+        node_group.apply(box)
+        if number == 11:
+            # Wait for a placement, or all flag changes might happen before any Sandbox is placed.
+            node_group.placed(box)
+    flags(best_of_k_max_overcommit="400", best_of_k_too_many_starting="false")
+    wait_for(lambda: node_group.phases() == {"Running": 60}, 60, "all run")
+
+    assert sum(node_group.nodes_of().values()) == 60
+    assert set(node_group.nodes_of()) <= set(nodes)
+    wait_for(
+        lambda: len(pod_creates(audit, node_group.namespace, position)) >= 60, what="the audit log has all creates"
+    )
+    assert pod_creates(audit, node_group.namespace, position) == [201] * 60
+    views = {node_group.status(box)["placement"]["view"] for box in sandboxes}
+    assert len(views) > 1
+
+
+# --- invalid values are reported and ignored ---
+
+
+def test_each_flag_set_to_an_invalid_value_keeps_its_last_valid_value_and_causes_an_event(
+    operator: OperatorProgram, objects: Objects, flags: Flags
+) -> None:
+    flags(best_of_k_sample_size="2", best_of_k_alpha="70", best_of_k_max_overcommit="300")
+    events = FlagEvents(objects)
+    bad = {
+        "best-of-k-sample-size": "0",
+        "best-of-k-alpha": "NaN",
+        "best-of-k-max-overcommit": "-5",
+        "best-of-k-too-many-starting": "maybe",
+        "best-of-k-sampler": "roulette",
+    }
+
+    _set(objects, {**bad, "max-starting-instances-per-node": "9"})
+
+    wait_for(lambda: _in_force(operator)["max-starting-instances-per-node"] == "9", what="the good key applies")
+    bad_values = sorted(f"{key}={value}" for key, value in bad.items())
+
+    def named() -> list[str]:
+        """Return the invalid flag values that the Events mention, ignoring late Events from other tests."""
+        found = (message.partition(":")[0] for message in events.messages("InvalidFlag"))
+        return sorted(value for value in found if value in bad_values)
+
+    wait_for(lambda: named() == bad_values, what="one event for each bad value")
+    in_force = _in_force(operator)
+    assert in_force["best-of-k-sample-size"] == "2"
+    assert in_force["best-of-k-alpha"] == "70"
+    assert in_force["best-of-k-max-overcommit"] == "300"
+    assert in_force["best-of-k-too-many-starting"] == "false"
+    assert in_force["best-of-k-sampler"] == "uniform"
+    for event in events.new():
+        assert event["type"] == "Warning"
+        assert event["involvedObject"]["kind"] == "ConfigMap"
+        assert event["involvedObject"]["uid"]
+
+
+def test_unknown_flag_key_causes_only_one_warning_event(
+    operator: OperatorProgram, objects: Objects, flags: Flags
+) -> None:
+    events = FlagEvents(objects)
+    try:
+        _set(objects, {"best-of-k-sampel-size": "5"})
+        wait_for(lambda: events.messages("UnknownFlag"), what="the warning")
+        for alpha in ("10", "20"):
+            flags(best_of_k_alpha=alpha)
+        _set(objects, {"best-of-k-alpha": "bad"})
+        wait_for(lambda: events.messages("InvalidFlag"), what="a later warning")
+
+        assert events.messages("UnknownFlag") == ["unknown flags are ignored: best-of-k-sampel-size"]
+    finally:
+        _set(objects, {"best-of-k-sampel-size": None})
+
+
+def test_removed_flag_returns_to_its_default_with_an_event(
+    operator: OperatorProgram, objects: Objects, flags: Flags
+) -> None:
+    flags(best_of_k_alpha="70")
+    events = FlagEvents(objects)
+
+    flags(best_of_k_alpha=None)
+
+    wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "50", what="the default")
+    wait_for(lambda: events.messages("FlagReturnedToDefault"), what="the warning")
+    assert events.messages("FlagReturnedToDefault") == ["best-of-k-alpha is not set any more and is back at 50"]
+
+
+def test_flag_values_from_the_installation_apply_while_the_flags_configmap_is_missing(
+    cluster: LocalCluster, operator: OperatorProgram, objects: Objects, flags: Flags, node_group: NodeGroup
+) -> None:
+    node_group.add_node()
+    flags(best_of_k_sample_size="2", best_of_k_alpha="70")
+    before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+    assert before is not None
+    events = FlagEvents(objects)
+    again = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {
+            "name": names.FLAGS_CONFIGMAP,
+            "namespace": names.NAMESPACE,
+            "annotations": before["metadata"]["annotations"],
+        },
+        "data": before["data"],
+    }
+
+    objects.delete("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+    try:
+        wait_for(lambda: _in_force(operator) == installed(), what="the installed values")
+        wait_for(
+            lambda: len(events.messages("FlagReturnedToDefault")) == 2,
+            what="one event for each key that had another value",
+        )
+        operator.kill()
+        operator.restart()
+        assert _in_force(operator) == _shown(cluster) == installed()
+        node_group.apply("box")
+        record = node_group.placed("box")["placement"]
+    finally:
+        objects.create(again)
+
+    assert (record["view"], record["flags"]["k"], record["flags"]["alpha"]) == ("optimistic", "3", 50)
+    wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "70", what="the flags are back")
+    assert _in_force(operator)["best-of-k-sample-size"] == "2"
+
+
+@pytest.mark.usefixtures("flags")
+@pytest.mark.parametrize("operator_runs", [True, False])
+def test_flags_missing_from_a_replaced_configmap_keep_the_values_set_at_installation(
+    cluster, kubectl, objects, operator, operator_runs
+):
+    before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+    one_key = ("-n", names.NAMESPACE, "configmap", names.FLAGS_CONFIGMAP, '--from-literal=best-of-k-alpha="7"')
+    replacement = kubectl("create", *one_key, "--dry-run=client", "-o=yaml").stdout
+    expected = installed() | {"best-of-k-alpha": "7"}
+    if not operator_runs:
+        operator.kill()
+
+    kubectl("replace", "-f", "-", input=replacement)
+    try:
+        assert _shown(cluster) == expected
+        if not operator_runs:
+            operator.restart()
+        wait_for(lambda: _published(objects) == expected, what="the published flags")
+        assert _in_force(operator) == expected
+        # The operator must also write the flag values that were set at installation back to the flags ConfigMap. After
+        # a rollback, an older operator would look for them only there.
+        restored = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+        assert read_configmap(restored).flags.by_key() == expected
+        assert names.FLAGS_STATUS_CONFIGMAP in restored["metadata"]["annotations"]["kubernetes.io/description"]
+    finally:
+        metadata = {key: before["metadata"].get(key) for key in ("labels", "annotations")}
+        objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": metadata}, names.NAMESPACE)
+
+
+def _published(objects):
+    return objects.get("ConfigMap", names.FLAGS_STATUS_CONFIGMAP, names.NAMESPACE).get("data")
+
+
+# --- sandberth flags ---
+
+
+def _shown(cluster):
+    document = json.loads(_flags_command(cluster, "--output", "json").stdout)
+    return {flag["key"]: flag["value"] for flag in document["flags"]}
+
+
+def test_flags_command_marks_projected_usage_and_image_locality_flags_inactive_without_optimistic_accounting(
+    cluster, flags
+):
+    flags(best_of_k_projected_usage=None, best_of_k_image_locality=None)
+
+    changed = _flags_command(cluster, "set", "sandbox-placement-optimistic-resource-accounting=false")
+
+    rows = _flags_command(cluster).stdout.splitlines()[-2:]
+    for key, row in zip(("best-of-k-projected-usage", "best-of-k-image-locality"), rows, strict=True):
+        assert row.split()[:4] == [key, "false", "false", "inactive"]
+        assert "only while optimistic accounting or ID reconciliation is on" in row
+        assert f"{key} becomes inactive" in changed.stderr
+
+
+def _flags_command(cluster: LocalCluster, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    command = [sys.executable, "-m", "sandberth", "flags", *arguments, "--kubeconfig", str(cluster.kubeconfig)]
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+
+
+def test_flags_command_shows_each_value_its_source_and_any_problem(
+    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, flags: Flags
+) -> None:
+    flags(best_of_k_sample_size="all", best_of_k_alpha="70", best_of_k_max_overcommit="300")
+    events = FlagEvents(objects)
+    _set(objects, {"best-of-k-max-overcommit": "lots", "best-of-k-sampel-size": "5", "best-of-k-sampler": None})
+    wait_for(lambda: events.messages("InvalidFlag"), what="the Event about the invalid value")
+    for event in events.new():  # Events expire, so `sandberth flags` must find an invalid value without reading them.
+        objects.delete("Event", event["metadata"]["name"], names.NAMESPACE)
+
+    try:
+        table = _flags_command(cluster)
+        as_json = _flags_command(cluster, "--output", "json")
+    finally:
+        _set(objects, {"best-of-k-sampel-size": None, "best-of-k-max-overcommit": "300"})
+
+    rows = {line.split()[0]: line.split()[1:5] for line in table.stdout.splitlines()[1:]}
+    assert rows["best-of-k-sample-size"][:3] == ["all", "3", "ConfigMap"]
+    assert rows["best-of-k-max-overcommit"] == ["300", "400", "last", "good"]
+    assert rows["best-of-k-sampler"][:3] == ["uniform", "uniform", "default"]
+    document = json.loads(as_json.stdout)
+    shown = {flag["key"]: flag for flag in document["flags"]}
+    assert {key: flag["default"] for key, flag in shown.items()} == FlagValues().by_key()
+    assert {key: flag["value"] for key, flag in shown.items()} == _in_force(operator)
+    assert shown["best-of-k-max-overcommit"]["problem"] == {"value": "lots", "message": "must be a whole number"}
+    assert document["unknown"] == {"best-of-k-sampel-size": "5"}
+    for result in (table, as_json):
+        assert result.returncode == 0
+        assert "best-of-k-max-overcommit=lots: must be a whole number" in result.stderr
+        assert "best-of-k-sampel-size is not a known flag (did you mean best-of-k-sample-size?)" in result.stderr
+
+
+def test_flags_set_and_unset_commands_take_effect_and_a_dry_run_changes_nothing(
+    cluster: LocalCluster, operator: OperatorProgram, flags: Flags
+) -> None:
+    flags(best_of_k_alpha="50", best_of_k_sampler="uniform")
+
+    dry = _flags_command(cluster, "set", "best-of-k-alpha=60", "--dry-run")
+    done = _flags_command(cluster, "set", "best-of-k-alpha=65", "best-of-k-sampler=Deck")
+    wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "65", what="the flag that was set")
+    sampler = _in_force(operator)["best-of-k-sampler"]
+    undone = _flags_command(cluster, "unset", "best-of-k-alpha")
+    wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "50", what="the default")
+
+    assert dry.stdout == "best-of-k-alpha: 50 -> 60 (dry run, nothing was changed)\n"
+    assert done.stdout == "best-of-k-alpha: 50 -> 65\nbest-of-k-sampler: uniform -> deck\n"
+    assert sampler == "deck"
+    assert undone.stdout == "best-of-k-alpha: 65 -> 50 (default)\n"
+
+
+def test_flags_set_command_creates_the_configmap_if_it_is_missing(
+    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, flags: Flags
+) -> None:
+    before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+    assert before is not None
+    objects.delete("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+
+    result = _flags_command(cluster, "set", "best-of-k-alpha=66")
+
+    assert result.returncode == 0, result.stderr
+    wait_for(lambda: _in_force(operator)["best-of-k-alpha"] == "66", what="the flag that was set")
+    metadata = {key: before["metadata"].get(key) for key in ("labels", "annotations")}
+    objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": metadata, "data": before["data"]}, names.NAMESPACE)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        (("set", "best-of-k-alpha=much"), "best-of-k-alpha=much: must be a whole number"),
+        (
+            ("set", "best-of-k-alpha=10", "best-of-k-sampel-size=5"),
+            "is not a known flag (did you mean best-of-k-sample-size?)",
+        ),
+        (("set", "best-of-k-alpha"), "'best-of-k-alpha' is not KEY=VALUE"),
+        (("--namespace", "x", "set", "best-of-k-alpha=10"), "write --namespace after set"),
+    ],
+)
+def test_flags_set_command_rejects_invalid_arguments_without_changing_the_configmap(
+    cluster: LocalCluster, objects: Objects, arguments: tuple[str, ...], text: str
+) -> None:
+    before = objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE)
+
+    result = _flags_command(cluster, *arguments)
+
+    assert result.returncode == 2
+    assert text in result.stderr
+    assert len(result.stderr.splitlines()) == 1
+    assert objects.get("ConfigMap", names.FLAGS_CONFIGMAP, names.NAMESPACE) == before
+
+
+def test_flags_set_command_reports_a_namespace_that_does_not_exist(cluster: LocalCluster) -> None:
+    result = _flags_command(cluster, "set", "best-of-k-alpha=10", "--namespace", "nowhere")
+
+    assert result.returncode == 1
+    assert result.stderr == "sandberth: there is no namespace nowhere; where is Sandberth installed (--namespace)?\n"

@@ -1,0 +1,401 @@
+"""Tests which Sandbox writes a real API server accepts or rejects, and with which messages."""
+
+import json
+from typing import Any
+
+import pytest
+
+from sandberth.kube.names import HOST_FEATURES_ANNOTATION, NAMESPACE, SANDBOX_KIND
+from tests.integration.support.applying import (
+    CONTAINERS,
+    Kubectl,
+    a_sandbox,
+    a_template_spec,
+    an_image_spec,
+    refusal,
+    refusal_of,
+    sandbox_body,
+)
+from tests.integration.support.harness import Object, Objects, wait_for
+from tests.integration.support.pools import pool_body
+from tests.integration.support.stored import schema_disabled
+
+pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator")]
+
+IMMUTABLE = "spec is immutable once the Sandbox is placed on a node; only spec.lifetime may change"
+
+
+def patch(
+    objects: Objects, namespace: str, body: Object | list[Object], name: str = "box", *, status: bool = False
+) -> str:
+    """Patch a Sandbox, and return the error message, or "" if the patch is accepted."""
+    return refusal(lambda: objects.patch(SANDBOX_KIND, name, body, namespace, status=status))
+
+
+def place(objects: Objects, namespace: str, node: str | None) -> None:
+    objects.patch(SANDBOX_KIND, "box", {"status": {"nodeName": node}}, namespace, status=True)
+
+
+def place_new(objects: Objects, namespace: str, spec: Object, **metadata: Any) -> None:
+    objects.create(sandbox_body(namespace, spec, **metadata))
+    place(objects, namespace, "node-1")
+
+
+@pytest.mark.parametrize("way", ["--server-side", "--server-side=false"])
+@pytest.mark.parametrize("key", ["labels", "annotations"])
+@pytest.mark.parametrize("rest", [{"example.com/b": "2"}, {}, None, "left out"], ids=str)
+def test_kubectl_apply_can_remove_any_label_or_annotation_of_a_sandbox_including_the_last(
+    kubectl: Kubectl, namespace: str, way: str, key: str, rest: object
+) -> None:
+    left: dict[str, Any] = {} if rest == "left out" else {key: rest}
+    for metadata in ({key: {"example.com/a": "1", "example.com/b": "2"}}, left):
+        kubectl("apply", way, "-f", "-", input=a_sandbox(namespace, an_image_spec(), **metadata))
+
+    found = json.loads(kubectl("-n", namespace, "get", "sandbox", "box", "-o", "json").stdout)["metadata"].get(key, {})
+    assert {name for name in found if name.startswith("example.com/")} == set(left.get(key) or ())
+
+
+@pytest.mark.parametrize("cpu", [1, "1", "0.5", "1e3", "1E3", "12e-3", "500m", ".5", "+2", "99999", "1m"])
+def test_api_server_accepts_every_valid_cpu_quantity_format(objects: Objects, cpu: object) -> None:
+    assert refusal_of(objects, "default", an_image_spec(cpu=cpu)) == ""
+
+
+def test_api_server_accepts_a_whole_cpu_number_with_a_decimal_point_from_kubectl(kubectl: Kubectl) -> None:
+    kubectl("create", "--dry-run=server", "-f", "-", input=a_sandbox("default", an_image_spec(cpu=2.0)))
+
+
+@pytest.mark.parametrize("memory", ["1Mi", "129e6", 129_000_000, "128974848000m", "0.5Gi", "1023Ti", "2G"])
+def test_api_server_accepts_every_valid_memory_quantity_format(objects: Objects, memory: object) -> None:
+    assert refusal_of(objects, "default", an_image_spec(memory=memory)) == ""
+
+
+@pytest.mark.parametrize("cpu", ["", "-1", -1, 0, "0", "1GiB", "1.5e", "abc", "1E", "1n", "100k", "129e6"])
+def test_invalid_cpu_is_rejected_with_the_field_name_and_valid_range(objects: Objects, cpu: object) -> None:
+    message = refusal_of(objects, "default", an_image_spec(cpu=cpu))
+
+    assert "spec.resources.cpu: Invalid value" in message
+    assert "cpu must be a quantity from 1m to 99999" in message
+
+
+@pytest.mark.parametrize("memory", ["", "-1", 0, "1GiB", "1.5e", "1E", "1Pi", 1000, "1023Ki"])
+def test_invalid_memory_is_rejected_with_the_field_name_and_valid_range(objects: Objects, memory: object) -> None:
+    message = refusal_of(objects, "default", an_image_spec(memory=memory))
+
+    assert "spec.resources.memory: Invalid value" in message
+    assert "memory must be a quantity from 1Mi to less than 1Pi" in message
+
+
+@pytest.mark.parametrize("cpu", [0.5, True])
+def test_cpu_given_as_a_float_or_boolean_is_rejected_with_the_field_name(objects: Objects, cpu: object) -> None:
+    message = refusal_of(objects, "default", an_image_spec(cpu=cpu))
+
+    assert "spec.resources.cpu in body must be of type integer,string" in message
+
+
+def _with_resources(**fields: Any) -> dict[str, Any]:
+    return {"image": "busybox:1.36", "resources": {"cpu": 1, "memory": "1Gi", **fields}}
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        ({}, "exactly one of image and podTemplate must be set"),
+        ({**an_image_spec(), **a_template_spec()}, "exactly one of image and podTemplate must be set"),
+        ({"image": "busybox:1.36"}, "resources.cpu and resources.memory are required with image"),
+        ({"image": "b", "resources": {"cpu": 1}}, "resources.cpu and resources.memory are required with image"),
+        (an_image_spec() | {"image": ""}, "image must be the name of a container image"),
+        (an_image_spec() | {"image": "a b"}, "image must be the name of a container image"),
+        ({**a_template_spec(), "args": ["x"]}, "serviceAccountName belong to image; with podTemplate they stand in"),
+        ({"podTemplate": {"spec": {"containers": []}}}, "spec.podTemplate.spec.containers"),
+        ({"podTemplate": {"spec": {}}}, "spec.podTemplate.spec.containers: Required value"),
+        (a_template_spec() | {"stdin": True}, "spec.stdin: stdin belongs to image"),
+        (a_template_spec() | {"tty": True}, "spec.tty: tty belongs to image"),
+        (an_image_spec(lifetime={"shutdownPolicy": "Keep"}), "spec.lifetime.shutdownPolicy: Unsupported value"),
+        (an_image_spec(recovery="Always"), 'spec.recovery: Unsupported value: "Always"'),
+        (an_image_spec(lifetime={"shutdownTime": "tomorrow"}), "spec.lifetime.shutdownTime"),
+        (an_image_spec(lifetime={"ttlSecondsAfterFinished": -1}), "spec.lifetime.ttlSecondsAfterFinished"),
+        (an_image_spec(lifetime={"startDeadlineSeconds": 0}), "spec.lifetime.startDeadlineSeconds"),
+        (an_image_spec(placement={"preferredNode": "No Node"}), "preferredNode must be the name of a Node"),
+        (an_image_spec(placement={"architecture": "x86 64"}), "architecture must be the name of one"),
+        (an_image_spec(placement={"nodeSelector": {"a": "b c"}}), "spec.placement.nodeSelector.a"),
+        (an_image_spec(env=[{"name": "a=b"}]), "spec.env[0].name"),
+        (
+            an_image_spec(env=[{"name": "a", "value": "b", "valueFrom": {"fieldRef": {"fieldPath": "c"}}}]),
+            "spec.env[0]",
+        ),
+        (an_image_spec(ports=[{"containerPort": 65536}]), "spec.ports[0].containerPort"),
+        (_with_resources(ephemeralStorage=0), "ephemeralStorage must be a quantity from 1Mi"),
+        (_with_resources(extended={"gpu": 1}), "an extended resource needs a name with a domain"),
+        (_with_resources(extended={"kubernetes.io/batch": 1}), "an extended resource needs a name with a domain"),
+        (_with_resources(extended={"a.b/c": "0.5"}), "spec.resources.extended[a.b/c]: Invalid value"),
+        (_with_resources(extended={"a.b/c": -1}), "an extended resource must be a whole number from 1"),
+        (
+            {"podTemplate": {"metadata": {"labels": {"sandberth.dev/x": "y"}}, "spec": {"containers": CONTAINERS}}},
+            "labels that start with sandberth.dev/ belong to Sandberth",
+        ),
+        (
+            {
+                "podTemplate": {
+                    "metadata": {"annotations": {"sandberth.dev/x": "y"}},
+                    "spec": {"containers": CONTAINERS},
+                }
+            },
+            "annotations that start with sandberth.dev/ belong to Sandberth",
+        ),
+    ],
+)
+def test_invalid_sandbox_spec_is_rejected_with_a_message_naming_the_field(
+    objects: Objects, spec: dict[str, Any], message: str
+) -> None:
+    assert message in refusal_of(objects, "default", spec)
+
+
+PRIVILEGED = {"name": "evil", "image": "b", "securityContext": {"privileged": True}}
+
+
+@pytest.mark.parametrize(
+    ("pod_fields", "message"),
+    [
+        ({"hostNetwork": True}, "hostNetwork is not allowed in a Sandbox"),
+        ({"hostPID": True}, "hostPID is not allowed in a Sandbox"),
+        ({"hostIPC": True}, "hostIPC is not allowed in a Sandbox"),
+        ({"volumes": [{"name": "root", "hostPath": {"path": "/"}}]}, "hostPath is not allowed in a Sandbox"),
+        ({"containers": [PRIVILEGED]}, "privileged is not allowed in a Sandbox (container evil)"),
+        ({"initContainers": [PRIVILEGED]}, "privileged is not allowed in a Sandbox (container evil)"),
+        ({"nodeName": "node-1"}, "nodeName is chosen by Sandberth; use spec.placement.preferredNode"),
+        ({"schedulerName": "other"}, "schedulerName is not supported"),
+        ({"schedulingGates": [{"name": "a.b/c"}]}, "schedulingGates are not supported"),
+        ({"ephemeralContainers": [{"name": "debug"}]}, "ephemeralContainers cannot be part of a new Pod"),
+    ],
+)
+def test_pod_template_with_host_access_or_unsupported_scheduling_fields_is_rejected(
+    objects: Objects, pod_fields: dict[str, Any], message: str
+) -> None:
+    assert message in refusal_of(objects, "default", a_template_spec(**pod_fields))
+
+
+def test_pod_template_may_set_restricted_fields_to_harmless_values_such_as_host_network_false(
+    objects: Objects,
+) -> None:
+    spec = a_template_spec(
+        hostNetwork=False, schedulerName="default-scheduler", volumes=[{"name": "a", "emptyDir": {}}]
+    )
+
+    assert refusal_of(objects, "default", spec) == ""
+
+
+def test_host_access_such_as_host_ipc_is_allowed_only_if_an_annotation_on_the_operators_namespace_lists_it(
+    objects: Objects,
+) -> None:
+    def allow(features: str) -> None:
+        objects.patch("Namespace", NAMESPACE, {"metadata": {"annotations": {HOST_FEATURES_ANNOTATION: features}}})
+
+    def is_allowed() -> bool:
+        return refusal_of(objects, "default", a_template_spec(hostIPC=True)) == ""
+
+    try:
+        allow("hostPath, hostIPC")
+
+        wait_for(is_allowed)
+        assert "hostPID is not allowed" in refusal_of(objects, "default", a_template_spec(hostPID=True))
+    finally:
+        allow("")
+    wait_for(lambda: not is_allowed())
+
+
+@pytest.mark.parametrize("kind", ["labels", "annotations"])
+def test_sandbox_label_or_annotation_with_the_reserved_prefix_is_rejected(objects: Objects, kind: str) -> None:
+    message = refusal_of(objects, "default", an_image_spec(), **{kind: {"sandberth.dev/attempt": "x.1"}})
+
+    assert f"metadata.{kind}: keys that start with sandberth.dev/ belong to Sandberth" in message
+
+
+# TWO_VALUES holds two valid values for each Sandbox spec field except lifetime and suspended.
+TWO_VALUES: dict[str, tuple[Any, Any]] = {
+    "image": ("busybox:1.36", "busybox:1.37"),
+    "command": (["sh"], ["ash"]),
+    "args": (["a"], ["a", "b"]),
+    "env": ([{"name": "A", "value": "1"}], [{"name": "A", "value": "2"}]),
+    "ports": ([{"containerPort": 80}], [{"containerPort": 81}]),
+    "imagePullSecrets": ([{"name": "one"}], [{"name": "other"}]),
+    "serviceAccountName": ("one", "other"),
+    "runAs": ("Root", "NonRoot"),
+    "network": ("Isolated", "Open"),
+    "stdin": (True, False),
+    "tty": (True, False),
+    "podTemplate": ({"spec": {"containers": CONTAINERS}}, {"spec": {"containers": CONTAINERS, "hostname": "other"}}),
+    "resources": ({"cpu": 1, "memory": "1Gi"}, {"cpu": 2}),
+    "placement": ({"architecture": "amd64"}, {"preferredNode": "node-2"}),
+    "recovery": ("Never", "Recreate"),
+}
+WITH_EITHER = {"resources", "placement", "recovery", "network"}
+# KINDS_OF_SPEC maps each kind of Sandbox spec (`image` or `podTemplate`) to its allowed and its required fields.
+KINDS_OF_SPEC: dict[str, tuple[set[str], set[str]]] = {
+    "image": (TWO_VALUES.keys() - {"podTemplate"}, {"image", "resources"}),
+    "podTemplate": ({"podTemplate"} | WITH_EITHER, {"podTemplate"}),
+}
+
+
+def _of(fields: set[str]) -> dict[str, Any]:
+    return {field: TWO_VALUES[field][0] for field in fields}
+
+
+def test_immutability_tests_cover_every_immutable_spec_field_of_the_crd(kubectl: Kubectl) -> None:
+    definition = json.loads(kubectl("get", "crd", "sandboxes.sandberth.dev", "-o", "json").stdout)
+    schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+
+    assert schema["properties"]["spec"]["properties"].keys() - {"lifetime", "suspended"} == TWO_VALUES.keys()
+
+
+@pytest.mark.parametrize("kind", KINDS_OF_SPEC)
+def test_spec_of_a_placed_sandbox_is_immutable_but_its_lifetime_can_be_changed_or_removed(
+    objects: Objects, namespace: str, kind: str
+) -> None:
+    fields, required = KINDS_OF_SPEC[kind]
+    place_new(objects, namespace, _of(fields))
+
+    changed = {field: patch(objects, namespace, {"spec": {field: TWO_VALUES[field][1]}}) for field in fields}
+    removed = {field: patch(objects, namespace, {"spec": {field: None}}) for field in fields - required}
+    lifetime = patch(objects, namespace, {"spec": {"lifetime": {"ttlSecondsAfterFinished": 5}}})
+    no_lifetime = patch(objects, namespace, {"spec": {"lifetime": None}})
+
+    assert [field for field, answer in changed.items() if IMMUTABLE not in answer] == []
+    assert [field for field, answer in removed.items() if IMMUTABLE not in answer] == []
+    assert lifetime == ""
+    assert no_lifetime == ""
+
+
+@pytest.mark.parametrize("kind", KINDS_OF_SPEC)
+def test_spec_fields_cannot_be_added_to_a_placed_sandbox(objects: Objects, namespace: str, kind: str) -> None:
+    fields, required = KINDS_OF_SPEC[kind]
+    place_new(objects, namespace, _of(required))
+
+    added = {field: patch(objects, namespace, {"spec": {field: TWO_VALUES[field][0]}}) for field in fields - required}
+    emptied = patch(objects, namespace, {"spec": {"placement": {}}})
+
+    assert [field for field, answer in added.items() if IMMUTABLE not in answer] == []
+    assert IMMUTABLE in emptied  # Adding an empty object to an immutable spec also counts as a change.
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"image": None, **a_template_spec()}, {"resources": {"cpu": "1"}}, {"resources": {"cpu": "1000m"}}],
+    ids=["a template for the image", "the number as text", "the number in another unit"],
+)
+def test_spec_of_a_placed_sandbox_is_immutable_even_for_equivalent_values_such_as_1000m_for_1_cpu(
+    objects: Objects, namespace: str, change: dict[str, Any]
+) -> None:
+    place_new(objects, namespace, an_image_spec(cpu=1))
+
+    result = patch(objects, namespace, {"spec": change})
+
+    assert IMMUTABLE in result
+
+
+@pytest.mark.parametrize("cleared", [None, ""])
+def test_sandbox_spec_becomes_mutable_again_when_its_node_name_is_cleared(
+    objects: Objects, namespace: str, cleared: str | None
+) -> None:
+    place_new(objects, namespace, an_image_spec())
+    placed = patch(objects, namespace, {"spec": {"image": "busybox:1.37"}})
+
+    place(objects, namespace, cleared)
+    unplaced = patch(objects, namespace, {"spec": {"image": "busybox:1.37"}})
+
+    assert IMMUTABLE in placed
+    assert unplaced == ""
+
+
+def test_terminating_sandbox_keeps_its_spec_immutable_but_allows_removing_finalizers(
+    objects: Objects, namespace: str
+) -> None:
+    place_new(objects, namespace, an_image_spec(), finalizers=["example.com/one"])
+    objects.delete(SANDBOX_KIND, "box", namespace)
+
+    changed = patch(objects, namespace, {"spec": {"image": "busybox:1.37"}})
+    freed = patch(objects, namespace, {"metadata": {"finalizers": None}})
+
+    assert IMMUTABLE in changed
+    assert freed == ""
+
+
+PLACED = {"nodeName": "node-1"}
+# Each (spec, status) pair has a field of the wrong type, so the test stores it while the CRD's schema is disabled.
+# Such a Sandbox can still be patched afterwards, because the API server validates only the fields that change.
+MISTYPED: dict[str, tuple[object, object]] = {
+    "env-text": (an_image_spec(env="A=1"), PLACED),
+    "placement-list": (an_image_spec(placement=["here"]), PLACED),
+    "command-number": (an_image_spec(command=[1]), PLACED),
+    "template-text": ({"podTemplate": {"spec": "run it"}}, PLACED),
+    "status-text": (an_image_spec(), "fine"),
+    "status-list": (an_image_spec(), [1]),
+    "node-list": (an_image_spec(), {"nodeName": ["a"]}),
+    "node-number": (an_image_spec(), {"nodeName": 5}),
+}
+CORRECTABLE = {"status-text", "status-list"}  # A Sandbox whose status has no nodeName still has a mutable spec.
+
+
+def test_finalizers_and_ttl_can_be_patched_on_a_stored_sandbox_that_violates_the_current_crd_schema(
+    objects: Objects, kubectl: Kubectl, namespace: str
+) -> None:
+    with schema_disabled(kubectl, SANDBOX_KIND):
+        for name, (spec, status) in MISTYPED.items():
+            objects.create(sandbox_body(namespace, spec, name, finalizers=["example.com/one"]))
+            stored = [{"op": "add", "path": "/status", "value": status}]
+            assert patch(objects, namespace, stored, name, status=True) == ""
+
+    finalizers, lifetimes, specs = (
+        {name: patch(objects, namespace, body, name) for name in MISTYPED}
+        for body in (
+            {"metadata": {"finalizers": None}},
+            {"spec": {"lifetime": {"ttlSecondsAfterFinished": 5}}},
+            {"spec": {**dict.fromkeys(TWO_VALUES), **an_image_spec(cpu=2)}},
+        )
+    )
+
+    assert [answer for answer in (*finalizers.values(), *lifetimes.values()) if answer] == []
+    assert {name for name, answer in specs.items() if not answer} == CORRECTABLE
+    assert [answer for answer in specs.values() if answer and IMMUTABLE not in answer] == []
+
+
+def test_sandbox_status_is_a_single_entry_in_metadata_managedfields(objects: Objects, namespace: str) -> None:
+    objects.create(sandbox_body(namespace, an_image_spec()))
+    status = {"placement": {"attempt": 1, "rejected": {"NotReady": 1}}, "resources": {"cpu": "1", "memory": "1Gi"}}
+    patch(objects, namespace, {"status": status}, status=True)
+
+    found = objects.get(SANDBOX_KIND, "box", namespace)
+
+    assert found is not None
+    (managed,) = [each for each in found["metadata"]["managedFields"] if each.get("subresource") == "status"]
+    assert managed["fieldsV1"] == {"f:status": {}}
+
+
+@pytest.mark.parametrize("path", ["/spec/podTemplate/spec", "/spec/podTemplate/spec/containers/0"])
+def test_pod_template_of_a_placed_sandbox_is_immutable_even_in_its_unknown_fields(
+    objects: Objects, namespace: str, path: str
+) -> None:
+    containers = [{**CONTAINERS[0], "typo1": "v"}]
+    place_new(objects, namespace, a_template_spec(typo1="v", containers=containers))
+    swap = [{"op": "move", "from": f"{path}/typo1", "path": f"{path}/typo2"}]
+
+    placed = patch(objects, namespace, swap)
+    place(objects, namespace, None)
+    cleared = patch(objects, namespace, swap)
+
+    assert IMMUTABLE in placed
+    assert cleared == ""
+
+
+def test_placed_sandbox_can_be_suspended_but_not_together_with_another_spec_change(
+    objects: Objects, namespace: str
+) -> None:
+    place_new(objects, namespace, a_template_spec() | {"stdin": False, "tty": False})
+
+    assert [patch(objects, namespace, {"spec": {"suspended": value}}) for value in (True, False, None)] == ["", "", ""]
+    assert IMMUTABLE in patch(objects, namespace, {"spec": {"suspended": True, "recovery": "Never"}})
+
+
+def test_pool_with_a_suspended_template_is_rejected(objects: Objects, namespace: str) -> None:
+    message = refusal(lambda: objects.create(pool_body(namespace, an_image_spec(suspended=True))))
+
+    assert "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0" in message
