@@ -121,7 +121,7 @@ def show_top(
 
 
 def _sandbox(cpu: str, memory: str) -> "Sandbox":
-    from sandberth.cli.inspection.analysis.manifest import InvalidManifest, sized  # noqa: PLC0415
+    from sandberth.kube.manifest import InvalidManifest, sized  # noqa: PLC0415
 
     try:
         return sized(cpu, memory, {}, "default")

@@ -66,7 +66,7 @@ def show_forecast(
 
     async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
         from sandberth.cli.inspection.analysis.estimate import estimate  # noqa: PLC0415 - Import late to keep --help fast.
-        from sandberth.cli.inspection.analysis.manifest import InvalidManifest, check_with_server  # noqa: PLC0415
+        from sandberth.kube.manifest import InvalidManifest, check_with_server  # noqa: PLC0415
 
         if manifest is not None:
             try:
@@ -88,8 +88,8 @@ def show_forecast(
 def _requested_sandbox(
     file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None
 ) -> "tuple[Sandbox, dict[str, Any] | None]":
-    from sandberth.cli.inspection.analysis.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
     from sandberth.kube.documents import text_of  # noqa: PLC0415
+    from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
 
     try:
         if file is None:

@@ -9,11 +9,11 @@ from typing import Any, cast
 
 from pydantic.alias_generators import to_snake
 
-from sandberth.cli.inspection.analysis.manifest import InvalidManifest, manifest_of
 from sandberth.client import SandboxFields
 from sandberth.frameworks.inspect_ai.compose import BUILD_FIX, compose_plan
 from sandberth.frameworks.inspect_ai.plan import ConfigError, Plan
 from sandberth.kube.documents import paste_hint, read_documents, text_of
+from sandberth.kube.manifest import InvalidManifest, manifest_of
 
 DEFAULT_IMAGE = "python:3.12-bookworm"  # Inspect's Docker provider has the same default image.
 # Inspect configures a task's sandbox from the first of these files in the task's folder. Dockerfile is listed only so

@@ -5,7 +5,6 @@ from random import Random
 import pytest
 
 from sandberth.cli.inspection.analysis.forecast import forecast
-from sandberth.cli.inspection.analysis.manifest import InvalidManifest, manifest_of, sandbox_of, sized
 from sandberth.cli.inspection.analysis.nodes import natural
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.wording import in_words
@@ -17,6 +16,7 @@ from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose, evaluate_all
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.views import View
+from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition
 from tests.builders import (

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.inspection.analysis.manifest import sandbox_of
 from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
 from sandberth.cli.root import app
 from sandberth.control.dashboard.snapshot import Queues
@@ -19,6 +18,7 @@ from sandberth.control.scheduling.warmstart import Miss, find_warm_pod
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.manifest import sandbox_of
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.matching import shape_of
 from sandberth.kube.podbuilding.warmpod import build_warm_pod

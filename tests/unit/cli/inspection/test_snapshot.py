@@ -9,7 +9,6 @@ import pytest
 from sandberth.cli.common.output import Output
 from sandberth.cli.inspection import what_if
 from sandberth.cli.inspection.analysis.estimate import estimate
-from sandberth.cli.inspection.analysis.manifest import manifest_of, sandbox_of, sized
 from sandberth.cli.inspection.analysis.nodes import NodeRow, evenness_of, rows_of
 from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
 from sandberth.cli.inspection.top import Bars, Sorting, View
@@ -17,6 +16,7 @@ from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Rejection
 from sandberth.core.report import Freshness
 from sandberth.flags import Flags, read
+from sandberth.kube.manifest import manifest_of, sandbox_of, sized
 from tests.builders import a_pod, a_size
 
 NOW_S, WALL_S = 5_000.0, datetime(2026, 11, 30, tzinfo=UTC).timestamp()

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from sandberth.cli.inspection.analysis.forecast import Forecast, forecast
-from sandberth.cli.inspection.analysis.manifest import in_namespace, is_only_a_size
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims
@@ -15,6 +14,7 @@ from sandberth.core.fit import Requirements
 from sandberth.core.placement import evaluate_all
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import namespace_path, path_of
+from sandberth.kube.manifest import in_namespace, is_only_a_size
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.sandbox import Sandbox
 

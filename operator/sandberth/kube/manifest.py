@@ -1,4 +1,4 @@
-"""Builds the Sandbox for `what-if` from a size or a file."""
+"""Builds a Sandbox from a user's manifest, or from a size alone, and validates it as kubectl would."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
