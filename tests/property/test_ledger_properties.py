@@ -323,7 +323,7 @@ class LedgerMachine(RuleBasedStateMachine):
                 pod for pod, (node_name, _) in model.foreign.items() if node_name == name
             }
             assert account.held == held
-            assert (account.requested_cpu, account.requested_memory) == (held.cpu_millicores, held.memory_bytes)
+            assert (account.requested.cpu, account.requested.memory) == (held.cpu_millicores, held.memory_bytes)
             assert (account.sandboxes, account.in_progress) == (len(own), len(pending))
             assert set(account.reported_only) == only
             assert set(account.tombstones) == set(model.listings[name])

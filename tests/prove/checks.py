@@ -86,7 +86,7 @@ def _nothing_without_a_reason(
         memory += size.memory_bytes
     if (account.held_cpu, account.held_memory) != (cpu, memory):
         raise InvariantError("I2", f"{name} holds {account.held}, its members are {cpu}, {memory}")
-    if account.requested_cpu < 0 or account.requested_memory < 0 or cpu < 0 or memory < 0:
+    if account.requested.cpu < 0 or account.requested.memory < 0 or cpu < 0 or memory < 0:
         raise InvariantError("I4", f"{name} has a negative sum")
 
 

@@ -60,8 +60,8 @@ class AnyReport(Ledger):
     def accept_report(self, report: Report, now_s: float) -> bool:
         account = self._accounts.get(report.node_uid)
         if account is not None:
-            account.report = None
-            account.retired_histories.clear()
+            account.last_report.report = None
+            account.last_report.retired_histories.clear()
         return super().accept_report(report, now_s)
 
 

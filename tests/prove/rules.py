@@ -4,6 +4,8 @@ A seeded loop and Hypothesis, which can shrink its choices, thus share the same 
 at the moment does nothing.
 """
 
+from dataclasses import replace
+
 from sandberth.core.views import View
 from tests.prove.checks import InvariantError, check, check_settled, check_sums, ledger_state
 from tests.prove.creating import Creating
@@ -185,13 +187,13 @@ class Schedule(Creating):
         if name is None:
             return
         account = operator.ledger.account(operator.knowledge.nodes[name])
-        before = [account.held, account.reconciled, account.delta_cpu, account.delta_memory, account.in_progress]
+        before = [account.held, account.reconciled, replace(account.optimistic), account.in_progress]
         size = SIZES[self.size()]
         attempt_id = f"t{self.cluster.next()}.1"
         operator.ledger.reserve(attempt_id, account.node_uid, size, REQUESTS[size])
         ours = Pod(f"pod-of-{attempt_id}", attempt_id, attempt_id, attempt_id, name, size, 1 << 60, expected=True)
         operator.run_short_lived_pod(ours.facts(), self.below(3))
-        after = [account.held, account.reconciled, account.delta_cpu, account.delta_memory, account.in_progress]
+        after = [account.held, account.reconciled, replace(account.optimistic), account.in_progress]
         if before != after:
             raise InvariantError("I6", f"{name} was {before} and is {after}")
         account.tombstones.pop(attempt_id, None)

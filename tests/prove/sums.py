@@ -1,5 +1,7 @@
 """Checks the running sums of a ledger against sums that are computed from scratch."""
 
+from operator import attrgetter
+
 from sandberth.core.account import Account
 from sandberth.core.ledger import Ledger
 from sandberth.core.resources import ZERO
@@ -8,15 +10,12 @@ RUNNING_SUMS = (
     "held",
     "sandboxes",
     "warm",
-    "warm_cpu",
     "starting",
     "in_progress",
-    "in_progress_cpu",
-    "in_progress_memory",
-    "requested_cpu",
-    "requested_memory",
-    "requested_ephemeral_storage",
-    "host_ports",
+    "score",
+    "optimistic.in_progress_cpu",
+    "optimistic.in_progress_memory",
+    "requested",
 )
 
 
@@ -28,8 +27,7 @@ def verify_sums(ledger: Ledger) -> None:
         for allocation in account.allocations.values():
             fresh.add(allocation)
         for name in RUNNING_SUMS:
-            running, expected = getattr(account, name), getattr(fresh, name)
+            running, expected = attrgetter(name)(account), attrgetter(name)(fresh)
             assert running == expected, f"{node}: {name} is {running}, its allocations say {expected}"
-        assert +account.requested_extended == +fresh.requested_extended, f"{node}: the extended resources are wrong"
         reported = sum(account.reported_only.values(), ZERO)
         assert reported == account.reconciled - account.held, f"{node}: the sum of reported-only sandboxes is wrong"

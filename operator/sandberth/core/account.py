@@ -6,7 +6,7 @@ all memory amounts in bytes, and all times in seconds of the operator's monotoni
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
@@ -94,6 +94,92 @@ class Tombstone:
     absent: int = 0
 
 
+@dataclass(slots=True)
+class RequestSums:
+    """Adds up the effective requests of a node's Pods for the fit check, as the kubelet does."""
+
+    cpu: int = 0
+    memory: int = 0
+    ephemeral_storage: int = 0
+    extended: Counter[str] = field(default_factory=Counter)
+    host_ports: dict[tuple[str, int], Counter[str]] = field(default_factory=dict)
+
+    def count(self, requests: Requests, sign: int) -> None:
+        self.cpu += sign * requests.cpu_millicores
+        self.memory += sign * requests.memory_bytes
+        self.ephemeral_storage += sign * requests.ephemeral_storage_bytes
+        for name, amount in requests.extended:
+            self.extended[name] += sign * amount
+        for address, protocol, port in requests.host_ports:
+            taken = self.host_ports.setdefault((protocol, port), Counter())
+            taken[address] += sign
+            if taken[address] == 0:
+                del taken[address]
+            if not taken:
+                del self.host_ports[protocol, port]
+
+    def host_port_taken(self, address: str, protocol: str, port: int) -> bool:
+        """Return whether a Pod on the node already binds this port on this or on every address."""
+        taken = self.host_ports.get((protocol, port))
+        if not taken:
+            return False
+        return address == ANY_ADDRESS or ANY_ADDRESS in taken or address in taken
+
+
+@dataclass(slots=True)
+class ScoreSums:
+    """Adds up what the score takes from the accounted CPU (idle warm Pods), and what it adds (padding)."""
+
+    warm_cpu: int = 0
+    # What small sandboxes lack to `LEAST_SCORED_CPU`, and the warm Pods' part of that.
+    padding_cpu: int = 0
+    warm_padding_cpu: int = 0
+
+    def count(self, allocation: Allocation, sign: int) -> None:
+        padding = sign * max(0, LEAST_SCORED_CPU - allocation.nominal.cpu_millicores)
+        self.padding_cpu += padding
+        if allocation.warm:
+            self.warm_padding_cpu += padding
+            self.warm_cpu += sign * allocation.nominal.cpu_millicores
+
+
+@dataclass(slots=True)
+class OptimisticSums:
+    """Adds up what the last report cannot know yet. The accounting mode decides how much of it counts."""
+
+    in_progress_cpu: int = 0
+    in_progress_memory: int = 0
+    # The Pods that were created since the last report, minus those that were deleted.
+    delta_cpu: int = 0
+    delta_memory: int = 0
+
+
+@dataclass(slots=True)
+class LastReport:
+    """Holds everything that changes only when a report is accepted."""
+
+    report: Report | None = None
+    seen_at_s: float = 0.0
+    counts_until_s: float = -inf
+    usage_counts_until_s: float = -inf
+    used_cpu: int | None = None
+    # The node's load at the time of the report, which is the baseline for projected usage.
+    accounted_cpu: int = 0
+    score: ScoreSums = field(default_factory=ScoreSums)
+    # The size of each sandbox in the node's last complete report, by attempt ID.
+    listed: Mapping[str, Resources] = field(default_factory=dict)
+    # For each sandbox whose Pod is unknown or gone, how many of the node's reports in a row have listed it.
+    listed_alone: dict[str, int] = field(default_factory=dict)
+    retired_histories: set[str] = field(default_factory=set)
+
+    def take(self, report: Report, now_s: float) -> None:
+        self.report = report
+        self.seen_at_s = now_s
+        self.counts_until_s = now_s + report.expires_after_seconds
+        self.usage_counts_until_s = now_s + report.usage_expires_after_seconds
+        self.used_cpu = None if report.used is None else report.used.cpu_millicores
+
+
 @dataclass(slots=True, eq=False)
 class Account:
     """Holds one node's allocations, their running sums, and the node's last report."""
@@ -102,49 +188,34 @@ class Account:
     node_name: str
     allocatable: Allocatable = NOTHING_ALLOCATABLE
     allocations: dict[str, Allocation] = field(default_factory=dict)
-    reported_only: dict[str, Resources] = field(default_factory=dict)
-    # The size of each sandbox in the node's last complete report, by attempt ID.
-    listed: Mapping[str, Resources] = field(default_factory=dict)
-    # For each sandbox whose Pod is unknown or gone, how many of the node's reports in a row have listed it.
-    listed_alone: dict[str, int] = field(default_factory=dict)
     tombstones: OrderedDict[str, Tombstone] = field(default_factory=OrderedDict)
-    report: Report | None = None
-    report_seen_at_s: float = 0.0
-    reported_used_cpu: int | None = None
-    usage_counts_until_s: float = -inf
-    report_counts_until_s: float = -inf
-    # The node's accounted CPU at its last report, which is the baseline for projected usage.
-    accounted_at_report_cpu: int = 0
-    retired_histories: set[str] = field(default_factory=set)
-    sandboxes: int = 0
-    warm: int = 0  # Warm Pods count in `warm`, and not in `sandboxes` or `starting`.
-    warm_cpu: int = 0
-    warm_at_report_cpu: int = 0
-    # What small sandboxes lack to `LEAST_SCORED_CPU`, and the warm Pods' part of that. Only the score counts it.
-    padding_cpu: int = 0
-    warm_padding_cpu: int = 0
-    padding_at_report_cpu: tuple[int, int] = (0, 0)
-    starting: int = 0
-    in_progress: int = 0  # `in_progress` counts the unanswered requests to create a Pod.
+    last_report: LastReport = field(default_factory=LastReport)
     # This counter grows whenever capacity may have been freed on the node. Sandboxes that the node rejected then retry.
     changes: int = 0
+
+    sandboxes: int = 0
+    warm: int = 0  # Warm Pods count here, and not in `sandboxes` or `starting`.
+    starting: int = 0
+    in_progress: int = 0
+
     held_cpu: int = 0
     held_memory: int = 0
+    requested: RequestSums = field(default_factory=RequestSums)
+    score: ScoreSums = field(default_factory=ScoreSums)
+    optimistic: OptimisticSums = field(default_factory=OptimisticSums)
+
+    # The sandboxes that the last complete report lists, but that have no allocation.
+    reported_only: dict[str, Resources] = field(default_factory=dict)
     reported_only_cpu: int = 0
     reported_only_memory: int = 0
-    in_progress_cpu: int = 0
-    in_progress_memory: int = 0
-    delta_cpu: int = 0  # `delta_cpu` is the CPU of Pods created since the last report, minus that of deleted Pods.
-    delta_memory: int = 0
-    requested_cpu: int = 0
-    requested_memory: int = 0
-    requested_ephemeral_storage: int = 0
-    requested_extended: Counter[str] = field(default_factory=Counter)
-    host_ports: dict[tuple[str, int], Counter[str]] = field(default_factory=dict)
+
+    @property
+    def report(self) -> Report | None:
+        return self.last_report.report
 
     def report_expired(self, now_s: float) -> bool:
         """Return whether the node has no report, or only one that is too old to trust."""
-        return now_s > self.report_counts_until_s
+        return now_s > self.last_report.counts_until_s
 
     def freshness(self, now_s: float) -> Freshness:
         """Return how far the last report can be trusted at `now_s` of our own monotonic clock."""
@@ -152,24 +223,25 @@ class Account:
             return Freshness.NO_REPORT
         if self.report_expired(now_s):
             return Freshness.STALE
-        return Freshness.USAGE_EXPIRED if now_s > self.usage_counts_until_s else Freshness.FRESH
+        return Freshness.USAGE_EXPIRED if now_s > self.last_report.usage_counts_until_s else Freshness.FRESH
 
     def report_age_seconds(self, now_s: float) -> float | None:
         """Return the seconds since the last accepted report was first seen, or None without one."""
-        return None if self.report is None else now_s - self.report_seen_at_s
+        return None if self.report is None else now_s - self.last_report.seen_at_s
 
     def accounted(self, view: View, now_s: float) -> Resources:
         """Return the CPU and memory that an accounting mode counts. Without a usable report, all modes agree."""
-        if view is View.RECONCILED or self.report is None or self.report_expired(now_s):
+        if view is View.RECONCILED or (report := self.report) is None or self.report_expired(now_s):
             return self.reconciled
-        memory = view_sum(view, self.report.allocated.memory_bytes, self.in_progress_memory, self.delta_memory)
+        sums = self.optimistic
+        memory = view_sum(view, report.allocated.memory_bytes, sums.in_progress_memory, sums.delta_memory)
         return Resources(self.accounted_cpu(view, now_s), memory)
 
     def accounted_cpu(self, view: View, now_s: float) -> int:
-        """Return the CPU that an accounting mode counts on this node."""
-        if view is View.RECONCILED or self.report is None or self.report_expired(now_s):
+        last, sums = self.last_report, self.optimistic
+        if view is View.RECONCILED or last.report is None or now_s > last.counts_until_s:
             return self.held_cpu + self.reported_only_cpu
-        return view_sum(view, self.report.allocated.cpu_millicores, self.in_progress_cpu, self.delta_cpu)
+        return view_sum(view, last.report.allocated.cpu_millicores, sums.in_progress_cpu, sums.delta_cpu)
 
     def projected_cpu(self, now_s: float, usage_fraction: float = 0.0) -> float:
         """Return the node's estimated CPU usage, or 0 if it reported none.
@@ -177,33 +249,34 @@ class Account:
         CPU added or removed since the report changes the usage by `usage_fraction` of its size. If the reported usage
         has expired, that fraction of all held CPU counts, so that the node does not seem emptier than the others.
         """
-        if self.reported_used_cpu is None or self.reported_used_cpu < 0:
+        last = self.last_report
+        if last.used_cpu is None or last.used_cpu < 0:
             return 0.0
         reconciled = self.held_cpu + self.reported_only_cpu
-        if now_s > self.usage_counts_until_s:
+        if now_s > last.usage_counts_until_s:
             return usage_fraction * reconciled
         # Warm Pods are idle, so they add to the projected usage only once they are claimed.
-        added = (reconciled - self.warm_cpu) - (self.accounted_at_report_cpu - self.warm_at_report_cpu)
-        return max(0.0, self.reported_used_cpu + usage_fraction * added)
+        added = (reconciled - self.score.warm_cpu) - (last.accounted_cpu - last.score.warm_cpu)
+        return max(0.0, last.used_cpu + usage_fraction * added)
 
     def free_memory(self, now_s: float) -> float:
         """Return the memory that is really unused, or infinity if the node has no recent report of its usage.
 
         Sandboxes that were placed since the report count with their full size.
         """
-        if self.report is None or self.report.used is None or now_s > self.usage_counts_until_s:
+        last = self.last_report
+        if last.report is None or last.report.used is None or now_s > last.usage_counts_until_s:
             return inf
-        added = max(0, self.in_progress_memory + self.delta_memory)
-        return self.allocatable.memory_bytes - self.report.used.memory_bytes - added
+        added = max(0, self.optimistic.in_progress_memory + self.optimistic.delta_memory)
+        return self.allocatable.memory_bytes - last.report.used.memory_bytes - added
 
     def scored_cpu(self, view: View, now_s: float, *, with_warm: bool) -> int:
         """Return the CPU that the score counts as load. Warm Pods are idle, so they count only `with_warm`."""
-        if view is View.METRICS:
-            warm, (padding, warm_padding) = self.warm_at_report_cpu, self.padding_at_report_cpu
-        else:
-            warm, padding, warm_padding = self.warm_cpu, self.padding_cpu, self.warm_padding_cpu
+        sums = self.last_report.score if view is View.METRICS else self.score
         accounted = self.accounted_cpu(view, now_s)
-        return accounted + padding if with_warm else max(0, accounted - warm) + padding - warm_padding
+        if with_warm:
+            return accounted + sums.padding_cpu
+        return max(0, accounted - sums.warm_cpu) + sums.padding_cpu - sums.warm_padding_cpu
 
     @property
     def held(self) -> Resources:
@@ -222,7 +295,8 @@ class Account:
         A Pod that ended before this process started has no tombstone, so repeated reports without a Pod count too.
         """
         return sum(
-            attempt_id in self.tombstones or self.listed_alone.get(attempt_id, 0) >= LISTINGS_THAT_MAKE_A_ZOMBIE
+            attempt_id in self.tombstones
+            or self.last_report.listed_alone.get(attempt_id, 0) >= LISTINGS_THAT_MAKE_A_ZOMBIE
             for attempt_id in self.reported_only
         )
 
@@ -247,13 +321,6 @@ class Account:
             and not allocation.create_is_open
             and allocation.attempt_id not in listed
         )
-
-    def host_port_taken(self, address: str, protocol: str, port: int) -> bool:
-        """Return whether a Pod on the node already binds this port on this or on every address."""
-        taken = self.host_ports.get((protocol, port))
-        if not taken:
-            return False
-        return address == ANY_ADDRESS or ANY_ADDRESS in taken or address in taken
 
     def add(self, allocation: Allocation) -> None:
         """Add an allocation; its key must be new."""
@@ -291,17 +358,12 @@ class Account:
 
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the node's last report, and reset the count of creates and deletes since that report."""
-        self.report = report
-        self.report_seen_at_s = now_s
-        self.reported_used_cpu = None if report.used is None else report.used.cpu_millicores
-        self.usage_counts_until_s = now_s + report.usage_expires_after_seconds
-        self.report_counts_until_s = now_s + report.expires_after_seconds
-        self.delta_cpu = self.delta_memory = 0
+        self.last_report.take(report, now_s)
+        self.optimistic.delta_cpu = self.optimistic.delta_memory = 0
 
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
         """Record how much CPU was allocated when the node took its last report."""
-        self.accounted_at_report_cpu, self.warm_at_report_cpu = cpu_millicores, self.warm_cpu
-        self.padding_at_report_cpu = self.padding_cpu, self.warm_padding_cpu
+        self.last_report.accounted_cpu, self.last_report.score = cpu_millicores, replace(self.score)
 
     def settle(self, allocation: Allocation) -> None:
         """Count an allocation as created instead of in progress, unless its Pod is already deleted."""
@@ -317,8 +379,8 @@ class Account:
 
     def optimistic_add(self, size: Resources) -> None:
         """Add a created sandbox to the optimistic sum, which the next report resets."""
-        self.delta_cpu += size.cpu_millicores
-        self.delta_memory += size.memory_bytes
+        self.optimistic.delta_cpu += size.cpu_millicores
+        self.optimistic.delta_memory += size.memory_bytes
 
     def optimistic_remove(self, size: Resources) -> None:
         """Subtract a deleted sandbox from the optimistic sum, which the next report resets."""
@@ -348,26 +410,11 @@ class Account:
     def _count(self, allocation: Allocation, sign: int) -> None:
         self.held_cpu += sign * allocation.nominal.cpu_millicores
         self.held_memory += sign * allocation.nominal.memory_bytes
-        requests = allocation.requests
-        self.requested_cpu += sign * requests.cpu_millicores
-        self.requested_memory += sign * requests.memory_bytes
-        self.requested_ephemeral_storage += sign * requests.ephemeral_storage_bytes
-        for name, amount in requests.extended:
-            self.requested_extended[name] += sign * amount
-        for address, protocol, port in requests.host_ports:
-            taken = self.host_ports.setdefault((protocol, port), Counter())
-            taken[address] += sign
-            if taken[address] == 0:
-                del taken[address]
-            if not taken:
-                del self.host_ports[protocol, port]
+        self.requested.count(allocation.requests, sign)
         if allocation.attempt_id is not None:
-            padding = sign * max(0, LEAST_SCORED_CPU - allocation.nominal.cpu_millicores)
-            self.padding_cpu += padding
+            self.score.count(allocation, sign)
             if allocation.warm:
                 self.warm += sign
-                self.warm_padding_cpu += padding
-                self.warm_cpu += sign * allocation.nominal.cpu_millicores
             else:
                 self.sandboxes += sign
                 self.starting += sign if allocation.starting else 0
@@ -376,5 +423,5 @@ class Account:
 
     def _count_in_progress(self, allocation: Allocation, sign: int) -> None:
         self.in_progress += sign
-        self.in_progress_cpu += sign * allocation.nominal.cpu_millicores
-        self.in_progress_memory += sign * allocation.nominal.memory_bytes
+        self.optimistic.in_progress_cpu += sign * allocation.nominal.cpu_millicores
+        self.optimistic.in_progress_memory += sign * allocation.nominal.memory_bytes

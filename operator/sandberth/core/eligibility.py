@@ -59,7 +59,7 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters) -> bool:
     """Return whether a Sandbox may take a warm Pod on a node, whose limits may have been lowered since the Pod came."""
     account, most = node.account, node.settings.max_sandboxes
-    cpu = account.held_cpu - account.warm_cpu + requirements.nominal.cpu_millicores
+    cpu = account.held_cpu - account.score.warm_cpu + requirements.nominal.cpu_millicores
     return (
         admits(node, requirements)
         and (most is None or account.sandboxes < most)

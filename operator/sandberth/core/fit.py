@@ -66,9 +66,9 @@ def shortage(node: Node, requirements: Requirements, overcommit_percent: int) ->
     )
     if (account.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * allocatable.cpu_millicores:
         return Rejection.OVERCOMMIT
-    if account.requested_cpu + cpu > allocatable.cpu_millicores:
+    if account.requested.cpu + cpu > allocatable.cpu_millicores:
         return Rejection.CPU
-    memory = max(account.held_memory + nominal.memory_bytes, account.requested_memory + requests.memory_bytes)
+    memory = max(account.held_memory + nominal.memory_bytes, account.requested.memory + requests.memory_bytes)
     if memory > allocatable.memory_bytes:
         return Rejection.MEMORY
     if len(account.allocations) + 1 > allocatable.pods:
@@ -80,13 +80,13 @@ def _rarer_shortage(node: Node, requests: Requests) -> Rejection | None:
     account, allocatable = node.account, node.facts.allocatable
     if (
         requests.ephemeral_storage_bytes
-        and account.requested_ephemeral_storage + requests.ephemeral_storage_bytes > allocatable.ephemeral_storage_bytes
+        and account.requested.ephemeral_storage + requests.ephemeral_storage_bytes > allocatable.ephemeral_storage_bytes
     ):
         return Rejection.EPHEMERAL_STORAGE
     for name, amount in requests.extended:
-        if amount and account.requested_extended[name] + amount > allocatable.extended.get(name, 0):
+        if amount and account.requested.extended[name] + amount > allocatable.extended.get(name, 0):
             return Rejection.EXTENDED
     for address, protocol, port in requests.host_ports:
-        if account.host_port_taken(address, protocol, port):
+        if account.requested.host_port_taken(address, protocol, port):
             return Rejection.HOST_PORT
     return None

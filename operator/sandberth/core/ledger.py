@@ -136,8 +136,8 @@ class Ledger:
         account = self._account_of(allocation)
         if allocation.ended_pod_uid is not None and not allocation.ended_on_other_node:
             self._add_tombstone(attempt_id, allocation.node_name, allocation.ended_pod_uid)
-        elif account is not None and attempt_id in account.listed:
-            account.set_reported_only({**account.reported_only, attempt_id: account.listed[attempt_id]})
+        elif account is not None and attempt_id in account.last_report.listed:
+            account.set_reported_only({**account.reported_only, attempt_id: account.last_report.listed[attempt_id]})
 
     def create_answered(self, pod: PodAllocation, resource_version: int) -> None:
         """Turn a reservation into the Pod's allocation, after the create succeeded or the Pod was found by name.
@@ -235,12 +235,12 @@ class Ledger:
     def accept_report(self, report: Report, now_s: float) -> bool:
         """Apply a report. Return False if its Node is unknown, or if it is not newer than the node's last report."""
         account = self._accounts.get(report.node_uid)
-        if account is None or report.history in account.retired_histories:
+        if account is None or report.history in account.last_report.retired_histories:
             return False
         last = account.report
         if last is not None:
             if last.history != report.history:
-                account.retired_histories.add(last.history)
+                account.last_report.retired_histories.add(last.history)
             elif report.version <= last.version:
                 return False
         account.take_report(report, now_s)
@@ -254,7 +254,7 @@ class Ledger:
     def rebuild_optimistic_sums(self) -> None:
         """Rebuild the optimistic accounting of a new leader, by comparing each node's Pods with its last report."""
         for account in self._accounts.values():
-            report = account.report
+            report, sums = account.report, account.optimistic
             if report is None:
                 continue
             if report.complete:
@@ -263,8 +263,8 @@ class Ledger:
                 )
                 delta = counted - sum(report.sandboxes.values(), ZERO)
             else:
-                delta = account.held - Resources(account.in_progress_cpu, account.in_progress_memory) - report.allocated
-            account.optimistic_add(delta - Resources(account.delta_cpu, account.delta_memory))
+                delta = account.held - Resources(sums.in_progress_cpu, sums.in_progress_memory) - report.allocated
+            account.optimistic_add(delta - Resources(sums.delta_cpu, sums.delta_memory))
             account.set_accounted_at_report(_accounted_at(report, account))
 
     def _apply_listing(self, account: Account, report: Report) -> None:
@@ -279,14 +279,14 @@ class Ledger:
                     reported_only[attempt_id] = size
             elif attempt_id not in self._attempts:
                 reported_only[attempt_id] = size
-                alone[attempt_id] = account.listed_alone.get(attempt_id, 0) + 1
+                alone[attempt_id] = account.last_report.listed_alone.get(attempt_id, 0) + 1
         for attempt_id in list(account.tombstones):
             if attempt_id not in report.sandboxes:
                 tombstone = account.tombstones[attempt_id]
                 tombstone.absent += 1
                 if tombstone.absent >= ABSENCES_THAT_END_A_TOMBSTONE:
                     del account.tombstones[attempt_id]
-        account.listed, account.listed_alone = report.sandboxes, alone
+        account.last_report.listed, account.last_report.listed_alone = report.sandboxes, alone
         account.set_reported_only(reported_only)
 
     def _account_of(self, allocation: Allocation) -> Account | None:

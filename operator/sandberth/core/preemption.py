@@ -77,7 +77,7 @@ class Plan:
         """Sort nodes whose warm Pods are being deleted anyway first, and then the least loaded nodes."""
         account = self._fleet.nodes[uid].account
         leaving = account.warm and sum(each.pod_uid in self._leaving for each in account.allocations.values())
-        return -leaving, (account.held_cpu - account.warm_cpu) / max(1, account.allocatable.cpu_millicores)
+        return -leaving, (account.held_cpu - account.score.warm_cpu) / max(1, account.allocatable.cpu_millicores)
 
     def _assign(self, uid: str, demand: Demand, *, may_evict: bool) -> bool:
         node = self._planned.get(uid) or self._fleet.nodes[uid]

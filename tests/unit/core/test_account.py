@@ -137,7 +137,7 @@ def test_host_ports_conflict_if_they_use_the_same_address_or_the_wildcard_addres
 ) -> None:
     ledger.pod_observed(a_pod(requests=Requests(host_ports=(taken,))))
 
-    assert account.host_port_taken(*asked) is clash
+    assert account.requested.host_port_taken(*asked) is clash
 
 
 def test_a_host_port_is_free_when_its_last_pod_has_gone(ledger: Ledger, account: Account) -> None:
@@ -146,11 +146,11 @@ def test_a_host_port_is_free_when_its_last_pod_has_gone(ledger: Ledger, account:
     ledger.pod_observed(a_pod("b.1", pod_uid="p2", requests=requests))
 
     ledger.pod_ended("p1", "a.1", "node-a")
-    assert account.host_port_taken("0.0.0.0", "TCP", 80)
+    assert account.requested.host_port_taken("0.0.0.0", "TCP", 80)
 
     ledger.pod_ended("p2", "b.1", "node-a")
-    assert not account.host_port_taken("0.0.0.0", "TCP", 80)
-    assert account.host_ports == {}
+    assert not account.requested.host_port_taken("0.0.0.0", "TCP", 80)
+    assert account.requested.host_ports == {}
 
 
 def test_change_counter_of_a_node_grows_when_a_pod_is_resized_or_ends_but_not_when_a_pod_is_added(
@@ -184,15 +184,15 @@ def test_removing_an_allocation_from_a_node_frees_every_kind_of_resource_that_it
         "s.1", "s.1", "node-a", a_size(8, 9 * GIB), requests, starting=True, state=AllocationState.RESERVED
     )
     account.add(allocation)
-    assert (account.requested_cpu, account.requested_memory, account.requested_ephemeral_storage) == (5, 6, 7)
-    assert account.requested_extended["vendor/gpu"] == 2
-    assert (account.in_progress_cpu, account.in_progress_memory) == (8, 9 * GIB)
+    assert (account.requested.cpu, account.requested.memory, account.requested.ephemeral_storage) == (5, 6, 7)
+    assert account.requested.extended["vendor/gpu"] == 2
+    assert (account.optimistic.in_progress_cpu, account.optimistic.in_progress_memory) == (8, 9 * GIB)
 
     account.remove(allocation)
 
-    assert (account.requested_cpu, account.requested_memory, account.requested_ephemeral_storage) == (0, 0, 0)
-    assert account.requested_extended["vendor/gpu"] == 0
-    assert (account.in_progress_cpu, account.in_progress_memory, account.in_progress) == (0, 0, 0)
+    assert (account.requested.cpu, account.requested.memory, account.requested.ephemeral_storage) == (0, 0, 0)
+    assert account.requested.extended["vendor/gpu"] == 0
+    assert (account.optimistic.in_progress_cpu, account.optimistic.in_progress_memory, account.in_progress) == (0, 0, 0)
     assert (account.held, account.starting, account.sandboxes) == (ZERO, 0, 0)
 
 

@@ -205,7 +205,7 @@ def test_reserved_cpu_request_is_the_nominal_cpu_divided_by_the_overcommit_ratio
 
     account = fleet.nodes["uid-of-node-a"].account
     assert decision.chosen is not None
-    assert (account.held, account.requested_cpu) == (a_size(1_000), 500)
+    assert (account.held, account.requested.cpu) == (a_size(1_000), 500)
     assert (account.in_progress, account.starting) == (1, 1)
 
 

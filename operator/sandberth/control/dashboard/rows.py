@@ -77,9 +77,9 @@ class Rows:
 
 def _sums(account: Account) -> _Sums:
     unconfirmed = account.unconfirmed_size().cpu_millicores
-    confirmed = account.reconciled.cpu_millicores - unconfirmed - account.in_progress_cpu
+    confirmed = account.reconciled.cpu_millicores - unconfirmed - account.optimistic.in_progress_cpu
     reported = None if account.report is None else account.report.allocated.cpu_millicores
-    return confirmed, unconfirmed, account.in_progress_cpu, reported
+    return confirmed, unconfirmed, account.optimistic.in_progress_cpu, reported
 
 
 def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_uids: Container[str]) -> Row:
@@ -90,9 +90,9 @@ def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_ui
         allocatable.cpu_millicores,
         node.overcommit_percent(overcommit_percent),
         *sums,
-        account.reported_used_cpu,
+        account.last_report.used_cpu,
         allocatable.memory_bytes,
-        max(account.held_memory, account.requested_memory),
+        max(account.held_memory, account.requested.memory),
         account.sandboxes + sum(attempt_id.rpartition(".")[0] not in pool_uids for attempt_id in account.reported_only),
         account.starting,
         account.zombies,
@@ -100,6 +100,6 @@ def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_ui
         fresh_reason(account, now_s)[1].value,
         schedulable_reason(node, overcommit_percent, now_s)[1].value,
         account.warm,
-        account.warm_cpu,
+        account.score.warm_cpu,
     )
     return Row._make(min(cell, _LARGEST) if isinstance(cell, int) else cell for cell in cells)

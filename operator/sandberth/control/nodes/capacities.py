@@ -178,8 +178,8 @@ def _is_full(node: Node, overcommit_percent: int) -> bool:
     account, allocatable, limit = node.account, node.facts.allocatable, node.settings.max_sandboxes
     return not account.warm and (  # A node with warm Pods is not full: they can be claimed or preempted.
         len(account.allocations) >= allocatable.pods
-        or account.requested_cpu >= allocatable.cpu_millicores
+        or account.requested.cpu >= allocatable.cpu_millicores
         or account.held_cpu * 100 >= overcommit_percent * allocatable.cpu_millicores
-        or max(account.held_memory, account.requested_memory) >= allocatable.memory_bytes
+        or max(account.held_memory, account.requested.memory) >= allocatable.memory_bytes
         or (limit is not None and account.sandboxes >= limit)
     )

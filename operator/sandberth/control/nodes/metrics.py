@@ -37,7 +37,7 @@ class NodeMetric:
 
 
 def _used_cpu(sample: NodeSample) -> float | None:
-    used = sample.account.reported_used_cpu
+    used = sample.account.last_report.used_cpu
     return None if used is None else used / 1000
 
 
@@ -113,12 +113,12 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_in_progress_cpu_cores",
         "CPU reserved for Pods whose create has no response yet.",
-        lambda sample: sample.account.in_progress_cpu / 1000,
+        lambda sample: sample.account.optimistic.in_progress_cpu / 1000,
     ),
     NodeMetric(
         "sandberth_node_in_progress_memory_bytes",
         "Memory reserved for Pods whose create has no response yet.",
-        lambda sample: sample.account.in_progress_memory,
+        lambda sample: sample.account.optimistic.in_progress_memory,
     ),
     NodeMetric(
         "sandberth_node_unconfirmed_cpu_cores",
@@ -133,12 +133,12 @@ NODE_METRICS: Final = (
     NodeMetric(
         "sandberth_node_requested_cpu_cores",
         "CPU requests of all Pods, as the kubelet sums them.",
-        lambda sample: sample.account.requested_cpu / 1000,
+        lambda sample: sample.account.requested.cpu / 1000,
     ),
     NodeMetric(
         "sandberth_node_requested_memory_bytes",
         "Memory requests of all Pods, as the kubelet sums them.",
-        lambda sample: sample.account.requested_memory,
+        lambda sample: sample.account.requested.memory,
     ),
     NodeMetric("sandberth_node_used_cpu_cores", "CPU really used, by the node's last report.", _used_cpu),
     NodeMetric("sandberth_node_used_memory_bytes", "Memory really used, by the node's last report.", _used_memory),

@@ -94,21 +94,21 @@ def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack
         else requirements.requests.cpu_millicores
     )
     limit = node.facts.allocatable.cpu_millicores
-    return _amount(node.account.requested_cpu, cpu, limit, _CORES, "CPU by requests")
+    return _amount(node.account.requested.cpu, cpu, limit, _CORES, "CPU by requests")
 
 
 def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     account, limit = node.account, node.facts.allocatable.memory_bytes
     nominal = _amount(account.held_memory, requirements.nominal.memory_bytes, limit, _BYTES, "memory")
     requested = _amount(
-        account.requested_memory, requirements.requests.memory_bytes, limit, _BYTES, "memory by requests"
+        account.requested.memory, requirements.requests.memory_bytes, limit, _BYTES, "memory by requests"
     )
     return max(nominal, requested, key=lambda lack: lack.amount)
 
 
 def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     asked, limit = requirements.requests.ephemeral_storage_bytes, node.facts.allocatable.ephemeral_storage_bytes
-    return _amount(node.account.requested_ephemeral_storage, asked, limit, _BYTES, "ephemeral storage")
+    return _amount(node.account.requested.ephemeral_storage, asked, limit, _BYTES, "ephemeral storage")
 
 
 def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
@@ -116,7 +116,7 @@ def _extended(node: Node, requirements: Requirements, _parameters: Parameters) -
     if absent := [name for name, amount in requirements.requests.extended if amount and name not in listed]:
         return Lack(inf, f"has no {', '.join(absent)}", never_fits=True)
     lacks = [
-        _amount(node.account.requested_extended[name], amount, listed.get(name, 0), _COUNT, name)
+        _amount(node.account.requested.extended[name], amount, listed.get(name, 0), _COUNT, name)
         for name, amount in requirements.requests.extended
     ]
     return max(lacks, key=lambda lack: lack.amount)
@@ -176,7 +176,7 @@ def _ports(node: Node, requirements: Requirements, _parameters: Parameters) -> L
     taken = [
         f"{protocol} {port}"
         for address, protocol, port in requirements.requests.host_ports
-        if node.account.host_port_taken(address, protocol, port)
+        if node.account.requested.host_port_taken(address, protocol, port)
     ]
     return Lack(len(taken), f"has a Pod on port {', '.join(taken)}")
 
