@@ -16,9 +16,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 
 # The flag values chosen at installation are stored in an annotation, as lines of KEY=VALUE.
 INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"
@@ -108,11 +108,15 @@ class Flags(BaseModel):
     best_of_k_image_locality: Switch = Field(False, description="prefer nodes that have the image or are pulling it")
 
     @property
-    def view(self) -> View:
+    def mode(self) -> AccountingMode:
         """The accounting mode that the flags select."""
         if self.sandbox_placement_id_reconciliation:
-            return View.RECONCILED
-        return View.OPTIMISTIC if self.sandbox_placement_optimistic_resource_accounting else View.METRICS
+            return AccountingMode.RECONCILED
+        return (
+            AccountingMode.OPTIMISTIC
+            if self.sandbox_placement_optimistic_resource_accounting
+            else AccountingMode.METRICS
+        )
 
     @property
     def parameters(self) -> Parameters:
@@ -121,11 +125,11 @@ class Flags(BaseModel):
             sample_size=None if self.best_of_k_sample_size == "all" else self.best_of_k_sample_size,
             overcommit_percent=self.best_of_k_max_overcommit,
             alpha_percent=self.best_of_k_alpha,
-            view=self.view,
+            mode=self.mode,
             starting_cap=self.max_starting_instances_per_node if self.best_of_k_too_many_starting else None,
             sampler=Sampler(self.best_of_k_sampler),
             projected_usage=self.best_of_k_projected_usage,
-            image_locality=self.best_of_k_image_locality and self.view is not View.METRICS,
+            image_locality=self.best_of_k_image_locality and self.mode is not AccountingMode.METRICS,
         )
 
     def by_key(self) -> dict[str, str]:
@@ -239,7 +243,7 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
     values = present | {problem.key: kept[problem.key] for problem in problems}
     inherited = {key: value for key, value in (installed or {}).items() if key not in present}
     inactive: frozenset[str] = frozenset()
-    if Flags.model_validate(inherited | values).view is View.METRICS:
+    if Flags.model_validate(inherited | values).mode is AccountingMode.METRICS:
         # Turning both accounting flags off means placing by node reports alone. The flags for projected usage and image
         # locality would still count unreported Sandboxes, so they are off too unless the ConfigMap sets them.
         inactive = _NEED_ACCOUNTING.intersection(inherited)

@@ -14,10 +14,10 @@ import pytest
 from sandberth.core.constraints import Constraints
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import place
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
 
 pytestmark = pytest.mark.bench
@@ -44,7 +44,7 @@ def place_and_release(fleet: Fleet, requirements: Requirements, rng: Random, par
 
 
 def parameters_of(sampler: Sampler, sample_size: int | None = 3) -> Parameters:
-    return Parameters(sample_size, view=View.RECONCILED, sampler=sampler)
+    return Parameters(sample_size, mode=AccountingMode.RECONCILED, sampler=sampler)
 
 
 @pytest.mark.parametrize("sampler", list(Sampler))

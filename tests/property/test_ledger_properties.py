@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
 
 from sandberth.core.ledger import Ledger, PodAllocation
+from sandberth.core.modes import AccountingMode
 from sandberth.core.resources import Requests, Resources
-from sandberth.core.views import View
 from tests.builders import NOW_S, a_report
 from tests.prove.sums import verify_sums
 
@@ -328,12 +328,12 @@ class LedgerMachine(RuleBasedStateMachine):
             assert set(account.reported_only) == only
             assert set(account.tombstones) == set(model.listings[name])
             assert account.reconciled == held + total([LISTED] * len(only))
-            self.check_views(name, account.reconciled, total(pending))
+            self.check_modes(name, account.reconciled, total(pending))
 
-    def check_views(self, name: str, reconciled: Resources, pending: Resources) -> None:
+    def check_modes(self, name: str, reconciled: Resources, pending: Resources) -> None:
         account = self.ledger.account(self.model.node_uids[name])
         before = repr(account)
-        sums = {view: account.accounted(view, NOW_S) for view in View}
+        sums = {mode: account.accounted(mode, NOW_S) for mode in AccountingMode}
         assert repr(account) == before
         reported = self.model.totals.get(name)
         if reported is None:
@@ -345,10 +345,10 @@ class LedgerMachine(RuleBasedStateMachine):
         )
         optimistic = reported + shifted
         assert sums == {
-            View.METRICS: reported,
-            View.IN_PROGRESS: reported + pending,
-            View.OPTIMISTIC: Resources(max(0, optimistic.cpu_millicores), max(0, optimistic.memory_bytes)),
-            View.RECONCILED: reconciled,
+            AccountingMode.METRICS: reported,
+            AccountingMode.IN_PROGRESS: reported + pending,
+            AccountingMode.OPTIMISTIC: Resources(max(0, optimistic.cpu_millicores), max(0, optimistic.memory_bytes)),
+            AccountingMode.RECONCILED: reconciled,
         }
 
     def teardown(self) -> None:

@@ -12,25 +12,25 @@ from sandberth.core.eligibility import rejection
 from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.ledger import Ledger, PodAllocation
+from sandberth.core.modes import AccountingMode
 from sandberth.core.node import Allocatable
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose, place, score
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.sampling import MAX_CARDS_PER_NODE, Sampler
-from sandberth.core.views import View
 from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
 from tests.prove.sums import verify_sums
 
 UIDS = st.sampled_from([f"uid-{number}" for number in range(6)])
 NAMES = st.sampled_from(["n0", "n1", "n2", "n3"])
-VIEWS = st.sampled_from(list(View))
+MODES = st.sampled_from(list(AccountingMode))
 SMALL = st.integers(0, 20)
 PARAMETERS = st.builds(
     Parameters,
     sample_size=st.one_of(st.none(), st.integers(1, 6)),
     overcommit_percent=st.sampled_from([50, 100, 400]),
     alpha_percent=st.sampled_from([0, 50]),
-    view=VIEWS,
+    mode=MODES,
     starting_cap=st.one_of(st.none(), st.integers(1, 4)),
     sampler=st.sampled_from(Sampler),
     projected_usage=st.booleans(),
@@ -125,7 +125,7 @@ def naive_score(node: Node, requirements: Requirements, parameters: Parameters) 
     report = node.account.report
     assert report is not None
     assert report.used is not None
-    held = 0 if parameters.view is View.RECONCILED else report.allocated.cpu_millicores
+    held = 0 if parameters.mode is AccountingMode.RECONCILED else report.allocated.cpu_millicores
     return score(
         max(100, requirements.nominal.cpu_millicores),
         held,

@@ -20,8 +20,8 @@ from typing import Any
 
 from sandberth.core.account import Account
 from sandberth.core.ledger import PLACEHOLDER_KEY_PREFIX, Ledger
+from sandberth.core.modes import AccountingMode
 from sandberth.core.resources import Resources
-from sandberth.core.views import View
 from tests.prove.knowledge import ZOMBIE_AT, Knowledge
 from tests.prove.simulated_cluster import Pod, SimulatedCluster, total
 from tests.prove.simulated_operator import SandboxState, SimulatedOperator
@@ -134,10 +134,10 @@ def check_sums(operator: SimulatedOperator) -> None:
     except AssertionError as error:
         raise InvariantError("I2", str(error)) from error
     for account in operator.ledger.accounts():
-        for view in View:
-            amount = account.accounted(view, operator.now_s)
+        for mode in AccountingMode:
+            amount = account.accounted(mode, operator.now_s)
             if amount.cpu_millicores < 0 or amount.memory_bytes < 0:
-                raise InvariantError("I4", f"{account.node_name}: {view.value} is {amount}")
+                raise InvariantError("I4", f"{account.node_name}: {mode.value} is {amount}")
 
 
 def check_settled(cluster: SimulatedCluster, operator: SimulatedOperator) -> None:
@@ -147,10 +147,10 @@ def check_settled(cluster: SimulatedCluster, operator: SimulatedOperator) -> Non
     for account in ledger.accounts():
         machine = cluster.machines[account.node_name]
         truth = total([size for _, size in machine.running.values()])
-        for view in View:
-            if account.accounted(view, operator.now_s) != truth:
+        for mode in AccountingMode:
+            if account.accounted(mode, operator.now_s) != truth:
                 raise InvariantError(
-                    "I7", f"{machine.name} runs {truth}; {view.value} is {account.accounted(view, operator.now_s)}"
+                    "I7", f"{machine.name} runs {truth}; {mode.value} is {account.accounted(mode, operator.now_s)}"
                 )
         if account.in_progress or (account.tombstones and not account.reported_only):
             raise InvariantError("I7", f"{machine.name}: something is left: {account}")

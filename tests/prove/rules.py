@@ -6,7 +6,7 @@ at the moment does nothing.
 
 from dataclasses import replace
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from tests.prove.checks import InvariantError, check, check_settled, check_sums, ledger_state
 from tests.prove.creating import Creating
 from tests.prove.simulated_cluster import REQUESTS, SIZES, Pod, Request
@@ -175,10 +175,10 @@ class Schedule(Creating):
         """Read the totals of every accounting mode, as after a flag change. Reading must not change the ledger (I8)."""
         before = ledger_state(self.operator.ledger)
         for account in self.operator.ledger.accounts():
-            for view in View:
-                account.accounted(view, self.operator.now_s)
+            for mode in AccountingMode:
+                account.accounted(mode, self.operator.now_s)
         if ledger_state(self.operator.ledger) != before:
-            raise InvariantError("I8", "a view changed the ledger")
+            raise InvariantError("I8", "reading an accounting mode changed the ledger")
 
     def round_trip(self) -> None:
         """A Pod is created and ends between two node reports, which must leave every total unchanged (invariant I6)."""

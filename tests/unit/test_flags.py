@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 from sandberth.flags import KEYS, Flags, read, read_configmap
 from tests.wrongflags import WRONG
 
@@ -221,28 +221,28 @@ def test_flags_survive_a_round_trip_through_configmap_data() -> None:
 
 
 @pytest.mark.parametrize(
-    ("optimistic", "reconciled", "view"),
+    ("optimistic", "reconciled", "mode"),
     [
-        (False, False, View.METRICS),
-        (True, False, View.OPTIMISTIC),
-        (False, True, View.RECONCILED),
-        (True, True, View.RECONCILED),
+        (False, False, AccountingMode.METRICS),
+        (True, False, AccountingMode.OPTIMISTIC),
+        (False, True, AccountingMode.RECONCILED),
+        (True, True, AccountingMode.RECONCILED),
     ],
 )
 def test_combination_of_the_two_accounting_flags_selects_the_accounting_mode(
-    optimistic: bool, reconciled: bool, view: View
+    optimistic: bool, reconciled: bool, mode: AccountingMode
 ) -> None:
     flags = Flags(
         sandbox_placement_optimistic_resource_accounting=optimistic, sandbox_placement_id_reconciliation=reconciled
     )
 
-    assert flags.view is view
+    assert flags.mode is mode
 
 
 def test_flags_convert_to_placement_parameters(flags: Flags) -> None:
-    assert flags.parameters == Parameters(3, 400, 50, View.METRICS, None)
+    assert flags.parameters == Parameters(3, 400, 50, AccountingMode.METRICS, None)
     assert UNUSUAL.parameters == Parameters(
-        None, 150, 7, View.RECONCILED, 9, Sampler.DECK, projected_usage=True, image_locality=True
+        None, 150, 7, AccountingMode.RECONCILED, 9, Sampler.DECK, projected_usage=True, image_locality=True
     )
 
 
@@ -264,7 +264,7 @@ SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/c
 
 
 @pytest.mark.parametrize(
-    ("data", "view", "projected", "installed"),
+    ("data", "mode", "projected", "installed"),
     [
         ({}, "optimistic", True, {OPTIMISTIC, PROJECTED, IMAGES}),
         ({OPTIMISTIC: "false"}, "metrics", False, set()),
@@ -274,10 +274,10 @@ SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/c
         ({"sandbox-placement-id-reconciliation": "true"}, "reconciled", True, {OPTIMISTIC, PROJECTED, IMAGES}),
     ],
 )
-def test_flags_set_by_users_override_the_values_shipped_in_the_manifests(data, view, projected, installed):
+def test_flags_set_by_users_override_the_values_shipped_in_the_manifests(data, mode, projected, installed):
     reading = read_configmap(SHIPPED | {"data": data})
 
-    assert (reading.flags.view, reading.flags.best_of_k_projected_usage) == (view, projected)
+    assert (reading.flags.mode, reading.flags.best_of_k_projected_usage) == (mode, projected)
     assert (reading.installed, reading.returned, reading.unknown) == (installed, (), ())
 
 

@@ -17,8 +17,8 @@ from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.core.evenness import evenness
+from sandberth.core.modes import AccountingMode
 from sandberth.core.report import Freshness
-from sandberth.core.views import View
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.names import Phase, PlacedReason
 
@@ -127,17 +127,17 @@ class Gauges(Collector):
         yield _gauge("sandberth_creates_in_progress", "Creates without a response.", in_progress)
         zombies = sum(account.zombies for account in accounts)
         yield _gauge("sandberth_zombies", "Sandboxes reported by a node although their Pod is gone.", zombies)
-        drift = dict.fromkeys((View.METRICS, View.IN_PROGRESS, View.OPTIMISTIC), 0)
+        drift = dict.fromkeys((AccountingMode.METRICS, AccountingMode.IN_PROGRESS, AccountingMode.OPTIMISTIC), 0)
         for account, known in zip(accounts, freshness, strict=True):
             if known in {Freshness.FRESH, Freshness.USAGE_EXPIRED}:
                 exact = account.reconciled.cpu_millicores
-                for view in drift:
-                    drift[view] += abs(account.accounted(view, now_s).cpu_millicores - exact)
+                for mode in drift:
+                    drift[mode] += abs(account.accounted(mode, now_s).cpu_millicores - exact)
         yield _by(
             "sandberth_ledger_drift_cpu_cores",
             "CPU by which an accounting mode differs from the reconciled one, summed over the nodes.",
             "view",
-            [(str(view), amount / 1000) for view, amount in drift.items()],
+            [(str(mode), amount / 1000) for mode, amount in drift.items()],
         )
         even = evenness((), shares_of(self.state.fleet))
         yield _gauge(

@@ -11,10 +11,10 @@ from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
+from sandberth.core.modes import AccountingMode, corrected_sum
 from sandberth.core.node import Allocatable
 from sandberth.core.report import Freshness, Report
 from sandberth.core.resources import ANY_ADDRESS, ZERO, Requests, Resources
-from sandberth.core.views import View, view_sum
 
 MAX_TOMBSTONES = 4096
 LISTINGS_THAT_MAKE_A_ZOMBIE = 3
@@ -229,19 +229,19 @@ class Account:
         """Return the seconds since the last accepted report was first seen, or None without one."""
         return None if self.report is None else now_s - self.last_report.seen_at_s
 
-    def accounted(self, view: View, now_s: float) -> Resources:
+    def accounted(self, mode: AccountingMode, now_s: float) -> Resources:
         """Return the CPU and memory that an accounting mode counts. Without a usable report, all modes agree."""
-        if view is View.RECONCILED or (report := self.report) is None or self.report_expired(now_s):
+        if mode is AccountingMode.RECONCILED or (report := self.report) is None or self.report_expired(now_s):
             return self.reconciled
         sums = self.optimistic
-        memory = view_sum(view, report.allocated.memory_bytes, sums.in_progress_memory, sums.delta_memory)
-        return Resources(self.accounted_cpu(view, now_s), memory)
+        memory = corrected_sum(mode, report.allocated.memory_bytes, sums.in_progress_memory, sums.delta_memory)
+        return Resources(self.accounted_cpu(mode, now_s), memory)
 
-    def accounted_cpu(self, view: View, now_s: float) -> int:
+    def accounted_cpu(self, mode: AccountingMode, now_s: float) -> int:
         last, sums = self.last_report, self.optimistic
-        if view is View.RECONCILED or last.report is None or now_s > last.counts_until_s:
+        if mode is AccountingMode.RECONCILED or last.report is None or now_s > last.counts_until_s:
             return self.held_cpu + self.reported_only_cpu
-        return view_sum(view, last.report.allocated.cpu_millicores, sums.in_progress_cpu, sums.delta_cpu)
+        return corrected_sum(mode, last.report.allocated.cpu_millicores, sums.in_progress_cpu, sums.delta_cpu)
 
     def projected_cpu(self, now_s: float, usage_fraction: float = 0.0) -> float:
         """Return the node's estimated CPU usage, or 0 if it reported none.
@@ -270,10 +270,10 @@ class Account:
         added = max(0, self.optimistic.in_progress_memory + self.optimistic.delta_memory)
         return self.allocatable.memory_bytes - last.report.used.memory_bytes - added
 
-    def scored_cpu(self, view: View, now_s: float, *, with_warm: bool) -> int:
+    def scored_cpu(self, mode: AccountingMode, now_s: float, *, with_warm: bool) -> int:
         """Return the CPU that the score counts as load. Warm Pods are idle, so they count only `with_warm`."""
-        sums = self.last_report.score if view is View.METRICS else self.score
-        accounted = self.accounted_cpu(view, now_s)
+        sums = self.last_report.score if mode is AccountingMode.METRICS else self.score
+        accounted = self.accounted_cpu(mode, now_s)
         if with_warm:
             return accounted + sums.padding_cpu
         return max(0, accounted - sums.warm_cpu) + sums.padding_cpu - sums.warm_padding_cpu

@@ -5,8 +5,8 @@ from enum import IntEnum
 from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Node
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
-from sandberth.core.views import View
 
 
 class Tier(IntEnum):
@@ -78,4 +78,7 @@ def tier_of(node: Node, requirements: Requirements, parameters: Parameters, now_
 
 def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
     """Return whether a node's reported memory use leaves no room for a Sandbox. Without accounting it is ignored."""
-    return parameters.view is not View.METRICS and node.account.free_memory(now_s) < requirements.nominal.memory_bytes
+    return (
+        parameters.mode is not AccountingMode.METRICS
+        and node.account.free_memory(now_s) < requirements.nominal.memory_bytes
+    )

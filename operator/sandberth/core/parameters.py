@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from sandberth.core.modes import AccountingMode
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,7 +13,7 @@ class Parameters:
     sample_size: int | None = 3
     overcommit_percent: int = 400
     alpha_percent: int = 50
-    view: View = View.METRICS
+    mode: AccountingMode = AccountingMode.METRICS
     starting_cap: int | None = None  # How many Sandboxes may start on a node at once, unless it sets maxStarting.
     sampler: Sampler = Sampler.UNIFORM
     projected_usage: bool = False

@@ -17,9 +17,9 @@ from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.images import Presence
 from sandberth.core.locality import LARGEST_SHARE_OF_A_NODE, Search, searches
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.sampling import Sampler, shuffled
-from sandberth.core.views import View
 
 MAX_CANDIDATES = 10
 # A node that has the image is preferred even with more load than the first choice, up to a limit. This factor widens
@@ -231,7 +231,7 @@ def _prefer_image(
     first, cpu = choice.chosen, requirements.scored_cpu
     # Preferring nodes that have the image is safe only if each placement adds to the node's counted load. Otherwise one
     # such node would get every Sandbox. So skip it if accounting is off.
-    if first is None or not parameters.image_locality or parameters.view is View.METRICS:
+    if first is None or not parameters.image_locality or parameters.mode is AccountingMode.METRICS:
         return choice
     for search in searches(fleet.images, requirements.images, first.node.facts.name, now_s):
         tier = tier_of(first.node, requirements, parameters, now_s)
@@ -309,7 +309,7 @@ def _best(
     for node in eligible:
         account = node.account
         # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
-        accounted = account.scored_cpu(parameters.view, now_s, with_warm=requirements.warm)
+        accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
         load = score(
             requirements.scored_cpu,
             accounted,

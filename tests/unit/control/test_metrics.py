@@ -13,8 +13,8 @@ from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
 from sandberth.core.constraints import Rejection
+from sandberth.core.modes import AccountingMode
 from sandberth.core.placement import NodeChoice
-from sandberth.core.views import View
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.paths import resource_of
 from tests.builders import a_node, a_pod, a_report, a_size
@@ -157,7 +157,7 @@ async def test_imbalance_metric_excludes_cordoned_nodes(operator: Operator) -> N
 
 
 async def test_placement_metrics_count_outcomes_and_rejected_nodes(operator: Operator) -> None:
-    operator.state.metrics.count_decision(View.METRICS, NodeChoice(None, rejected={Rejection.CPU: 3}))
+    operator.state.metrics.count_decision(AccountingMode.METRICS, NodeChoice(None, rejected={Rejection.CPU: 3}))
 
     text = scrape(operator)
     assert value_of(text, "sandberth_placements_total", view="metrics", outcome="none") == 1

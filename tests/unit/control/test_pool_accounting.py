@@ -8,17 +8,17 @@ import pytest
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.scheduling.quota import quota_victims
 from sandberth.core.constraints import Constraints
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose, choose_among
 from sandberth.core.preemption import Demand, Plan
-from sandberth.core.views import View
 from sandberth.kube import names
 from sandberth.kube.resources.pods import convert_pod
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, some_requirements
 from tests.exposition import value_of
 from tests.prove.sums import verify_sums
 
-EXACT = Parameters(view=View.RECONCILED)
+EXACT = Parameters(mode=AccountingMode.RECONCILED)
 
 
 def fleet_with(**warm):
@@ -41,7 +41,7 @@ def test_warm_pod_taken_by_a_sandbox_counts_once_whether_the_node_reports_it_und
 
     for sequence, listed in enumerate(["a.0", "box.1", "box.1"], 3):
         fleet.ledger.pod_claimed(a_pod("box.1", pod_uid="a-0", node_name="a"))
-        assert {account.accounted(view, NOW_S) for view in View} == {a_size()}
+        assert {account.accounted(mode, NOW_S) for mode in AccountingMode} == {a_size()}
         fleet.accept_report(a_report("uid-of-a", sequence, allocated=a_size(), sandboxes={listed: a_size()}), NOW_S)
 
     assert (account.warm, account.sandboxes, account.zombies) == (0, 1, 0)

@@ -4,9 +4,9 @@ import pytest
 
 from sandberth.core.account import MAX_TOMBSTONES, Account, Allocation, AllocationState
 from sandberth.core.ledger import Ledger
+from sandberth.core.modes import AccountingMode
 from sandberth.core.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
-from sandberth.core.views import View
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size, some_requests
 
 NODE = "uid-of-node-a"
@@ -24,8 +24,8 @@ def account(ledger: Ledger) -> Account:
     return ledger.account(NODE)
 
 
-def sums(account: Account, now_s: float = NOW_S) -> dict[View, int]:
-    return {view: account.accounted(view, now_s).cpu_millicores for view in View}
+def sums(account: Account, now_s: float = NOW_S) -> dict[AccountingMode, int]:
+    return {mode: account.accounted(mode, now_s).cpu_millicores for mode in AccountingMode}
 
 
 def test_four_accounting_modes_compute_different_cpu_totals_for_the_same_node(ledger: Ledger, account: Account) -> None:
@@ -36,10 +36,10 @@ def test_four_accounting_modes_compute_different_cpu_totals_for_the_same_node(le
     ledger.create_answered(a_pod("made.1", pod_uid="made", nominal=a_size(3)), 5)
 
     assert sums(account) == {
-        View.METRICS: 700,
-        View.IN_PROGRESS: 720,
-        View.OPTIMISTIC: 723,
-        View.RECONCILED: 123,
+        AccountingMode.METRICS: 700,
+        AccountingMode.IN_PROGRESS: 720,
+        AccountingMode.OPTIMISTIC: 723,
+        AccountingMode.RECONCILED: 123,
     }
 
 
@@ -47,28 +47,28 @@ def test_every_accounting_mode_counts_memory_like_cpu(ledger: Ledger, account: A
     ledger.accept_report(a_report(NODE, allocated=Resources(0, 7)), NOW_S)
     ledger.reserve("pending.1", NODE, Resources(0, 20), Requests())
 
-    assert account.accounted(View.OPTIMISTIC, NOW_S) == Resources(0, 27)
-    assert account.accounted(View.RECONCILED, NOW_S) == Resources(0, 20)
+    assert account.accounted(AccountingMode.OPTIMISTIC, NOW_S) == Resources(0, 27)
+    assert account.accounted(AccountingMode.RECONCILED, NOW_S) == Resources(0, 20)
 
 
-@pytest.mark.parametrize("view", list(View))
+@pytest.mark.parametrize("mode", list(AccountingMode))
 def test_every_accounting_mode_computes_load_from_the_known_pods_if_the_node_has_no_report(
-    ledger: Ledger, account: Account, view: View
+    ledger: Ledger, account: Account, mode: AccountingMode
 ) -> None:
     ledger.pod_observed(a_pod())
 
-    assert account.accounted(view, NOW_S) == a_size()
+    assert account.accounted(mode, NOW_S) == a_size()
 
 
-@pytest.mark.parametrize("view", list(View))
+@pytest.mark.parametrize("mode", list(AccountingMode))
 def test_every_accounting_mode_computes_load_from_the_known_pods_if_the_node_report_is_stale(
-    ledger: Ledger, account: Account, view: View
+    ledger: Ledger, account: Account, mode: AccountingMode
 ) -> None:
     ledger.accept_report(a_report(NODE, allocated=a_size(9_000)), NOW_S)
     ledger.pod_observed(a_pod())
 
-    assert account.accounted(view, NOW_S + 201) == a_size()
-    assert (account.accounted(view, NOW_S + 200) == a_size()) == (view is View.RECONCILED)
+    assert account.accounted(mode, NOW_S + 201) == a_size()
+    assert (account.accounted(mode, NOW_S + 200) == a_size()) == (mode is AccountingMode.RECONCILED)
 
 
 def test_reading_the_load_of_a_node_does_not_modify_the_ledger(ledger: Ledger, account: Account) -> None:

@@ -7,13 +7,13 @@ import pytest
 
 from sandberth.core.constraints import Constraints, Rejection
 from sandberth.core.keeping import KeptRoom, Waiter
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import place
 from sandberth.core.resources import Requests
-from sandberth.core.views import View
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_size, an_allocatable, hold, some_requirements
 
-PARAMETERS = Parameters(view=View.RECONCILED)
+PARAMETERS = Parameters(mode=AccountingMode.RECONCILED)
 
 
 class FullCluster:

@@ -8,14 +8,14 @@ import pytest
 
 from sandberth.core.evenness import coefficient_of_variation
 from sandberth.core.images import ImageUse, Presence
+from sandberth.core.modes import AccountingMode
 from sandberth.core.node import Taint
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose, choose_among, place
-from sandberth.core.views import View
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold, some_requirements
 
 GB = 10**9
-ON = Parameters(view=View.RECONCILED, image_locality=True)
+ON = Parameters(mode=AccountingMode.RECONCILED, image_locality=True)
 ALL = replace(ON, sample_size=None)
 
 
@@ -107,7 +107,7 @@ def test_having_an_image_scores_better_than_still_pulling_it_only_if_the_image_i
         (10**6, 1_000, ALL),
         (2 * GB, 0, ALL),
         (2 * GB, 1_000, replace(ALL, image_locality=False)),
-        (2 * GB, 1_000, replace(ALL, view=View.METRICS)),
+        (2 * GB, 1_000, replace(ALL, mode=AccountingMode.METRICS)),
     ],
     ids=["small image", "sandbox without cpu", "flag off", "accounting off"],
 )
@@ -192,13 +192,17 @@ def with_memory_in_use(used_gib):
 
 
 @pytest.mark.parametrize(
-    ("used_gib", "view", "winner"),
-    [(63, View.OPTIMISTIC, "n1"), (63.5, View.OPTIMISTIC, "n0"), (64, View.METRICS, "n1")],
+    ("used_gib", "mode", "winner"),
+    [
+        (63, AccountingMode.OPTIMISTIC, "n1"),
+        (63.5, AccountingMode.OPTIMISTIC, "n0"),
+        (64, AccountingMode.METRICS, "n1"),
+    ],
 )
 def test_node_short_of_measured_free_memory_is_chosen_last_unless_accounting_uses_only_node_reports(
-    used_gib, view, winner
+    used_gib, mode, winner
 ):
-    fleet, parameters = with_memory_in_use(used_gib), replace(ALL, view=view)
+    fleet, parameters = with_memory_in_use(used_gib), replace(ALL, mode=mode)
 
     among = choose_among(fleet, {"n0", "n1"}, needing(), usable=bool, parameters=parameters, rng=Random(), now_s=NOW_S)
 

@@ -9,12 +9,12 @@ import pytest
 from sandberth.core.constraints import Constraints, Rejection, Requirement, Term, Toleration
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
+from sandberth.core.modes import AccountingMode
 from sandberth.core.node import NodeFacts, Taint
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import NodeChoice, choose, place, score
 from sandberth.core.resources import Requests
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 from tests.builders import (
     GIB,
     NOW_S,
@@ -30,8 +30,8 @@ from tests.builders import (
 )
 from tests.prove.checks import ledger_state
 
-ALL = Parameters(sample_size=None, view=View.RECONCILED)
-METRICS = Parameters(view=View.METRICS)
+ALL = Parameters(sample_size=None, mode=AccountingMode.RECONCILED)
+METRICS = Parameters(mode=AccountingMode.METRICS)
 
 
 def nodes(count: int) -> list[NodeFacts]:
@@ -70,17 +70,22 @@ def test_node_score_divides_the_sum_of_load_and_weighted_usage_by_the_overcommit
 
 
 @pytest.mark.parametrize(
-    ("view", "expected"),
-    [(View.METRICS, "n0"), (View.IN_PROGRESS, "n1"), (View.OPTIMISTIC, "n1"), (View.RECONCILED, "n1")],
+    ("mode", "expected"),
+    [
+        (AccountingMode.METRICS, "n0"),
+        (AccountingMode.IN_PROGRESS, "n1"),
+        (AccountingMode.OPTIMISTIC, "n1"),
+        (AccountingMode.RECONCILED, "n1"),
+    ],
 )
 def test_reserving_capacity_makes_a_node_less_preferred_unless_accounting_uses_only_node_reports(
-    view: View, expected: str
+    mode: AccountingMode, expected: str
 ) -> None:
     fleet = a_fleet(*nodes(2))
     fleet.accept_report(a_report("uid-of-n1", 2, allocated=a_size(100)), NOW_S)
     fleet.ledger.reserve("pending.1", "uid-of-n0", a_size(500), Requests(500))
 
-    assert chosen_name(decide(fleet, parameters=Parameters(sample_size=None, view=view))) == expected
+    assert chosen_name(decide(fleet, parameters=Parameters(sample_size=None, mode=mode))) == expected
 
 
 def test_switching_the_accounting_mode_changes_the_next_chosen_node_but_not_the_ledger() -> None:
@@ -89,7 +94,9 @@ def test_switching_the_accounting_mode_changes_the_next_chosen_node_but_not_the_
     fleet.ledger.pod_observed(a_pod(node_name="n0"))
     before = [repr(node.account) for node in fleet.nodes.values()]
 
-    chosen = [chosen_name(decide(fleet, parameters=replace(ALL, view=view))) for view in (*View, *View)]
+    chosen = [
+        chosen_name(decide(fleet, parameters=replace(ALL, mode=mode))) for mode in (*AccountingMode, *AccountingMode)
+    ]
 
     assert chosen == ["n0", "n0", "n0", "n1"] * 2
     assert [repr(node.account) for node in fleet.nodes.values()] == before
@@ -436,7 +443,7 @@ def test_sampler_that_cycles_through_all_nodes_does_not_flood_a_node_that_always
 
     # Each placement samples the next two nodes of the cycle, so 300 placements go through all 30 nodes 20 times.
     for _ in range(300):
-        parameters = Parameters(3, view=View.METRICS, sampler=Sampler.DECK)
+        parameters = Parameters(3, mode=AccountingMode.METRICS, sampler=Sampler.DECK)
         decision = choose(fleet, some_requirements(), parameters=parameters, rng=rng, now_s=NOW_S)
         chosen.update([chosen_name(decision) or "none"])
 
@@ -471,7 +478,10 @@ def test_pod_with_astronomically_large_requests_fills_only_its_own_node_and_leav
 
 @pytest.mark.parametrize("sampler", list(Sampler))
 def test_each_placement_counts_the_capacity_reserved_by_earlier_placements(sampler: Sampler) -> None:
-    fleet, parameters = a_fleet(a_node("n0"), a_node("n1")), Parameters(2, view=View.RECONCILED, sampler=sampler)
+    fleet, parameters = (
+        a_fleet(a_node("n0"), a_node("n1")),
+        Parameters(2, mode=AccountingMode.RECONCILED, sampler=sampler),
+    )
 
     for number in range(6):
         place(fleet, f"box-{number}.1", some_requirements(), parameters=parameters, rng=Random(number), now_s=NOW_S)
@@ -481,13 +491,13 @@ def test_each_placement_counts_the_capacity_reserved_by_earlier_placements(sampl
 
 @pytest.mark.parametrize("cpu_millicores", [0, 1])
 @pytest.mark.parametrize("warm", [False, True])
-@pytest.mark.parametrize("view", [View.OPTIMISTIC, View.RECONCILED])
-def test_burst_of_sandboxes_with_almost_no_cpu_evens_out_a_difference_between_nodes(view, warm, cpu_millicores):
+@pytest.mark.parametrize("mode", [AccountingMode.OPTIMISTIC, AccountingMode.RECONCILED])
+def test_burst_of_sandboxes_with_almost_no_cpu_evens_out_a_difference_between_nodes(mode, warm, cpu_millicores):
     fleet = a_fleet(a_node("busy"), a_node("idle"))
     fleet.accept_report(a_report("uid-of-busy", 2, allocated=a_size(1_000, 0)), NOW_S)
     hold(fleet, "busy", pod_uid="other", nominal=a_size(1_000, 0))
     tiny = replace(some_requirements(cpu_millicores, 0), warm=warm)
-    options = {"parameters": Parameters(view=view), "rng": Random(1), "now_s": NOW_S}
+    options = {"parameters": Parameters(mode=mode), "rng": Random(1), "now_s": NOW_S}
 
     chosen = Counter(place(fleet, f"s.{number}", tiny, **options).chosen.node.facts.name for number in range(50))
 
@@ -496,21 +506,21 @@ def test_burst_of_sandboxes_with_almost_no_cpu_evens_out_a_difference_between_no
 
 def test_least_size_of_the_score_does_not_limit_how_many_small_sandboxes_fit():
     fleet = a_fleet(a_node(allocatable=an_allocatable(100)))
-    options = {"parameters": Parameters(view=View.OPTIMISTIC), "rng": Random(1), "now_s": NOW_S}
+    options = {"parameters": Parameters(mode=AccountingMode.OPTIMISTIC), "rng": Random(1), "now_s": NOW_S}
 
     placed = [place(fleet, f"s.{number}", some_requirements(1, 0), **options).chosen for number in range(101)]
 
     assert sum(each is not None for each in placed) == 100
 
 
-@pytest.mark.parametrize("view", View)
-def test_small_sandboxes_count_in_the_score_after_a_report_but_small_warm_pods_do_not(view):
+@pytest.mark.parametrize("mode", AccountingMode)
+def test_small_sandboxes_count_in_the_score_after_a_report_but_small_warm_pods_do_not(mode):
     fleet = a_fleet()
     for name in ("sandbox", "warm"):
         fleet.ledger.pod_observed(a_pod(f"{name}.1", pod_uid=name, nominal=a_size(0, 0)))
     fleet.ledger.set_warm("warm.1", warm=True)
     fleet.accept_report(a_report(sequence=2, sandboxes=dict.fromkeys(("sandbox.1", "warm.1"), a_size(0, 0))), NOW_S)
 
-    choice = choose(fleet, some_requirements(), parameters=Parameters(view=view), rng=Random(1), now_s=NOW_S)
+    choice = choose(fleet, some_requirements(), parameters=Parameters(mode=mode), rng=Random(1), now_s=NOW_S)
 
     assert choice.chosen.accounted_cpu == 100

@@ -6,12 +6,12 @@ import pytest
 
 from sandberth.core.account import Account
 from sandberth.core.ledger import Ledger
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose
 from sandberth.core.report import Report
 from sandberth.core.resources import Requests
 from sandberth.core.usage import UsageFraction
-from sandberth.core.views import View
 from tests.builders import (
     NOW_S,
     a_fleet,
@@ -143,7 +143,7 @@ def test_node_score_uses_projected_cpu_usage_only_if_its_flag_is_enabled() -> No
     fleet.ledger.reserve("s.1", "uid-of-n0", a_size(1_000), Requests())
 
     def score_of(*, projected: bool) -> float:
-        parameters = Parameters(None, view=View.METRICS, projected_usage=projected)
+        parameters = Parameters(None, mode=AccountingMode.METRICS, projected_usage=projected)
         decision = choose(fleet, some_requirements(1_000), parameters=parameters, rng=Random(0), now_s=NOW_S)
         return next(c.score for c in decision.candidates if c.node.facts.name == "n0")
 

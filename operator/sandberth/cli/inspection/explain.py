@@ -197,7 +197,7 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
     else:
         typer.echo(
             f"Now: {len(now.candidates)} of {counted(total, 'node')} could take {who} "
-            f"({snapshot.parameters.view.value} mode)"
+            f"({snapshot.parameters.mode.value} mode)"
         )
     if snapshot.uses_pools:
         print_starts(now.starts, now.giving_way, "  ")

@@ -104,7 +104,7 @@ def show_top(
     labels, sandbox = labels_of(selector), _sandbox(cpu, memory)
     if watch and output not in {Output.TABLE, Output.WIDE}:
         raise typer.BadParameter("--watch requires --output table or wide")
-    view = View(sandbox, labels, sort, bars, output)
+    node_table = NodeTable(sandbox, labels, sort, bars, output)
 
     async def question(snapshot: "ClusterSnapshot") -> None:
         await snapshot.take()
@@ -113,9 +113,9 @@ def show_top(
         if watch:
             from sandberth.cli.inspection.live import show_live  # noqa: PLC0415
 
-            await show_live(snapshot, interval, lambda: view.lines(snapshot))
+            await show_live(snapshot, interval, lambda: node_table.lines(snapshot))
         else:
-            view.print(snapshot)
+            node_table.print(snapshot)
 
     query_snapshot(kubeconfig, context, operator_namespace, question)
 
@@ -129,7 +129,7 @@ def _sandbox(cpu: str, memory: str) -> "Sandbox":
         raise typer.BadParameter(str(error).replace("spec.resources.", "--")) from error
 
 
-class View:
+class NodeTable:
     """Prints a cluster snapshot with the filter, sort order and output format that the user chose."""
 
     def __init__(self, sandbox: "Sandbox", labels: dict[str, str], sort: Sorting, bars: Bars, output: Output) -> None:
@@ -280,7 +280,7 @@ def _flags_line(snapshot: "ClusterSnapshot") -> str:
     parameters = snapshot.parameters
     k = "all" if parameters.sample_size is None else parameters.sample_size
     return (
-        f"{parameters.view.value} mode, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
+        f"{parameters.mode.value} mode, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
         f"alpha={parameters.alpha_percent}%"
     )
 

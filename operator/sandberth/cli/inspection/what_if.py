@@ -168,7 +168,7 @@ def _headline(answer: "Estimate", parameters: "Parameters") -> str:
     k = "all" if parameters.sample_size is None else parameters.sample_size
     return (
         f"{answer.forecast.fit} of {answer.forecast.asked} fit (cpu {cores_text(nominal.cpu_millicores)}, memory "
-        f"{bytes_text(nominal.memory_bytes)}{selector}; {parameters.view.value} mode, K={k}, "
+        f"{bytes_text(nominal.memory_bytes)}{selector}; {parameters.mode.value} mode, K={k}, "
         f"R={parameters.overcommit_percent}%)"
     )
 

@@ -223,7 +223,7 @@ def simulate(
         ("share-delay", share_delay, lambda text: {"share_delay": options.times_or_none(text)}),
         ("sample-size", sample_size, lambda text: {"sample_size": options.sample_size(text)}),
         ("measure-after", measure_after, lambda text: {"measure_after": options.seconds_or_end(text)}),
-        ("accounting", accounting, lambda text: {"accounting": options.views(text)}),
+        ("accounting", accounting, lambda text: {"accounting": options.modes(text)}),
     ]
     for name, text, parse in parsers:
         try:

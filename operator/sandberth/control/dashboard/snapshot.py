@@ -14,7 +14,7 @@ from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.dashboard.rows import FIELDS, Row
 from sandberth.control.telemetry.decisions import Entry
 from sandberth.core.fleet import Fleet
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
 
@@ -85,7 +85,7 @@ def snapshot(
             "intervalSeconds": history_interval_seconds,
             "history": list(history),
         },
-        "view": flags.view.value,
+        "view": flags.mode.value,
         "flags": _flags(flags.by_key()),
         "nodes": {"fields": FIELDS, "rows": [tuple(row) for row in rows]},
         "pools": [pool._asdict() for pool in pools],
@@ -97,7 +97,7 @@ def scoring_fields(fleet: Fleet, flags: Flags) -> dict[str, Any]:
     """Return the dashboard fields specific to `sandberth scores`, which counts all Pods and uses only two flags."""
     accounts = [node.account for node in fleet.nodes.values()]
     return {
-        "view": View.RECONCILED.value,
+        "view": AccountingMode.RECONCILED.value,
         "flags": _flags({key: value for key, value in flags.by_key().items() if key in _SCORING_FLAGS}),
         "pods": {
             "byNode": {account.node_name: len(account.allocations) for account in accounts},

@@ -11,9 +11,9 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.errors import SandberthError
 from sandberth.core.fleet import Node
 from sandberth.core.health import Health
+from sandberth.core.modes import AccountingMode
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.report import Freshness
-from sandberth.core.views import View
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path
@@ -103,7 +103,7 @@ class Capacities:
                 node, self._state.flags.best_of_k_max_overcommit, now_s
             ),
         }
-        view = view_of(node, self._state.flags.view, now_s)
+        view = view_of(node, self._state.flags.mode, now_s)
         messages: dict[str, str] = {SchedulableReason.STARTS_FAILING: failing_message(node.health)}
         conditions = tuple(
             next_condition(status.condition(kind), kind, value, reason, now, message=messages.get(reason, ""))
@@ -127,10 +127,10 @@ class Capacities:
         return True
 
 
-def view_of(node: Node, view: View, now_s: float) -> NodeCapacityView:
+def view_of(node: Node, mode: AccountingMode, now_s: float) -> NodeCapacityView:
     """Return a node's `status.view`: the CPU and memory that placement counts, and the number of Sandboxes."""
     account, health = node.account, node.health
-    accounted = account.accounted(view, now_s)
+    accounted = account.accounted(mode, now_s)
     failing = FailingStarts(namespaces=tuple(sorted(health.namespaces)), cause=health.cause)
     return NodeCapacityView(
         accounted=Amounts(cpu=format_cpu(accounted.cpu_millicores), memory=format_bytes(accounted.memory_bytes)),

@@ -155,7 +155,7 @@ def exposition(fleet: Fleet, now_s: float, parameters: Parameters) -> str:
 
 def _sample(node: Node, now_s: float, parameters: Parameters) -> NodeSample:
     account = node.account
-    accounted = account.accounted(parameters.view, now_s)
+    accounted = account.accounted(parameters.mode, now_s)
     return NodeSample(node, account, accounted, account.unconfirmed_size(), now_s, parameters.overcommit_percent)
 
 

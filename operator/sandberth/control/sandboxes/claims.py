@@ -117,7 +117,7 @@ class Claims:
         await self._writer.write(work, status.model_copy(update={"started_at": work.now}))
         text = "Sandbox %s/%s: attempt %d claims Pod %s."
         LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=EVERY_ONE)
-        state.metrics.count_decision(parameters.view, hit.decision)
+        state.metrics.count_decision(parameters.mode, hit.decision)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         if not work.memory.pod.has_run:
             state.metrics.count_start(state.now_s() - work.memory.attempts.first_seen_s, warm=True)

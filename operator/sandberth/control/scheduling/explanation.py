@@ -22,7 +22,7 @@ def decision_record(decision: NodeChoice, attempt: int, parameters: Parameters, 
         attempt=attempt,
         node=chosen.node.facts.name if chosen else None,
         score=round(chosen.score, 6) if chosen else None,
-        view=parameters.view.value,
+        view=parameters.mode.value,
         flags=DecisionFlags(
             k=k, overcommit_percent=overcommit, alpha=parameters.alpha_percent, sampler=parameters.sampler.value
         ),
@@ -60,13 +60,13 @@ def placed_message(
         parts = [f"{name} is the preferred node and has capacity"]
     elif (by_image := decision.by_image) is not None:
         other = by_image.passed_over
-        scores = f"score {chosen.score:.4f} against {other.score:.4f}, {parameters.view} mode"
+        scores = f"score {chosen.score:.4f} against {other.score:.4f}, {parameters.mode} mode"
         parts = [f"{name} {by_image.reason}, which decided against {other.node.facts.name}: {scores}"]
     else:
         count = decision.compared
         tied = sum(candidate.score == chosen.score for candidate in decision.candidates)
         how = "lowest load" if tied == 1 else f"lowest load (tied with {tied - 1} more)"
-        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.view} mode"]
+        parts = [f"{name} has the {how} of {count} compared: score {chosen.score:.4f}, {parameters.mode} mode"]
     if decision.preferred is False:
         why = decision.preferred_rejection or "there is no such node"
         parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")

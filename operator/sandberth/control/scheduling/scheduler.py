@@ -39,7 +39,7 @@ def schedule(
             rng=state.rng,
             now_s=state.now_s(),
         )
-    state.metrics.count_decision(parameters.view, decision)
+    state.metrics.count_decision(parameters.mode, decision)
     if decision.chosen is None:
         return decision, None
     node, score = decision.chosen.node.facts.name, decision.chosen.score

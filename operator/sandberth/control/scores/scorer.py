@@ -17,10 +17,10 @@ from sandberth.core.constraints import Constraints
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
+from sandberth.core.modes import AccountingMode
 from sandberth.core.placement import NodeChoice, choose_among
 from sandberth.core.resources import Resources
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER, preferences
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.podmodel import Pod
@@ -49,7 +49,7 @@ class Scorer:
         """Apply the flags for sample size, overcommitment and images. The other placement parameters are fixed."""
         self.parameters = replace(
             self._state.flags.parameters,
-            view=View.RECONCILED,
+            mode=AccountingMode.RECONCILED,
             alpha_percent=self._settings.usage_weight_percent,
             # The extender already counts a new Pod by its size. Adding its projected usage (an estimate of what it will
             # use) would count the Pod twice.

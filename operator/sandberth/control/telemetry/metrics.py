@@ -21,8 +21,8 @@ from prometheus_client import (
 from sandberth import __version__
 from sandberth.core.constraints import Rejection
 from sandberth.core.images import Presence
+from sandberth.core.modes import AccountingMode
 from sandberth.core.placement import NodeChoice
-from sandberth.core.views import View
 from sandberth.kube.api.paths import resource_of
 from sandberth.kube.api.retries import Failure, Outcome
 from sandberth.kube.names import FinishedReason, MissReason, PlacedReason
@@ -58,7 +58,7 @@ class Metrics:
             "sandberth_placements",
             "Decisions, by accounting mode and outcome.",
             # The feature flags can select only these three of the four accounting modes.
-            view=(View.METRICS, View.OPTIMISTIC, View.RECONCILED),
+            view=(AccountingMode.METRICS, AccountingMode.OPTIMISTIC, AccountingMode.RECONCILED),
             outcome=(PLACED, FALLBACK, NO_NODE),
         )
         self.placement_seconds = histogram(
@@ -148,11 +148,11 @@ class Metrics:
     def _add_histogram(self, name: str, text: str, buckets: Sequence[float], **labels: Iterable[str]) -> Histogram:
         return _start_series(Histogram(name, text, labels, registry=self.registry, buckets=buckets), labels)
 
-    def count_decision(self, view: View, decision: NodeChoice) -> None:
+    def count_decision(self, mode: AccountingMode, decision: NodeChoice) -> None:
         """Count one placement decision."""
         placed = FALLBACK if decision.fallback else PLACED
         outcome = NO_NODE if decision.chosen is None else placed
-        self._placements.labels(view.value, outcome).inc()
+        self._placements.labels(mode.value, outcome).inc()
         self._compared.inc(decision.compared)
         for reason, count in decision.rejected.items():
             self._rejected.labels(reason.value).inc(count)

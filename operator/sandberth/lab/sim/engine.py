@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from sandberth.core.evenness import Evenness, evenness
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.lifecycle import Lifecycle
 from sandberth.lab.sim.measures import averaged
@@ -28,7 +28,7 @@ class Moment:
 class Outcome:
     """The result of one run; `counts` are the sandboxes of each node at the end."""
 
-    view: View
+    mode: AccountingMode
     run: int
     evenness: Evenness
     counts: tuple[int, ...]
@@ -40,15 +40,15 @@ class Outcome:
     @property
     def label(self) -> str:
         """The name of the run's accounting mode in results, followed by "+locality" if image locality is on."""
-        return f"{self.view}+locality" if self.image_locality else self.view.value
+        return f"{self.mode}+locality" if self.image_locality else self.mode.value
 
 
-def simulate(settings: Settings, view: View, run: int, tick: Tick | None = None) -> Outcome:
+def simulate(settings: Settings, mode: AccountingMode, run: int, tick: Tick | None = None) -> Outcome:
     """Run one simulation. `tick` periodically receives the virtual time in seconds.
 
     A run ends after its duration. With unlimited lifetimes, it continues until every placed sandbox runs.
     """
-    world = World(settings, view, run)
+    world = World(settings, mode, run)
     lifecycle = Lifecycle(world)
     observer = _Observer(world)
     NodeEvents(world, lifecycle).start()
@@ -61,7 +61,7 @@ def simulate(settings: Settings, view: View, run: int, tick: Tick | None = None)
     world.clock.run(round(settings.duration * MICROSECONDS), is_busy, tick)
     final = observer.sample()
     return Outcome(
-        view,
+        mode,
         run,
         averaged(observer.samples) if observer.samples else final,
         tuple(len(node.present) for node in world.nodes),

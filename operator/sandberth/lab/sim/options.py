@@ -2,7 +2,7 @@
 
 import re
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.distributions import Distribution, parse_times
 
 
@@ -46,15 +46,15 @@ def sample_size(text: str) -> int | None:
     return int(text)
 
 
-def views(text: str) -> tuple[View, ...]:
+def modes(text: str) -> tuple[AccountingMode, ...]:
     """Parse a comma-separated list of accounting modes, or "all". Duplicates are dropped."""
     if text.strip() == "all":
-        return tuple(View)
+        return tuple(AccountingMode)
     names = list(dict.fromkeys(part.strip() for part in text.split(",")))
     for name in names:
-        if name not in list(View):
-            raise ValueError(f"{name!r} is not one of {', '.join(View)}, all")
-    return tuple(View(name) for name in names)
+        if name not in list(AccountingMode):
+            raise ValueError(f"{name!r} is not one of {', '.join(AccountingMode)}, all")
+    return tuple(AccountingMode(name) for name in names)
 
 
 def _number(text: str, least: float, most: float) -> float:

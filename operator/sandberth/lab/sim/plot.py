@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.core.wording import counted
 from sandberth.lab.sim.engine import Outcome
 from sandberth.lab.sim.figures import AXIS_COLOUR, TEXT_COLOUR, label_bars, saved_figure, style_axes
@@ -13,16 +13,16 @@ from sandberth.lab.sim.settings import Settings
 
 # The Okabe-Ito palette is colour-blind safe.
 _COLOURS = {
-    View.METRICS: "#D55E00",
-    View.IN_PROGRESS: "#E69F00",
-    View.OPTIMISTIC: "#0072B2",
-    View.RECONCILED: "#009E73",
+    AccountingMode.METRICS: "#D55E00",
+    AccountingMode.IN_PROGRESS: "#E69F00",
+    AccountingMode.OPTIMISTIC: "#0072B2",
+    AccountingMode.RECONCILED: "#009E73",
 }
 _COLOURS_WITH_LOCALITY = {
-    View.METRICS: "#000000",
-    View.IN_PROGRESS: "#F0E442",
-    View.OPTIMISTIC: "#CC79A7",
-    View.RECONCILED: "#56B4E9",
+    AccountingMode.METRICS: "#000000",
+    AccountingMode.IN_PROGRESS: "#F0E442",
+    AccountingMode.OPTIMISTIC: "#CC79A7",
+    AccountingMode.RECONCILED: "#56B4E9",
 }
 MAX_LABELLED = 16
 MAX_BARS = 200
@@ -57,7 +57,7 @@ def _headline(settings: Settings) -> str:
 
 
 def _colour(outcome: Outcome) -> str:
-    return (_COLOURS_WITH_LOCALITY if outcome.image_locality else _COLOURS)[outcome.view]
+    return (_COLOURS_WITH_LOCALITY if outcome.image_locality else _COLOURS)[outcome.mode]
 
 
 def _draw_image_results(panels: Any, outcomes: Sequence[Outcome]) -> None:

@@ -9,9 +9,9 @@ from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet
 from sandberth.core.images import ImageUse, Presence
 from sandberth.core.ledger import Ledger
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose_among, place
-from sandberth.core.views import View
 from sandberth.lab.sim.node import Attempt, TrueNode
 
 
@@ -21,7 +21,7 @@ class Replica:
     def __init__(self, parameters: Parameters, rng: Random) -> None:
         self.ledger = Ledger()
         self.fleet = Fleet(self.ledger)
-        self.view: View = parameters.view
+        self.mode: AccountingMode = parameters.mode
         self._parameters = parameters
         self._rng = rng
         # Maps each simulated node's index to that node's record in the operator's capacity ledger.
@@ -90,4 +90,4 @@ class Replica:
     def accounted_cpu(self, node: TrueNode, now_s: float) -> int | None:
         """Return the millicores that this replica counts as taken on the node, or None if it does not know the node."""
         account = self._accounts.get(node.index)
-        return None if account is None else account.accounted(self.view, now_s).cpu_millicores
+        return None if account is None else account.accounted(self.mode, now_s).cpu_millicores

@@ -10,14 +10,14 @@ from contextlib import contextmanager
 from multiprocessing import get_context
 from typing import Any
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.engine import Outcome, simulate
 from sandberth.lab.sim.measures import percentiles, summary
 from sandberth.lab.sim.settings import Settings
 
 Progress = Callable[[float], None]  # A progress callback. Its argument is the fraction of the work that is done.
-Task = tuple[Settings, View, int]
+Task = tuple[Settings, AccountingMode, int]
 
 # A simulation of fewer Sandboxes than this, over all runs, is faster without worker processes.
 WORTH_A_PROCESS = 30_000
@@ -27,8 +27,8 @@ DECIMALS = 6
 def run_all(settings: Settings, workers: int | None = None, progress: Progress = lambda _: None) -> list[Outcome]:
     """Execute all simulation runs and return their outcomes, ordered by accounting mode, image locality and run."""
     tasks: list[Task] = [
-        (variant, view, run)
-        for view in settings.accounting
+        (variant, mode, run)
+        for mode in settings.accounting
         for variant in settings.variants
         for run in range(settings.repeat)
     ]

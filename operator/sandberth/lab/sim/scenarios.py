@@ -2,8 +2,8 @@
 
 from typing import Any
 
+from sandberth.core.modes import AccountingMode
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 from sandberth.lab.sim.distributions import Distribution, fixed
 from sandberth.lab.sim.settings import Settings
 
@@ -75,7 +75,7 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "heartbeat_phase": "staggered",
         # Like a default installation of Sandberth, this scenario counts new Sandboxes before their node reports them
         # (optimistic accounting) and estimates their CPU usage (projected usage).
-        "accounting": (View.OPTIMISTIC,),
+        "accounting": (AccountingMode.OPTIMISTIC,),
         "projected_usage": True,
     },
 }

@@ -6,9 +6,9 @@ The fields are the options of `sandberth simulate`; their defaults are the scena
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.sampling import Sampler
-from sandberth.core.views import View
 from sandberth.lab.sim.distributions import Distribution, fixed
 
 DEFAULT_INTERVAL_SECONDS = 20.0
@@ -63,7 +63,7 @@ class Settings:
     # From the simulated time `measure_after` on, the imbalance between nodes is measured every second. With None, it is
     # measured only at the end.
     measure_after: float | None = None
-    accounting: tuple[View, ...] = tuple(View)
+    accounting: tuple[AccountingMode, ...] = tuple(AccountingMode)
     seed: int = 0
     repeat: int = 1
     # The number of Pods in the warm pool. A simulation with a pool supports only one operator replica.
@@ -98,13 +98,13 @@ class Settings:
         """The approximate number of sandboxes that one run starts."""
         return self.burst + round(self.sandboxes_per_second * self.duration)
 
-    def parameters(self, view: View) -> Parameters:
+    def parameters(self, mode: AccountingMode) -> Parameters:
         """Return the placement parameters for the given accounting mode."""
         return Parameters(
             sample_size=self.sample_size,
             overcommit_percent=self.overcommit,
             alpha_percent=self.alpha,
-            view=view,
+            mode=mode,
             starting_cap=self.max_starting if self.too_many_starting else None,
             sampler=self.sampler,
             projected_usage=self.projected_usage,
@@ -136,7 +136,7 @@ class Settings:
 def _plain(value: Any) -> Any:
     if isinstance(value, Distribution):
         return str(value)
-    if isinstance(value, View | Sampler):
+    if isinstance(value, AccountingMode | Sampler):
         return value.value
     if isinstance(value, float) and value.is_integer():
         return int(value)

@@ -33,9 +33,9 @@ def table(results: dict[str, Any], runs: int) -> Table:
     p95 = ["P95"] if several else []
     for heading in ("CV COUNT", *p95, "CV ALLOC.", *p95, "MAX/MEAN", "MAX", "MIN", "UNDER", "OVER", "REFUSED"):
         result.add_column(heading, justify="right", no_wrap=True)
-    for view, values in results.items():
+    for mode, values in results.items():
         result.add_row(
-            view,
+            mode,
             *_spread(values["cv_count"], several),
             *_spread(values["cv_allocated"], several),
             f"{values['max_over_mean']['mean']:.3f}",
@@ -51,10 +51,10 @@ def pool_table(results: dict[str, Any]) -> Table:
     result = Table("VIEW", box=None, header_style="bold", pad_edge=False)
     for heading in ("WARM", "HITS", "MISSES", "GAVE WAY", "NOT STARTED", "P50", "P95", "P99", "MAX"):
         result.add_column(heading, justify="right", no_wrap=True)
-    for view, values in results.items():
+    for mode, values in results.items():
         pool = values["pool"]
         result.add_row(
-            view,
+            mode,
             f"{pool['hits'] / max(1, pool['hits'] + pool['misses']):.1%}",
             *(str(pool[key]) for key in ("hits", "misses", "preempted", "not_started")),
             *("-" if seconds is None else f"{seconds:.3f}" for seconds in pool["start_seconds"].values()),
@@ -86,7 +86,7 @@ def _spread(values: dict[str, float], several: bool) -> list[str]:
 def histograms(results: dict[str, Any]) -> str:
     """Return a histogram of each accounting mode's first run. Large clusters show the fullest and emptiest nodes."""
     most = max(values["max"] for values in results.values())
-    return "\n\n".join(f"{view}\n{_bars(values['counts'], most)}" for view, values in results.items())
+    return "\n\n".join(f"{mode}\n{_bars(values['counts'], most)}" for mode, values in results.items())
 
 
 def _bars(counts: Sequence[int], most: int) -> str:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from random import Random
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.clock import Clock
 from sandberth.lab.sim.disk import Disk
 from sandberth.lab.sim.distributions import MICROSECONDS
@@ -42,8 +42,8 @@ class Tally:
 class World:
     """The state that all parts of one simulation run share."""
 
-    def __init__(self, settings: Settings, view: View, run: int) -> None:
-        self.settings, self.view, self.run = settings, view, run
+    def __init__(self, settings: Settings, mode: AccountingMode, run: int) -> None:
+        self.settings, self.mode, self.run = settings, mode, run
         self.clock = Clock()
         self.tally = Tally()
         noise = self.stream("noise")
@@ -58,7 +58,7 @@ class World:
         ]
         pull_us = round(settings.pull_seconds * MICROSECONDS)
         self.disks = {node: Disk(self.clock, pull_us) for node in self.nodes if settings.images}
-        parameters = settings.parameters(view)
+        parameters = settings.parameters(mode)
         self.replicas = [Replica(parameters, self.stream(f"replica {i}")) for i in range(settings.replicas)]
 
     def stream(self, name: str) -> Random:

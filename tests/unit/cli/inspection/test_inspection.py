@@ -11,11 +11,11 @@ from sandberth.cli.inspection.analysis.wording import in_words
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Constraints, Rejection
 from sandberth.core.fleet import Fleet
+from sandberth.core.modes import AccountingMode
 from sandberth.core.node import Taint
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose, evaluate_all
 from sandberth.core.resources import Requests, Resources
-from sandberth.core.views import View
 from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition
@@ -107,7 +107,7 @@ def test_ranking_all_nodes_gives_the_same_candidates_as_a_placement_decision_tha
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(30)), a_node("cordoned", cordoned=True))
     for number in range(30):
         hold(fleet, f"n{number}", pod_uid=f"other-{number}", nominal=a_size(100 * ((7 * number) % 30), GIB))
-    everything = Parameters(sample_size=None, overcommit_percent=100, view=View.RECONCILED)
+    everything = Parameters(sample_size=None, overcommit_percent=100, mode=AccountingMode.RECONCILED)
 
     candidates, rejected = evaluate_all(fleet, some_requirements(), parameters=everything, now_s=NOW_S)
     decision = choose(fleet, some_requirements(), parameters=everything, rng=Random(0), now_s=NOW_S)
@@ -118,7 +118,7 @@ def test_ranking_all_nodes_gives_the_same_candidates_as_a_placement_decision_tha
 
 
 def test_ranking_of_all_nodes_puts_nodes_without_a_fresh_report_last() -> None:
-    everything = Parameters(sample_size=None, overcommit_percent=100, view=View.RECONCILED)
+    everything = Parameters(sample_size=None, overcommit_percent=100, mode=AccountingMode.RECONCILED)
     fleet = a_fleet(a_node("fresh"), a_node("late"))
     hold(fleet, "fresh", pod_uid="other", nominal=a_size(4000, GIB))
     fleet.observe_node(a_node("silent"))

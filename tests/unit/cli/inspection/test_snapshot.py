@@ -8,10 +8,10 @@ import pytest
 
 from sandberth.cli.common.output import Output
 from sandberth.cli.inspection import what_if
+from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.estimate import estimate
 from sandberth.cli.inspection.analysis.nodes import NodeRow, evenness_of, rows_of
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
-from sandberth.cli.inspection.top import Bars, Sorting, View
+from sandberth.cli.inspection.top import Bars, NodeTable, Sorting
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.constraints import Rejection
 from sandberth.core.report import Freshness
@@ -73,7 +73,7 @@ def rows(snapshot: ClusterSnapshot) -> dict[str, NodeRow]:
 def lines(
     snapshot: ClusterSnapshot, *, sort: Sorting = Sorting.NAME, labels: dict[str, str] | None = None
 ) -> list[str]:
-    return View(SANDBOX, labels or {}, sort, Bars.SANDBOXES, Output.TABLE).lines(snapshot)
+    return NodeTable(SANDBOX, labels or {}, sort, Bars.SANDBOXES, Output.TABLE).lines(snapshot)
 
 
 def test_top_command_computes_report_age_and_freshness_from_the_report_timestamp(snapshot: ClusterSnapshot) -> None:

@@ -1,8 +1,8 @@
 """Provides two nodes, one size and a few shortcuts for the tests of the ledger."""
 
 from sandberth.core.ledger import Ledger
+from sandberth.core.modes import AccountingMode
 from sandberth.core.resources import Resources
-from sandberth.core.views import View
 from tests.builders import NOW_S, a_report, a_size, some_requests
 from tests.prove.sums import verify_sums
 
@@ -28,7 +28,7 @@ def reconciled(ledger: Ledger, node_uid: str = NODE) -> Resources:
 
 def optimistic(ledger: Ledger, node_uid: str = NODE) -> Resources:
     """Return the node's load in the optimistic accounting mode, which needs a report to differ from other modes."""
-    return ledger.account(node_uid).accounted(View.OPTIMISTIC, NOW_S)
+    return ledger.account(node_uid).accounted(AccountingMode.OPTIMISTIC, NOW_S)
 
 
 def report(ledger: Ledger, sequence: int = 1, *listed: str, node_uid: str = NODE, complete: bool = True) -> None:

@@ -8,8 +8,8 @@ from sandberth.core import account as account_module
 from sandberth.core import ledger as ledger_module
 from sandberth.core.account import Account
 from sandberth.core.ledger import Ledger
+from sandberth.core.modes import AccountingMode
 from sandberth.core.resources import ZERO, Resources
-from sandberth.core.views import View
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
 from tests.prove.sums import verify_sums
 from tests.unit.core.ledger.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
@@ -72,7 +72,7 @@ def test_reservation_for_an_unanswered_pod_create_does_not_expire_with_time_or_n
     ledger.accept_report(a_report(NODE, 2), NOW_S + 10**9)
 
     assert held(ledger) == SIZE
-    assert ledger.account(NODE).accounted(View.RECONCILED, NOW_S + 10**12) == SIZE
+    assert ledger.account(NODE).accounted(AccountingMode.RECONCILED, NOW_S + 10**12) == SIZE
 
 
 def test_report_of_a_restarted_reporter_replaces_the_earlier_list_of_sandboxes(ledger: Ledger) -> None:
@@ -128,7 +128,7 @@ def test_incomplete_node_report_updates_the_totals_but_not_the_list_of_sandboxes
 
     account = ledger.account(NODE)
     assert set(account.reported_only) == {"foreign.1"}
-    assert account.accounted(View.METRICS, NOW_S) == a_size(2_000, 2 * GIB)
+    assert account.accounted(AccountingMode.METRICS, NOW_S) == a_size(2_000, 2 * GIB)
 
 
 def test_sandbox_placed_by_another_replica_is_counted_from_the_node_report_until_its_pod_is_seen(

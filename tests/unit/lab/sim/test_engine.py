@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.distributions import Distribution, fixed, parse_times
 from sandberth.lab.sim.engine import Outcome, simulate
 from sandberth.lab.sim.scenarios import SCENARIOS
@@ -24,11 +24,11 @@ CHURN = Settings(
 )
 
 
-def run(settings: Settings, view: View = View.RECONCILED, number: int = 0) -> Outcome:
-    return simulate(settings, view, number)
+def run(settings: Settings, mode: AccountingMode = AccountingMode.RECONCILED, number: int = 0) -> Outcome:
+    return simulate(settings, mode, number)
 
 
-@pytest.mark.parametrize("view", View)
+@pytest.mark.parametrize("mode", AccountingMode)
 @pytest.mark.parametrize(
     "settings",
     [
@@ -42,9 +42,9 @@ def run(settings: Settings, view: View = View.RECONCILED, number: int = 0) -> Ou
     ],
 )
 def test_simulation_counts_every_requested_sandbox_as_either_waiting_starting_running_or_ended(
-    settings: Settings, view: View
+    settings: Settings, mode: AccountingMode
 ) -> None:
-    outcome = run(settings, view)
+    outcome = run(settings, mode)
 
     tally = outcome.tally
     assert tally.asked > 400
@@ -58,32 +58,32 @@ def test_simulation_does_not_end_before_slow_pod_creates_finish() -> None:
     assert outcome.tally.starting == 0
 
 
-@pytest.mark.parametrize("view", View)
-def test_simulation_result_is_determined_by_the_seed(view: View) -> None:
-    assert run(CHURN, view) == run(CHURN, view)
-    assert run(CHURN, view).counts != run(replace(CHURN, seed=1), view).counts
+@pytest.mark.parametrize("mode", AccountingMode)
+def test_simulation_result_is_determined_by_the_seed(mode: AccountingMode) -> None:
+    assert run(CHURN, mode) == run(CHURN, mode)
+    assert run(CHURN, mode).counts != run(replace(CHURN, seed=1), mode).counts
 
 
 def test_simulated_load_is_even_only_if_the_operator_counts_started_sandboxes_that_are_not_yet_reported() -> None:
-    spread = {view: run(Settings(), view).evenness.cv_count for view in View}
+    spread = {mode: run(Settings(), mode).evenness.cv_count for mode in AccountingMode}
 
-    assert spread[View.METRICS] > 0.35
-    assert spread[View.IN_PROGRESS] > 0.35
-    assert spread[View.OPTIMISTIC] < 0.03
-    assert spread[View.RECONCILED] < 0.03
+    assert spread[AccountingMode.METRICS] > 0.35
+    assert spread[AccountingMode.IN_PROGRESS] > 0.35
+    assert spread[AccountingMode.OPTIMISTIC] < 0.03
+    assert spread[AccountingMode.RECONCILED] < 0.03
 
 
 def test_simulated_load_stays_even_despite_slow_pod_creation_if_pods_being_created_count_as_load() -> None:
     slow = replace(Settings(), create_latency=fixed(1), rate=0, burst=500)
 
-    assert run(slow, View.METRICS).evenness.cv_count > 0.8
-    assert run(slow, View.IN_PROGRESS).evenness.cv_count < 0.05
+    assert run(slow, AccountingMode.METRICS).evenness.cv_count > 0.8
+    assert run(slow, AccountingMode.IN_PROGRESS).evenness.cv_count < 0.05
 
 
 @pytest.mark.parametrize("number", range(3))
 def test_accounting_by_sandbox_id_never_underestimates_node_load_but_optimistic_accounting_does(number: int) -> None:
-    assert run(CHURN, View.RECONCILED, number).tally.undercount == 0
-    assert run(CHURN, View.OPTIMISTIC, number).tally.undercount > 0
+    assert run(CHURN, AccountingMode.RECONCILED, number).tally.undercount == 0
+    assert run(CHURN, AccountingMode.OPTIMISTIC, number).tally.undercount > 0
 
 
 @pytest.mark.parametrize("watch", [fixed(0.2), None])
@@ -105,7 +105,7 @@ def test_simulated_operator_overestimates_node_load_more_if_it_does_not_watch_fo
 def test_accounting_by_sandbox_id_balances_load_better_than_relying_on_node_reports_if_all_reports_are_lost() -> None:
     settings = replace(CHURN, report_loss=1.0)
 
-    assert run(settings, View.METRICS).evenness.cv_allocated > 2 * run(settings).evenness.cv_allocated
+    assert run(settings, AccountingMode.METRICS).evenness.cv_allocated > 2 * run(settings).evenness.cv_allocated
 
 
 def test_simulated_operator_replicas_place_less_evenly_and_miscount_more_if_they_share_no_state() -> None:
@@ -186,4 +186,4 @@ def test_every_simulation_scenario_runs_and_balances_its_load(name: str) -> None
 def test_simulation_defaults_match_the_flag_defaults() -> None:
     from sandberth.flags import Flags  # noqa: PLC0415
 
-    assert Settings().parameters(View.METRICS) == Flags().parameters
+    assert Settings().parameters(AccountingMode.METRICS) == Flags().parameters

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import replace
 
 from sandberth.core.images import Presence
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.flags import Flags
 from sandberth.lab.sim.distributions import MICROSECONDS, fixed
 from sandberth.lab.sim.engine import simulate
@@ -24,13 +24,13 @@ ONE_POD = Settings(
     burst=1,
     images=1,
     create_latency=fixed(0),
-    accounting=(View.OPTIMISTIC,),
+    accounting=(AccountingMode.OPTIMISTIC,),
     image_locality=True,
 )
 
 
 def started_world(settings):
-    world = World(settings, View.OPTIMISTIC, 0)
+    world = World(settings, AccountingMode.OPTIMISTIC, 0)
     lifecycle = Lifecycle(world)
     NodeEvents(world, lifecycle).start()
     lifecycle.start()
@@ -56,7 +56,7 @@ def test_ai_evaluation_scenario_enables_optimistic_accounting_projected_usage_an
         "best-of-k-image-locality",
     }
 
-    parameters = [EVALUATION.variants[-1].parameters(view) for view in EVALUATION.accounting]
+    parameters = [EVALUATION.variants[-1].parameters(mode) for mode in EVALUATION.accounting]
 
     assert parameters == [Flags.model_validate(dict.fromkeys(flags, "true")).parameters]
 
@@ -102,13 +102,13 @@ def test_simulated_pod_holds_its_cpu_during_the_image_pull_but_uses_it_only_afte
 
 
 def test_simulation_does_not_end_before_a_slow_image_pull_finishes():
-    tally = simulate(replace(ONE_POD, burst=2, pull_seconds=100), View.OPTIMISTIC, 0).tally
+    tally = simulate(replace(ONE_POD, burst=2, pull_seconds=100), AccountingMode.OPTIMISTIC, 0).tally
 
     assert (tally.pulls, tally.waits_us) == (1, [100_000_000, 99_500_000])
 
 
 def test_simulated_image_pull_statistics_exclude_sandboxes_requested_before_the_measurement_starts():
-    tally = simulate(replace(ONE_POD, burst=2, measure_after=0.25), View.OPTIMISTIC, 0).tally
+    tally = simulate(replace(ONE_POD, burst=2, measure_after=0.25), AccountingMode.OPTIMISTIC, 0).tally
 
     assert (tally.measured, tally.pulls, tally.waits_us) == (1, 0, [19_500_000])
 

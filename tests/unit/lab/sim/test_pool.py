@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from sandberth.control.pools.refill import MAX_STARTING_PER_NODE
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.distributions import fixed
 from sandberth.lab.sim.settings import Settings
 from tests.unit.lab.sim.test_engine import CHURN, run
@@ -38,7 +38,9 @@ def test_simulated_warm_pods_are_evicted_to_make_room_for_a_sandbox_that_cannot_
 
 
 def test_simulated_pool_of_size_zero_does_not_change_placement() -> None:
-    assert run(replace(CHURN, pool=0), View.OPTIMISTIC).history == run(CHURN, View.OPTIMISTIC).history
+    assert (
+        run(replace(CHURN, pool=0), AccountingMode.OPTIMISTIC).history == run(CHURN, AccountingMode.OPTIMISTIC).history
+    )
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim import runs
 from sandberth.lab.sim.distributions import parse_times
 from sandberth.lab.sim.runs import as_json, run_all
@@ -35,7 +35,7 @@ def test_simulation_json_has_exactly_the_expected_keys() -> None:
 def test_simulation_json_formats_parameters_like_the_command_line() -> None:
     settings = replace(
         SMALL, heartbeat=None, create_latency=parse_times("lognormal:1,0.5"), sample_size=None, rate=2,
-        rate_is_per_node=True, accounting=(View.RECONCILED,), measure_after=0,
+        rate_is_per_node=True, accounting=(AccountingMode.RECONCILED,), measure_after=0,
     )  # fmt: skip
 
     parameters = settings.as_json()
@@ -57,7 +57,9 @@ def test_simulation_progress_rises_steadily_to_1() -> None:
     reported: list[float] = []
 
     run_all(
-        replace(SMALL, nodes=30, rate=2000, repeat=1, accounting=(View.METRICS,)), workers=1, progress=reported.append
+        replace(SMALL, nodes=30, rate=2000, repeat=1, accounting=(AccountingMode.METRICS,)),
+        workers=1,
+        progress=reported.append,
     )
 
     assert reported == sorted(reported)
@@ -66,7 +68,7 @@ def test_simulation_progress_rises_steadily_to_1() -> None:
 
 
 def test_histogram_of_a_large_cluster_shows_only_the_fullest_and_emptiest_nodes() -> None:
-    settings = replace(SMALL, nodes=100, repeat=1, accounting=(View.METRICS,))
+    settings = replace(SMALL, nodes=100, repeat=1, accounting=(AccountingMode.METRICS,))
 
     text = histograms(as_json(settings, run_all(settings))["results"])
 

@@ -6,7 +6,7 @@ from difflib import get_close_matches
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
 from sandberth.cli.doctor.checks.objects import skipped
-from sandberth.core.views import View
+from sandberth.core.modes import AccountingMode
 from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, read_configmap, short
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
 from sandberth.kube.podbuilding.template import HOST_FEATURES, parse_host_features
@@ -50,7 +50,7 @@ def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Findi
     if body is None or _OPTIMISTIC in (body.get("data") or {}):
         return
     reading = read_configmap(body, installed_lines=installed_lines)
-    if reading.flags.view is View.METRICS and not reading.installed:
+    if reading.flags.mode is AccountingMode.METRICS and not reading.installed:
         yield warning(
             "flags",
             f"accounting is off, so bursts pile up on few nodes: the ConfigMap lacks {INSTALLED_ANNOTATION}",

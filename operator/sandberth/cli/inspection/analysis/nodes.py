@@ -84,7 +84,7 @@ def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: 
         overcommit_percent=node.overcommit_percent(default_percent),
         reported=None if report is None else report.allocated,
         used=None if report is None else report.used,
-        accounted=account.accounted(snapshot.parameters.view, snapshot.now_s),
+        accounted=account.accounted(snapshot.parameters.mode, snapshot.now_s),
         requested=Resources(account.requested.cpu, account.requested.memory),
         unconfirmed=account.unconfirmed_size(),
         unconfirmed_count=account.unconfirmed(),

@@ -3,7 +3,7 @@
 from enum import StrEnum
 
 
-class View(StrEnum):
+class AccountingMode(StrEnum):
     """Selects the accounting mode: how a node's load is added up for its score."""
 
     METRICS = "metrics"
@@ -12,11 +12,11 @@ class View(StrEnum):
     RECONCILED = "reconciled"
 
 
-def view_sum(view: View, reported: int, in_progress: int, delta: int) -> int:
+def corrected_sum(mode: AccountingMode, reported: int, in_progress: int, delta: int) -> int:
     """Return a node's reported amount with the corrections of the accounting mode, but at least 0."""
     amount = reported
-    if view is not View.METRICS:
+    if mode is not AccountingMode.METRICS:
         amount += in_progress
-    if view is View.OPTIMISTIC:
+    if mode is AccountingMode.OPTIMISTIC:
         amount += delta
     return max(0, amount)
