@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.cli.common.question import refused
+from sandberth.cli.common.question import rejection_message
 from sandberth.kube.api.errors import ApiError
 
 
@@ -56,15 +56,15 @@ def forbidden(user: str, verb: str, resource: str, group: str, where: str) -> Ap
     ],
 )
 def test_rbac_error_includes_the_command_that_grants_the_permission(error: ApiError, text: str) -> None:
-    assert refused(error) == text
+    assert rejection_message(error) == text
 
 
 def test_cli_keeps_the_server_message_of_a_403_that_rbac_did_not_cause() -> None:
-    assert refused(ApiError(403, "Forbidden", "quota")) == "403 Forbidden: quota"
+    assert rejection_message(ApiError(403, "Forbidden", "quota")) == "403 Forbidden: quota"
 
 
 def test_cli_says_that_sandberth_is_not_installed_if_the_api_group_returns_404() -> None:
-    text = refused(ApiError.from_response(404, b"404 page not found\n"))
+    text = rejection_message(ApiError.from_response(404, b"404 page not found\n"))
 
     assert "does not serve sandberth.dev/v1alpha1" in text
     assert "docs/install.md" in text
@@ -73,17 +73,17 @@ def test_cli_says_that_sandberth_is_not_installed_if_the_api_group_returns_404()
 def test_cli_shows_the_api_servers_message_if_the_requested_sandbox_is_not_found() -> None:
     error = ApiError(404, "NotFound", 'sandboxes.sandberth.dev "box" not found', details={"name": "box"})
 
-    assert refused(error) == 'sandboxes.sandberth.dev "box" not found'
+    assert rejection_message(error) == 'sandboxes.sandberth.dev "box" not found'
 
 
 def test_cli_error_for_a_401_response_mentions_the_credentials() -> None:
-    assert "credentials (401)" in refused(ApiError(401, "Unauthorized", "Unauthorized"))
+    assert "credentials (401)" in rejection_message(ApiError(401, "Unauthorized", "Unauthorized"))
 
 
 def test_forbidden_error_for_an_anonymous_user_suggests_login_instead_of_a_role_binding() -> None:
     error = forbidden("system:anonymous", "list", "nodes", "", "at the cluster scope")
 
-    said = refused(error)
+    said = rejection_message(error)
 
     assert "log in" in said
     assert "kubectl create" not in said

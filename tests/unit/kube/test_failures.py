@@ -14,9 +14,9 @@ NO_ANSWER = Unreachable("PATCH", "/x", TimeoutError())
 @pytest.mark.parametrize(
     ("error", "failure"),
     [
-        (ApiError(403, "Forbidden", "exceeded quota"), Failure.REFUSED),
-        (ApiError(422, "Invalid", ""), Failure.REFUSED),
-        (ApiError(413, "RequestEntityTooLarge", ""), Failure.REFUSED),
+        (ApiError(403, "Forbidden", "exceeded quota"), Failure.REJECTED),
+        (ApiError(422, "Invalid", ""), Failure.REJECTED),
+        (ApiError(413, "RequestEntityTooLarge", ""), Failure.REJECTED),
         (ApiError(409, "Conflict", ""), Failure.MOVED_ON),
         (ApiError(409, "", ""), Failure.MOVED_ON),
         (ApiError(429, "TooManyRequests", ""), Failure.BUSY),

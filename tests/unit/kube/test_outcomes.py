@@ -12,12 +12,12 @@ from sandberth.kube.names import PlacedReason
     ("status", "reason", "outcome"),
     [
         (409, "AlreadyExists", Outcome.EXISTS),
-        (403, "Forbidden", Outcome.REFUSED),
-        (422, "Invalid", Outcome.REFUSED),
-        (400, "BadRequest", Outcome.REFUSED),
-        (404, "NotFound", Outcome.REFUSED),
-        (413, "RequestEntityTooLarge", Outcome.REFUSED),
-        (418, "", Outcome.REFUSED),  # An admission webhook may deny a request with any HTTP status code.
+        (403, "Forbidden", Outcome.REJECTED),
+        (422, "Invalid", Outcome.REJECTED),
+        (400, "BadRequest", Outcome.REJECTED),
+        (404, "NotFound", Outcome.REJECTED),
+        (413, "RequestEntityTooLarge", Outcome.REJECTED),
+        (418, "", Outcome.REJECTED),  # An admission webhook may deny a request with any HTTP status code.
         (409, "Conflict", Outcome.UNKNOWN),
         (429, "TooManyRequests", Outcome.UNKNOWN),
         (401, "Unauthorized", Outcome.UNKNOWN),
@@ -72,5 +72,5 @@ def test_placed_condition_of_a_sandbox_says_why_the_api_server_rejected_its_pod(
         (503, 'admission webhook "a.example" denied the request: later'),
     ],
 )
-def test_create_that_admission_stops_is_refused_whatever_its_code(status, message):
-    assert outcome_of(ApiError(status, "InternalError", message)) is Outcome.REFUSED
+def test_create_that_admission_stops_is_rejected_whatever_its_code(status, message):
+    assert outcome_of(ApiError(status, "InternalError", message)) is Outcome.REJECTED

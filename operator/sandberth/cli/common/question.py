@@ -138,10 +138,10 @@ def hints(access: "ClusterAccess") -> Iterator[None]:
                 f"the API server {access.server} wants credentials ({error.status}), but they are never sent without "
                 "TLS: use an https:// server in the kubeconfig"
             ) from error
-        raise NoAnswer(refused(error)) from error
+        raise NoAnswer(rejection_message(error)) from error
 
 
-def refused(error: "ApiError") -> str:
+def rejection_message(error: "ApiError") -> str:
     """Return a one-line message for a rejected request, with the fix."""
     if error.status == 401:
         return "the API server does not accept the kubeconfig's credentials (401): log in again, or renew the token"

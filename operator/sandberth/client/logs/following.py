@@ -55,7 +55,7 @@ class _Attempt:
     error: ApiError | Unreachable | None = None
 
     @property
-    def is_refused(self) -> bool:
+    def is_rejected(self) -> bool:
         """Whether the API server or the kubelet answered that it does not have the log."""
         return isinstance(self.error, ApiError) and self.error.status in _NO_LOG_CODES
 
@@ -174,8 +174,8 @@ class FollowedLog:
                         waiting_since = time.monotonic()
         except ApiError as error:
             attempt.error = error
-            # A kubelet that has just restarted refuses requests for Pods that it does not know yet.
-            if not error.is_transient and not (attempt.is_refused and self._was_opened):
+            # A kubelet that has just restarted rejects requests for Pods that it does not know yet.
+            if not error.is_transient and not (attempt.is_rejected and self._was_opened):
                 raise
         except Unreachable as error:
             attempt.error = error
@@ -186,7 +186,7 @@ class FollowedLog:
     async def _settle(self, attempt: _Attempt) -> bool:
         """Update what is known after a stream, and return whether the log is over. Raises LogLost."""
         node_error = self._position.node_error
-        is_broken = attempt.error is not None and not attempt.is_refused
+        is_broken = attempt.error is not None and not attempt.is_rejected
         # No more output will come if a log stream that was opened after the container's exit delivered nothing.
         if self._container is not _Container.RUNNING and not is_broken and not attempt.has_output:
             if self._is_drained:
@@ -195,7 +195,7 @@ class FollowedLog:
                 raise LogLost(node_error)
         if is_broken:
             self._is_drained = False
-        elif attempt.has_worked or not (attempt.is_refused or node_error):
+        elif attempt.has_worked or not (attempt.is_rejected or node_error):
             self._is_drained = True
         await self._update_container(_STATUS_SECONDS if attempt.error is None else 0.0)
         if self._container is _Container.GONE:

@@ -199,7 +199,7 @@ class Refill:
     def _back_off(self, memory: PoolMemory, error: SandberthError) -> None:
         memory.backoff.rejections += 1
         memory.backoff.retry_at_s = self._state.now_s() + pause_after(error, memory.backoff.rejections, self._state.rng)
-        if isinstance(error, ApiError) and outcome_of(error) is Outcome.REFUSED:
+        if isinstance(error, ApiError) and outcome_of(error) is Outcome.REJECTED:
             memory.backoff.problem = Problem(rejection_reason(error), error.message)
         else:
             memory.backoff.problem = Problem(PlacedReason.CREATE_UNANSWERED, str(error))

@@ -49,7 +49,7 @@ class Backoff:
     def count_rejection(self, reason: PlacedReason, fingerprint: int, now_s: float, rng: Random) -> float:
         """Count a Pod rejection that is not specific to a node, and return the delay before the next attempt."""
         self.rejections += 1
-        pause = pause_of(Failure.REFUSED, self.rejections, rng)
+        pause = pause_of(Failure.REJECTED, self.rejections, rng)
         self.pause_until(now_s + pause, reason, fingerprint)
         return pause
 

@@ -75,7 +75,7 @@ class Binder:
         if outcome is Outcome.UNKNOWN:
             attempt.tries += 1
             raise Unanswered(error) from error
-        if outcome is Outcome.REFUSED and attempt.tries == 0 and isinstance(error, ApiError):
+        if outcome is Outcome.REJECTED and attempt.tries == 0 and isinstance(error, ApiError):
             self._release(attempts, attempt)
             raise Rejected(error) from error
         # Read the Pod, because either its name is already taken or an earlier, unanswered create request may have
@@ -87,7 +87,7 @@ class Binder:
         except SandberthError as unread:
             attempt.tries += 1
             raise Unanswered(unread) from unread
-        if pod is None and outcome is Outcome.REFUSED and isinstance(error, ApiError):
+        if pod is None and outcome is Outcome.REJECTED and isinstance(error, ApiError):
             self._release(attempts, attempt)
             raise Rejected(error) from error
         if pod is None:  # No Pod has the requested name, so the request to create the Pod can be repeated.

@@ -2,7 +2,7 @@
 
 | class | responses | executed? | action |
 |---|---|---|---|
-| refused | 400, 403, 404, 413, 422, other 4xx: quota, policy, RBAC, schema | no | report in status, free capacity |
+| rejected | 400, 403, 404, 413, 422, other 4xx: quota, policy, RBAC, schema | no | report in status, free capacity |
 | moved on | 409 Conflict: the object changed or was replaced | no | read and decide again |
 | busy | 401, 408, 429, 5xx | maybe | repeat the request, honouring Retry-After |
 | unanswered | none, incomplete, or not an object | maybe | repeat the request |
@@ -26,7 +26,7 @@ _LONGEST_RETRY_AFTER_SECONDS = 60.0  # Cap Retry-After, so that a misconfigured 
 class Failure(StrEnum):
     """The kinds of request failure. Each kind has its own retry delays."""
 
-    REFUSED = "refused"
+    REJECTED = "refused"  # The value is a label of released metrics.
     MOVED_ON = "moved-on"
     BUSY = "busy"
     UNANSWERED = "unanswered"
@@ -35,7 +35,7 @@ class Failure(StrEnum):
 # The first and the longest retry delay in seconds for each kind of failure. Delays for a busy or unresponsive API
 # server are capped at 8 s, so that work resumes soon after an outage.
 _PAUSES = {
-    Failure.REFUSED: (1.0, 60.0),
+    Failure.REJECTED: (1.0, 60.0),
     Failure.MOVED_ON: (0.1, 4.0),
     Failure.BUSY: (0.25, 8.0),
     Failure.UNANSWERED: (0.25, 8.0),
@@ -43,12 +43,12 @@ _PAUSES = {
 
 
 def failure_of(error: SandberthError) -> Failure:
-    """Classify a failed request as refused, conflicting, busy or unanswered."""
+    """Classify a failed request as rejected, conflicting, busy or unanswered."""
     if not isinstance(error, ApiError):
         return Failure.UNANSWERED
     if error.conflict:
         return Failure.MOVED_ON
-    return Failure.REFUSED if error.is_definite_refusal else Failure.BUSY
+    return Failure.REJECTED if error.is_definite_refusal else Failure.BUSY
 
 
 def pause_of(failure: Failure, failures: int, rng: Random) -> float:
@@ -99,7 +99,7 @@ class Outcome(StrEnum):
 
     CREATED = "created"
     EXISTS = "exists"  # The object already exists: an earlier create request or another client made it.
-    REFUSED = "refused"  # The object was definitely not created.
+    REJECTED = "refused"  # The object was definitely not created.
     UNKNOWN = "unknown"  # The object may have been created. Only repeating the create can tell.
 
 
@@ -107,5 +107,5 @@ def outcome_of(error: SandberthError) -> Outcome:
     """Return whether a failed create means that the object exists, was not created, or may have been created."""
     if isinstance(error, ApiError) and error.already_exists:
         return Outcome.EXISTS
-    is_refused = isinstance(error, ApiError) and (error.is_definite_refusal or error.webhook_failed)
-    return Outcome.REFUSED if is_refused else Outcome.UNKNOWN
+    is_rejected = isinstance(error, ApiError) and (error.is_definite_refusal or error.webhook_failed)
+    return Outcome.REJECTED if is_rejected else Outcome.UNKNOWN
