@@ -8,8 +8,8 @@ import pytest
 
 from sandberth.control.dashboard.history import LENGTH as POINTS
 from sandberth.control.dashboard.history import shares_of, spread_of
+from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
 from sandberth.control.dashboard.rows import Rows
-from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
 from sandberth.core.fleet import Fleet
 from sandberth.core.resources import Resources

@@ -22,8 +22,8 @@ from sandberth.control.cache.flagstatus import publish_flags
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.resync import Resync
 from sandberth.control.cache.streams import NEW
-from sandberth.control.dashboard.snapshot import Queues
-from sandberth.control.dashboard.view import Page
+from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.gauges import Gauges
 from sandberth.control.leaderelection.candidate import Timing
 from sandberth.control.leaderelection.election import Election

@@ -8,8 +8,8 @@ import pytest
 
 from sandberth.control.dashboard import rows as module
 from sandberth.control.dashboard.history import History, Spread, shares_of, spread_of
+from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
 from sandberth.control.dashboard.rows import Row, Rows
-from sandberth.control.dashboard.snapshot import Process, Queues, snapshot
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.core.account import Account
 from sandberth.core.constraints import Rejection

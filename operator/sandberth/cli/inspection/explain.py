@@ -19,9 +19,9 @@ from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
     from sandberth.cli.inspection.analysis.explanation import Explanation, Now
     from sandberth.cli.inspection.analysis.podexplanation import PodExplanation
-    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
     from sandberth.kube.api.client import Client
     from sandberth.kube.resources.sandbox import Decision
 

@@ -14,7 +14,7 @@ import typer
 from sandberth.core.errors import SandberthError
 
 if TYPE_CHECKING:
-    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 
 
 async def show_live(snapshot: "ClusterSnapshot", interval_seconds: float, lines: Callable[[], list[str]]) -> None:

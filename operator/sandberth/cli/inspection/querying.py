@@ -12,7 +12,7 @@ from sandberth.cli.common.output import one_line
 from sandberth.cli.common.question import ask
 
 if TYPE_CHECKING:
-    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
     from sandberth.kube.api.client import Client
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ def query_snapshot(
     logging.basicConfig(format="sandberth: %(message)s", level=logging.WARNING)
 
     async def asking(client: "Client") -> T:
-        from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot  # noqa: PLC0415 - Import late to keep --help fast.
+        from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot  # noqa: PLC0415 - Import late to keep --help fast.
 
         snapshot = ClusterSnapshot(client, operator_namespace, seed=seed)
         answer = await question(snapshot)

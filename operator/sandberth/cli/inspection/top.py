@@ -15,8 +15,8 @@ from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
     from sandberth.cli.inspection.analysis.nodes import NodeRow
-    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
     from sandberth.control.dashboard.pools import PoolRow
     from sandberth.core.resources import Resources
     from sandberth.kube.resources.sandbox import Sandbox

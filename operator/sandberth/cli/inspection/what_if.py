@@ -16,9 +16,9 @@ from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:
+    from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
     from sandberth.cli.inspection.analysis.estimate import Estimate
     from sandberth.cli.inspection.analysis.obstacles import Obstacle
-    from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
     from sandberth.cli.inspection.analysis.warmstarts import Starts
     from sandberth.core.parameters import Parameters
     from sandberth.kube.resources.sandbox import Sandbox

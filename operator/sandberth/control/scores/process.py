@@ -13,8 +13,8 @@ from sandberth.control.cache.access import BLIND_SECONDS
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.flags import FlagSource
-from sandberth.control.dashboard.snapshot import Queues
-from sandberth.control.dashboard.view import Page
+from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.process import set_up_logging, stop_on_signals, tune_garbage_collector
 from sandberth.control.scores.scorer import Scorer

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.root import app
-from sandberth.control.dashboard.snapshot import Queues
-from sandberth.control.dashboard.view import Page
+from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Miss, find_warm_pod

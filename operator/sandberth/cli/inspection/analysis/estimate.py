@@ -5,9 +5,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.forecast import Forecast, forecast
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements

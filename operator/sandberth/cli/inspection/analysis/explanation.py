@@ -6,8 +6,8 @@ from http import HTTPStatus
 
 from pydantic import ValidationError
 
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.control.cache.streams import cached_sandbox
 from sandberth.core.errors import SandberthError

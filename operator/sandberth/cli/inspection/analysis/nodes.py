@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.nodes.capacities import schedulable_reason
 from sandberth.core.constraints import Rejection
 from sandberth.core.evenness import Evenness, evenness

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from itertools import product
 
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.warmstart import Hit, find_warm_pod, template_shape
 from sandberth.core.fit import Requirements

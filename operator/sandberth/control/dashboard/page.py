@@ -9,10 +9,10 @@ import msgspec
 from sandberth import __version__
 from sandberth.control.cache.cluster import State
 from sandberth.control.dashboard.history import INTERVAL_SECONDS, History, shares_of, spread_of
+from sandberth.control.dashboard.pagedata import Process, Queues, scoring_fields, snapshot
 from sandberth.control.dashboard.pools import pool_rows
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.dashboard.server import DashboardServer
-from sandberth.control.dashboard.snapshot import Process, Queues, scoring_fields, snapshot
 
 
 class Page:

@@ -8,7 +8,7 @@ import pytest
 
 from sandberth.cli.common.output import Output
 from sandberth.cli.inspection import what_if
-from sandberth.cli.inspection.analysis.snapshot import ClusterSnapshot
+from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.estimate import estimate
 from sandberth.cli.inspection.analysis.nodes import NodeRow, evenness_of, rows_of
 from sandberth.cli.inspection.top import Bars, NodeTable, Sorting
