@@ -131,7 +131,7 @@ def node_reaches(cluster, node, sandbox):
 
 
 @pytest.mark.timeout(240)
-def test_network_restricted_sandbox_has_only_the_connections_that_its_network_setting_allows(
+def test_closed_sandbox_has_only_the_connections_that_its_network_setting_allows(
     cluster, namespace, client, node_servers
 ):
     allow_internet(cluster, namespace)
@@ -156,7 +156,7 @@ def test_network_restricted_sandbox_has_only_the_connections_that_its_network_se
         (internet, targets | closed), (isolated, targets | closed), (near, closed), (far, targets | closed)
     )
 
-    # A network-restricted Sandbox can reach itself, which proves that its server is up. It also reaches its own node,
+    # A closed Sandbox can reach itself, which proves that its server is up. It also reaches its own node,
     # because NetworkPolicies do not block that traffic.
     assert by_internet == {"dns", "public", "internet", "own-node"}
     assert by_isolated == {"isolated", "own-node"}

@@ -61,7 +61,7 @@ def check(cluster: SimulatedCluster, operator: SimulatedOperator, sandboxes: Ite
 def _nothing_without_a_reason(
     operator: SimulatedOperator, account: Account, pending: dict[str, SandboxState], node_of_attempt: dict[str, str]
 ) -> None:
-    """Check that every allocation belongs to an open create or a Pod that may be alive, and that the sums match."""
+    """Check that every allocation belongs to an unanswered create or a Pod that may live, and that the sums match."""
     cpu = memory = 0
     name = account.node_name
     for key, allocation in account.allocations.items():
@@ -73,7 +73,7 @@ def _nothing_without_a_reason(
             sandbox = pending.get(key.removeprefix(PLACEHOLDER_KEY_PREFIX))
             asked = None if sandbox is None or sandbox.attempt is None else sandbox.attempt.body["pod"]
             if asked is None or asked.node_name != name:
-                raise InvariantError("I3", f"{key} holds capacity on {name} without an open create or a Pod")
+                raise InvariantError("I3", f"{key} holds capacity on {name} without a Pod or an unanswered create")
             size = asked.size
         else:
             pod = operator.knowledge.alive(allocation.pod_uid)

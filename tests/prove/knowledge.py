@@ -10,7 +10,7 @@ from sandberth.core.report import Report
 from sandberth.core.resources import Resources
 from sandberth.kube.resources.pods import PodFacts
 
-# A sandbox counts as orphaned (a "zombie") once this many node reports have listed it after its Pod ended.
+# A sandbox counts as a zombie once this many node reports have listed it after its Pod ended.
 ZOMBIE_AT = 3
 FORGOTTEN_AT = 2  # The capacity ledger may forget an ended Pod once this many consecutive node reports have omitted it.
 

@@ -152,7 +152,7 @@ class Schedule(Creating):
     # --- Operator events ---
 
     def restart(self) -> None:
-        """The operator restarts, forgets its open requests, and rebuilds the ledger from lists alone (I9)."""
+        """The operator restarts, forgets its unanswered requests, and rebuilds the ledger from lists alone (I9)."""
         old, self.operator = self.operator, self.operator_type()
         self.restarts += 1
         for sandbox in self.sandboxes:

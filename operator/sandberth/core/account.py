@@ -32,7 +32,7 @@ class AllocationState(Enum):
     OBSERVED = auto()  # The Pod cache shows the Pod, and no request to create it is unanswered.
 
 
-_CREATE_IS_OPEN = (AllocationState.RESERVED, AllocationState.OBSERVED_EARLY)
+_CREATE_IS_UNANSWERED = (AllocationState.RESERVED, AllocationState.OBSERVED_EARLY)
 
 
 class Reservation(NamedTuple):
@@ -70,9 +70,9 @@ class Allocation:
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
 
     @property
-    def create_is_open(self) -> bool:
+    def create_is_unanswered(self) -> bool:
         """Return whether the request to create the Pod still lacks a definite response."""
-        return self.state in _CREATE_IS_OPEN
+        return self.state in _CREATE_IS_UNANSWERED
 
     @property
     def is_observed(self) -> bool:
@@ -82,7 +82,7 @@ class Allocation:
     @property
     def counts_optimistically(self) -> bool:
         """Return whether optimistic accounting counts the Pod, which it does from its creation to its deletion."""
-        return self.attempt_id is not None and not self.create_is_open and not self.optimistically_removed
+        return self.attempt_id is not None and not self.create_is_unanswered and not self.optimistically_removed
 
 
 @dataclass(slots=True)
@@ -318,7 +318,7 @@ class Account:
             allocation
             for allocation in self.allocations.values()
             if allocation.attempt_id is not None
-            and not allocation.create_is_open
+            and not allocation.create_is_unanswered
             and allocation.attempt_id not in listed
         )
 
@@ -418,7 +418,7 @@ class Account:
             else:
                 self.sandboxes += sign
                 self.starting += sign if allocation.starting else 0
-            if allocation.create_is_open:
+            if allocation.create_is_unanswered:
                 self._count_in_progress(allocation, sign)
 
     def _count_in_progress(self, allocation: Allocation, sign: int) -> None:

@@ -11,7 +11,7 @@ An allocation changes its state only on evidence from the API server, never beca
     RESERVED         create_answered                        ASSUMED, or (freed) if that Pod has ended
     RESERVED         pod_observed                           OBSERVED_EARLY
     OBSERVED_EARLY   create_answered, release               OBSERVED
-    OBSERVED_EARLY   pod_ended                              RESERVED, as the open create may make another Pod
+    OBSERVED_EARLY   pod_ended                              RESERVED, as the unanswered create may make another Pod
     ASSUMED          pod_observed                           OBSERVED
     ASSUMED          pod_ended, pods_passed beyond the Pod  (freed)
     OBSERVED         pod_ended                              (freed)
@@ -173,7 +173,9 @@ class Ledger:
     def pod_observed(self, pod: PodAllocation) -> None:
         """Record that the Pod cache shows a bound Pod that is not terminal."""
         allocation = self._link_pod(pod, from_cache=True)
-        allocation.state = AllocationState.OBSERVED_EARLY if allocation.create_is_open else AllocationState.OBSERVED
+        allocation.state = (
+            AllocationState.OBSERVED_EARLY if allocation.create_is_unanswered else AllocationState.OBSERVED
+        )
         self._assumed.pop(allocation.key, None)
         self._resize(allocation, pod)
         account = self._account_of(allocation)
@@ -185,8 +187,8 @@ class Ledger:
     def pod_ended(self, pod_uid: str, attempt_id: str | None, node_name: str) -> None:
         """Free the capacity of a deleted or terminal Pod. An older report cannot revive it.
 
-        An open create keeps its reservation until the response. If the Pod ended on another node before its binding was
-        seen, that node gets the tombstone.
+        An unanswered create keeps its reservation until the response. If the Pod ended on another node before its
+        binding was seen, that node gets the tombstone.
         """
         allocation = self._pods.get(pod_uid)
         if (
@@ -385,7 +387,7 @@ class Ledger:
         """
         allocation.reservation = None
         self._remove_placeholder(allocation)
-        if not allocation.create_is_open:
+        if not allocation.create_is_unanswered:
             return
         allocation.state = AllocationState.OBSERVED if allocation.is_observed else AllocationState.ASSUMED
         account = self._account_of(allocation)

@@ -57,7 +57,7 @@ RESYNC_ANNOTATION: Final = f"{PREFIX}resync"
 OBSERVED_VERSION_ANNOTATION: Final = f"{PREFIX}observed-version"
 # An annotation on the operator's namespace allows host features, such as hostPath, in Sandboxes.
 HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"
-# This label marks the Pod of a network-restricted Sandbox. Its value is Internet or Isolated, and Sandberth's
+# This label marks the Pod of a closed Sandbox. Its value is Internet or Isolated, and Sandberth's
 # NetworkPolicies select Pods by it.
 NETWORK_LABEL: Final = f"{PREFIX}network"
 NETWORK_POLICIES: Final = "networkpolicies"
@@ -67,8 +67,7 @@ INTERNET_POLICY: Final = "sandberth-internet"
 MINIMUM_NETWORK_LABEL: Final = f"{PREFIX}minimum-network"
 ALLOW_INTERNET_LABEL: Final = f"{PREFIX}allow-internet"
 # An operator that is too old to know `spec.network` would not restrict a Sandbox's network. Such operators reject any
-# Sandbox with an annotation that starts with PREFIX, so the Python client adds this one to every Sandbox that asks for
-# a restricted network.
+# Sandbox with an annotation that starts with PREFIX, so the Python client adds this one to every closed Sandbox.
 REQUIRES_NETWORK_ANNOTATION: Final = f"{PREFIX}requires-network-field"
 NON_ROOT_USER = 65532
 NON_ROOT_HOME: Final = "/home/sandberth"

@@ -16,7 +16,7 @@ def zombies(operator: OperatorProgram) -> float:
     return next(float(line.split()[1]) for line in lines if line.startswith("sandberth_zombies "))
 
 
-def test_force_deleted_pod_that_its_node_still_reports_is_counted_as_orphaned_and_logged_once(
+def test_force_deleted_pod_that_its_node_still_reports_is_counted_as_a_zombie_and_logged_once(
     node_group: NodeGroup, objects: Objects, operator: OperatorProgram
 ) -> None:
     node = node_group.add_node()
@@ -29,7 +29,7 @@ def test_force_deleted_pod_that_its_node_still_reports_is_counted_as_orphaned_an
 
     objects.delete("Pod", "box", node_group.namespace, gracePeriodSeconds=0)
     wait_for(lambda: node_group.status("box")["phase"] == "Failed", what="the Sandbox reports its lost Pod")
-    # A kubelet may be slow to stop a deleted Pod, so the Pod counts as orphaned only after three node reports list it.
+    # A kubelet may be slow to stop a deleted Pod, so the Pod counts as a zombie only after three node reports list it.
     for _ in range(2):
         reporter.report(node, 1, next(numbers), "2", sandboxes=listed)
         assert zombies(operator) == before
@@ -40,7 +40,7 @@ def test_force_deleted_pod_that_its_node_still_reports_is_counted_as_orphaned_an
     warnings = [line for line in operator.log.read_text()[logged:].splitlines() if "WARNING" in line and node in line]
     assert len(warnings) == 1
     assert "1 sandboxes" in warnings[0]
-    # Another node report that lists the orphaned sandbox must not cause a second warning.
+    # Another node report that lists the zombie must not cause a second warning.
     reporter.report(node, 1, next(numbers), "2", sandboxes=listed)
 
     reporter.report(node, 1, next(numbers), "0", sandboxes=[])

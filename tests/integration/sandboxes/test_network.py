@@ -265,9 +265,7 @@ def test_network_isolated_sandbox_cannot_use_the_host_network_even_if_the_instal
         wait_for(lambda: refusal_of(objects, namespace, spec), what="hostNetwork is forbidden again")
 
 
-def test_operator_may_write_only_its_own_network_policies_and_only_for_pods_with_a_restricted_network(
-    objects, namespace
-):
+def test_operator_may_write_only_its_own_network_policies_and_only_for_closed_pods(objects, namespace):
     as_operator = objects.impersonating(OPERATOR)
     closed = {"matchExpressions": [{"key": names.NETWORK_LABEL, "operator": "Exists"}]}
 

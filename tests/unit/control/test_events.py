@@ -6,7 +6,7 @@ from typing import Any, cast
 import pytest
 
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.nodes.events import report_orphans
+from sandberth.control.nodes.events import report_zombies
 from sandberth.control.sandboxes.waiting import REPORT_AFTER_SECONDS, report_long_waits
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
@@ -257,17 +257,17 @@ def with_zombies(harness: Harness) -> list[Node]:
     return list(fleet.nodes.values())
 
 
-async def test_every_node_with_orphaned_sandboxes_eventually_gets_exactly_one_event() -> None:
+async def test_every_node_with_zombies_eventually_gets_exactly_one_event() -> None:
     harness, api = Harness(a_fleet(*(a_node(f"node-{number}") for number in range(BURST + 3)))), EventApi()
     nodes = with_zombies(harness)
-    for _ in range(10):  # Checking a node for orphaned sandboxes many times must create only one Kubernetes Event.
+    for _ in range(10):  # Checking a node for zombies many times must create only one Kubernetes Event.
         for node in nodes:
-            report_orphans(harness.state, node)
+            report_zombies(harness.state, node)
     await harness.state.events.post(cast("Any", api), harness.state.metrics, harness.now_s)
     early = len(api.events)
     harness.now_s += 3 * SECONDS_EACH
     for node in nodes:
-        report_orphans(harness.state, node)
+        report_zombies(harness.state, node)
     await harness.state.events.post(cast("Any", api), harness.state.metrics, harness.now_s)
 
     assert early == BURST
@@ -279,7 +279,7 @@ async def test_event_about_a_node_is_stored_in_the_default_namespace_and_refers_
     harness, api = Harness(), EventApi()
     (node,) = with_zombies(harness)
 
-    report_orphans(harness.state, node)
+    report_zombies(harness.state, node)
     await harness.state.events.post(cast("Any", api), harness.state.metrics, harness.now_s)
 
     (event,) = api.events.values()

@@ -1,4 +1,4 @@
-"""Events about nodes: orphaned sandboxes, failing starts, and an overcommitment that looks like a mistake."""
+"""Events about nodes: zombies, failing starts, and an overcommitment that looks like a mistake."""
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import failing_message
@@ -10,8 +10,8 @@ from sandberth.kube import names
 ZOMBIES = "Zombies"
 
 
-def report_orphans(state: State, node: Node) -> None:
-    """Record an Event about a node's orphaned sandboxes. If rate-limited, a later call records it."""
+def report_zombies(state: State, node: Node) -> None:
+    """Record an Event about a node's zombies. If rate-limited, a later call records it."""
     if count := node.account.zombies:
         message = (
             f"still runs {count} sandboxes whose Pods are gone, as after a force-delete; only its report shows them"

@@ -12,7 +12,7 @@ from math import inf
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import Capacities
-from sandberth.control.nodes.events import report_failing_starts, report_orphans
+from sandberth.control.nodes.events import report_failing_starts, report_zombies
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.resources.objects import utc
@@ -90,7 +90,7 @@ class NodeStatusWriter:
         node = self._state.fleet.nodes.get(uid)
         if node is None:
             return False
-        report_orphans(self._state, node)
+        report_zombies(self._state, node)
         report_failing_starts(self._state, node)
         if node.account.in_progress:
             # A Pod create request for this node is still unanswered. Its response may change the node's load without a

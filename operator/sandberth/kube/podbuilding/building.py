@@ -121,8 +121,7 @@ def _pod(
     network = network.at_least(Network(sandbox.spec.network or Network.OPEN))
     if network is not Network.OPEN:
         given["labels"][names.NETWORK_LABEL] = network.value
-        # Omit the environment variables that list Services, because a network-restricted Pod cannot reach those
-        # Services.
+        # Omit the environment variables that list Services, because a closed Pod cannot reach them.
         pod_spec["enableServiceLinks"] = False
     return {
         "apiVersion": "v1",

@@ -216,7 +216,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
         ),
         (
             {"capacities": [a_capacity("a", sandboxes=["uid-gone.1 1000 1024"]), a_capacity("b")]},
-            *("warning", "left running", "1 orphaned sandbox on a (1)", "force-deleted"),
+            *("warning", "left running", "1 zombie on a (1)", "force-deleted"),
         ),
         (
             {
@@ -226,7 +226,7 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
                 ],
                 "sandboxes": [{**a_waiting_sandbox(), "status": {"phase": "Running", "placement": {"attempt": 2}}}],
             },
-            *("warning", "left running", "1 orphaned sandbox on a (1)", "force-deleted"),
+            *("warning", "left running", "1 zombie on a (1)", "force-deleted"),
         ),
         (
             {"sandboxes": [a_waiting_sandbox()]},
@@ -400,7 +400,7 @@ def test_doctor_names_a_dead_node_that_holds_sandboxes_and_the_taint_that_frees_
     assert "kubectl taint node b node.kubernetes.io/out-of-service=" in found.fix
 
 
-def test_doctor_does_not_report_warm_pods_of_an_existing_pool_as_orphaned_sandboxes() -> None:
+def test_doctor_does_not_report_warm_pods_of_an_existing_pool_as_zombies() -> None:
     warm = [a_capacity(name, sandboxes=["pool-uid.7 1000 1024"]) for name in "ab"]
 
     assert findings(capacities=warm, pools=[a_pool()]) == []

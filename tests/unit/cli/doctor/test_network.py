@@ -39,11 +39,11 @@ def findings(**changes):
         (a_policy(), Severity.OK),
     ],
 )
-def test_doctor_warns_about_a_network_policy_that_accidentally_opens_up_a_network_restricted_pod(policy, severity):
+def test_doctor_warns_about_a_network_policy_that_accidentally_opens_up_a_closed_pod(policy, severity):
     assert [each.severity for each in findings(network_policies=[*OWN, policy])] == [severity]
 
 
-def test_doctor_warns_about_a_policy_that_would_expose_network_restricted_pods_even_if_none_exist_yet():
+def test_doctor_warns_about_a_policy_that_would_expose_closed_pods_even_if_none_exist_yet():
     (finding,) = findings(closed_pods=[], network_policies=[*OWN, a_policy(egress=[{}])])
 
     assert (finding.severity, "team/extra" in finding.message) == (Severity.WARNING, True)
@@ -69,7 +69,7 @@ def test_doctor_warns_about_an_invalid_value_in_a_sandberth_label_of_a_namespace
     assert (finding.severity, key in finding.message) == (Severity.WARNING, True)
 
 
-def test_doctor_reports_being_unable_to_read_network_policies_only_if_network_restricted_pods_exist():
+def test_doctor_reports_being_unable_to_read_network_policies_only_if_closed_pods_exist():
     assert [each.severity for each in findings(network_policies=FORBIDDEN)] == [Severity.SKIPPED]
     assert findings(network_policies=FORBIDDEN, closed_pods=[]) == []
 

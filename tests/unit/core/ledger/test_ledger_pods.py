@@ -148,7 +148,7 @@ def test_create_response_ends_the_reservation_even_if_the_pod_has_already_been_r
     assert ledger.account(NODE).in_progress == 0
 
 
-def test_rejected_pod_create_does_not_remove_the_load_of_an_orphaned_sandbox_with_the_same_id(ledger: Ledger) -> None:
+def test_rejected_pod_create_does_not_remove_the_load_of_a_zombie_with_the_same_id(ledger: Ledger) -> None:
     """A Pod that was force-deleted before the operator started still runs, and its attempt number is reused."""
     report(ledger, 1, X)
     reserve(ledger)

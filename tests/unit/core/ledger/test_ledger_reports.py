@@ -1,4 +1,4 @@
-"""Tests how the ledger handles node reports: their order, ended Pods, orphaned sandboxes and optimistic load."""
+"""Tests how the ledger handles node reports: their order, ended Pods, zombies and optimistic load."""
 
 import inspect
 
@@ -154,7 +154,7 @@ def test_node_report_adds_no_load_for_a_sandbox_that_has_a_reservation_on_anothe
     assert reconciled(ledger, OTHER) == ZERO
 
 
-def test_sandbox_listed_by_three_node_reports_after_its_pod_ended_counts_as_orphaned(ledger: Ledger) -> None:
+def test_sandbox_listed_by_three_node_reports_after_its_pod_ended_counts_as_a_zombie(ledger: Ledger) -> None:
     ledger.pod_observed(a_pod())
     ledger.pod_ended("pod-1", X, "node-a")
     account = ledger.account(NODE)
@@ -174,7 +174,7 @@ def test_sandbox_listed_by_three_node_reports_after_its_pod_ended_counts_as_orph
     assert (account.zombies, reconciled(ledger)) == (0, ZERO)
 
 
-def test_sandbox_listed_by_three_consecutive_node_reports_without_any_pod_counts_as_orphaned(ledger: Ledger) -> None:
+def test_sandbox_listed_by_three_consecutive_node_reports_without_any_pod_counts_as_a_zombie(ledger: Ledger) -> None:
     account, seen = ledger.account(NODE), []
 
     for number in range(1, 4):
@@ -187,7 +187,7 @@ def test_sandbox_listed_by_three_consecutive_node_reports_without_any_pod_counts
     assert account.zombies == 0, "only reports in a row make a zombie"
 
 
-def test_sandbox_stops_counting_as_orphaned_when_its_pod_is_observed_again(ledger: Ledger) -> None:
+def test_sandbox_stops_counting_as_a_zombie_when_its_pod_is_observed_again(ledger: Ledger) -> None:
     ledger.pod_ended("pod-1", X, "node-a")
     for sequence in (1, 2, 3):
         report(ledger, sequence, X)

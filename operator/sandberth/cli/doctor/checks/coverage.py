@@ -43,7 +43,7 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
         yield ok(_CHECK, f"{counted(len(nodes), 'node')}, all reported; Sandboxes can go to {taking}")
 
 
-def check_orphans(installation: Installation) -> Iterator[Finding]:
+def check_zombies(installation: Installation) -> Iterator[Finding]:
     """Check whether nodes still report sandboxes whose Sandbox object was deleted or has a newer Pod."""
     check, capacities, sandboxes = "left running", installation.capacities, installation.sandboxes
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
@@ -65,12 +65,12 @@ def check_orphans(installation: Installation) -> Iterator[Finding]:
             nodes += "; they may be warm Pods, because the pools cannot be read"
         yield warning(
             check,
-            f"{counted(sum(by_node.values()), 'orphaned sandbox', 'orphaned sandboxes')} on {nodes}",
+            f"{counted(sum(by_node.values()), 'zombie')} on {nodes}",
             "normal for one report interval after a delete; if it persists, a Pod was force-deleted or orphaned: "
             "look for it with kubectl get pods -A --selector sandberth.dev/attempt, or restart the node",
         )
     else:
-        yield ok(check, "no node reports an orphaned sandbox")
+        yield ok(check, "no node reports a zombie")
 
 
 def _attempt(sandbox: Object) -> int:
@@ -79,7 +79,7 @@ def _attempt(sandbox: Object) -> int:
 
 
 def _is_left_over(attempt_id: str, attempts: Mapping[str, int]) -> bool:
-    """Return whether a sandbox ID in a node report belongs to a deleted Sandbox or to an earlier placement attempt."""
+    """Return whether an attempt ID in a node report belongs to a deleted Sandbox or to an earlier placement attempt."""
     uid, _, number = attempt_id.rpartition(".")
     return uid not in attempts or (number.isdecimal() and int(number) < attempts[uid])
 

@@ -2,7 +2,7 @@
 
 from datetime import datetime
 
-from sandberth.cli.doctor.checks.coverage import check_coverage, check_orphans
+from sandberth.cli.doctor.checks.coverage import check_coverage, check_zombies
 from sandberth.cli.doctor.checks.finding import Finding
 from sandberth.cli.doctor.checks.installation import Installation
 from sandberth.cli.doctor.checks.network import check_network
@@ -31,7 +31,7 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_host_features(installation),
         *check_network(installation),
         *check_coverage(installation, now),
-        *check_orphans(installation),
+        *check_zombies(installation),
         *check_ownerless_pods(installation),
         *check_waiting(installation, now),
         *check_stranded(installation),

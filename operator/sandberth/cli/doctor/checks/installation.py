@@ -69,7 +69,7 @@ class Installation:
     unscheduled_pods: Sequence[Object] | Unread = ()  # Pods that ask for Sandberth's scheduler and have no node yet.
     # The metadata of Pods that have an attempt ID label but no ownerReferences.
     ownerless_pods: Sequence[Object] | Unread = ()
-    # The metadata of all network-restricted Pods, which are found by their network label.
+    # The metadata of all closed Pods, which are found by their network label.
     closed_pods: Sequence[Object] | Unread = ()
     network_policies: Sequence[Object] | Unread = ()
     vpc_cni: Object | Unread = _ABSENT  # The DaemonSet of Amazon's VPC CNI, if that plugin enforces NetworkPolicies.

@@ -106,7 +106,7 @@ def _check_policies(policies: Sequence[Object], pods: Sequence[Object]) -> Itera
     if unprotected:
         text = f"closed Pods in namespace {some(unprotected)} are open, because {names.ISOLATED_POLICY} is missing"
         yield error(CHECK, text, "the operator restores that policy: see the findings about it and its permissions")
-    # Also check the NetworkPolicies against the labels that network-restricted Pods will have, because a namespace may
+    # Also check the NetworkPolicies against the labels that closed Pods will have, because a namespace may
     # have no such Pod yet.
     for namespace in protected:
         label_sets[namespace] += [{names.NETWORK_LABEL: network} for network in _CLOSED]

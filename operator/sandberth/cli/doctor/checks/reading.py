@@ -75,8 +75,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         stray_flags=await read_stray_flags(client, namespace),
         namespaces=await _namespaces(client, namespace),
         pools=await _pools(client, found["definitions"][POOL_CRD]),
-        # List the network-restricted Pods after the Sandboxes, so that the list cannot miss the Pod of a Sandbox that
-        # just started.
+        # List the closed Pods after the Sandboxes, so that the list cannot miss the Pod of a Sandbox that just started.
         closed_pods=await _or_unread(_pod_metadata(client, {"labelSelector": names.NETWORK_LABEL})),
         live_pods=() if isinstance(found["vpc_cni"], Unread) else await _or_unread(_pod_metadata(client, _LIVE)),
         **found,
