@@ -32,7 +32,6 @@ class Block:
 
 
 def blocks(page: Path) -> list[Block]:
-    """Return the shell code blocks of a manual page, in order."""
     text = page.read_text()
     found = list(FENCE.finditer(text))
     outputs = {

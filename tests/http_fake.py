@@ -14,8 +14,6 @@ from tests.certificates import Pair
 
 @dataclass(frozen=True)
 class Request:
-    """One HTTP request, as the fake server received it."""
-
     method: str
     path: str
     headers: dict[str, str]

@@ -37,7 +37,6 @@ class ScriptedServer:
         return [dict(request.query) for request in self.seen if ("watch" in request.query) is watch]
 
     async def until_seen(self, count: int) -> None:
-        """Wait until the server has received the given number of requests."""
         async with self._arrival:
             await self._arrival.wait_for(lambda: len(self.seen) >= count)
 
@@ -98,7 +97,6 @@ def document(body: Any, *, status: int = 200, headers: Mapping[str, str] | None 
 
 
 def status(code: int, reason: str, message: str = "scripted", **details: Any) -> dict[str, Any]:
-    """Return a Kubernetes Status object."""
     return {"kind": "Status", "code": code, "reason": reason, "message": message, "details": details}
 
 

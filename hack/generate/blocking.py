@@ -32,7 +32,6 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def blocking_client(folder: Path = TARGET.parent) -> str:
-    """Return the source of the blocking client for the asynchronous client in `folder`."""
     imports: set[str] = set()  # Import every name of the asynchronous modules. Ruff later removes the unused ones.
     classes = {}
     for module in ("asynchronous", "sandbox", "process", "files"):

@@ -4,5 +4,4 @@ from sandberth.core.constraints import Rejection
 
 
 def reasons() -> str:
-    """Return every key of `status.placement.rejected`."""
     return ", ".join(f"`{each}`" for each in Rejection) + "."

@@ -11,12 +11,10 @@ _CONFIGMAP = Path(__file__).parents[2] / "manifests/base/configmaps.yaml"
 
 
 def installed() -> dict[str, str]:
-    """Return the value of every flag in a new installation."""
     return read_configmap(next(yaml.safe_load_all(_CONFIGMAP.read_text()))).flags.by_key()
 
 
 def flags() -> str:
-    """Return a Markdown table of every flag, with its installed value and its meaning."""
     values = installed()
     fields = ((field.alias or "", field.description or "") for field in Flags.model_fields.values())
     return table(("key", "as installed", "meaning"), ((f"`{key}`", values[key], meaning) for key, meaning in fields))

@@ -42,7 +42,6 @@ def written(page: str) -> str:
 
 
 def main() -> None:
-    """Update the blocking client, the CRD of pools and all pages."""
     TARGET.write_text(blocking_client())
     POOL_CRD.write_text(pool_crd())
     for page in pages():

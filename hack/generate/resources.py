@@ -19,7 +19,6 @@ BOUNDS = {
 
 
 def resource(crd: Path) -> str:
-    """Return the Markdown reference of one CRD, starting with a second-level heading."""
     definition = yaml.safe_load(crd.read_text())["spec"]
     version = definition["versions"][0]
     schema, kind = version["schema"]["openAPIV3Schema"], definition["names"]["kind"]

@@ -17,8 +17,6 @@ _SHORT = 40  # The table of Helm values does not show a default that has more ch
 
 @dataclass(frozen=True)
 class Value:
-    """A Helm chart value with its path, its default and its comment in values.yaml."""
-
     path: str
     default: Any
     comment: str

@@ -109,7 +109,6 @@ class Flags(BaseModel):
 
     @property
     def mode(self) -> AccountingMode:
-        """The accounting mode that the flags select."""
         if self.sandbox_placement_id_reconciliation:
             return AccountingMode.RECONCILED
         return (
@@ -120,7 +119,6 @@ class Flags(BaseModel):
 
     @property
     def parameters(self) -> Parameters:
-        """The flags as placement parameters."""
         return Parameters(
             sample_size=None if self.best_of_k_sample_size == "all" else self.best_of_k_sample_size,
             overcommit_percent=self.best_of_k_max_overcommit,
@@ -183,7 +181,6 @@ class Reading:
 
     @property
     def warning(self) -> str | None:
-        """A warning about a valid value that is probably a mistake."""
         return low_overcommit(OVERCOMMIT, self.flags.best_of_k_max_overcommit)
 
 
@@ -196,13 +193,11 @@ def low_overcommit(name: str, percent: int | None) -> str | None:
 
 
 def short(text: str | None) -> str:
-    """Truncate a key or a value for a message."""
     text = text or ""
     return text if len(text) <= _SHOWN_LIMIT else text[:_SHOWN_LIMIT] + "…"
 
 
 def annotations_of(body: Mapping[str, Any] | None) -> Mapping[str, str]:
-    """Return the annotations of a ConfigMap that may not exist."""
     return ((body or {}).get("metadata") or {}).get("annotations") or {}
 
 
@@ -259,7 +254,6 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
 
 
 def _bad_values(values: Mapping[str, str]) -> dict[str, str]:
-    """Return the error message for each flag whose value is invalid."""
     try:
         Flags.model_validate(values)
     except ValidationError as error:

@@ -95,6 +95,5 @@ CASES: tuple[Callable[[type[SimulatedOperator]], None], ...] = (
 def run_case(
     case: Callable[[type[SimulatedOperator]], None], operator_type: type[SimulatedOperator] = SimulatedOperator
 ) -> None:
-    """Run one scripted sequence of events against the given simulated operator class."""
     with facts_as_answers():
         case(operator_type)

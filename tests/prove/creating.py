@@ -36,7 +36,6 @@ class Creating:
     # --- Random choices ---
 
     def pick(self, items: Sequence[T]) -> T | None:
-        """Return one of the items, or None if there are none."""
         return items[self.below(len(items))] if items else None
 
     def chance(self, one_in: int) -> bool:
@@ -70,7 +69,6 @@ class Creating:
     # --- Pod creates ---
 
     def start(self) -> None:
-        """Begin an attempt for a Sandbox that has no Pod."""
         operator = self.operator
         sandbox = self.pick(
             [sandbox for sandbox in self.sandboxes if sandbox.attempt is None and operator.pod_of(sandbox) is None]
@@ -92,7 +90,6 @@ class Creating:
         operator.start(sandbox, operator.knowledge.nodes[name], name, SIZES[self.size()], bound=self.below(3) < 2)
 
     def execute(self) -> None:
-        """Let the simulated API server execute one pending request."""
         waiting = [
             sandbox.request
             for sandbox in self.sandboxes
@@ -148,7 +145,6 @@ class Creating:
             request.answer = BUSY
 
     def answer(self) -> None:
-        """Deliver a pending API response to the operator."""
         sandbox = self.pick(
             [sandbox for sandbox in self.sandboxes if sandbox.request is not None and sandbox.request.executed]
         )
@@ -156,7 +152,6 @@ class Creating:
             self._answer(sandbox, sandbox.request)
 
     def answer_again(self) -> None:
-        """Deliver an old response a second time."""
         facts = self.pick(self.operator.answers)
         if facts is not None and all(
             sandbox.attempt is None or sandbox.attempt.attempt_id != facts.attempt_id for sandbox in self.sandboxes
@@ -205,14 +200,12 @@ class Creating:
     # --- The Pod watch ---
 
     def watch(self) -> None:
-        """Deliver the next event of the Pod watch."""
         if self.cursor < len(self.cluster.log):
             facts, deleted = self.cluster.log[self.cursor]
             self.cursor += 1
             self.operator.pod_event(facts, deleted=deleted)
 
     def drain_watch(self) -> None:
-        """Deliver all outstanding events of the Pod watch."""
         while self.cursor < len(self.cluster.log):
             self.watch()
 

@@ -19,10 +19,10 @@ class Knowledge:
     """Models what one operator process has learnt since it started."""
 
     def __init__(self) -> None:
-        self.nodes: dict[str, str] = {}  # `nodes` maps each Node's name to its UID.
+        self.nodes: dict[str, str] = {}
         # `pods` holds, by UID, the Pods that exist as far as the operator knows, including finished ones.
         self.pods: dict[str, PodFacts] = {}
-        self.names: dict[str, str] = {}  # `names` maps each Pod name to the UID of the Pod that currently has the name.
+        self.names: dict[str, str] = {}
         self.gone: set[str] = set()
         self.passed = 0  # `passed` is the latest resourceVersion that the Pod watch has reached.
         # For each ended Pod, `ends[node UID][placement attempt ID]` holds two counts of later node reports: those that
@@ -95,7 +95,6 @@ class Knowledge:
             self.shown(pod)
 
     def ended(self, uid: str) -> None:
-        """Record that a Pod was deleted."""
         pod = self.pods.pop(uid, None)
         self.gone.add(uid)
         if pod is None:

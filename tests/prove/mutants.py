@@ -191,7 +191,6 @@ MUTANTS = LEDGER + SCHEDULER
 
 
 def show(mutants: tuple[Mutant, ...]) -> int:
-    """Print which check catches each mutant, and return how many survive."""
     killed = 0
     print(f"| wrong rule | named case of `make test` | found by schedules |\n|{'---|' * 3}")
     for mutant in mutants:

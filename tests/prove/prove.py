@@ -92,7 +92,6 @@ def _batches(first: int, count: int) -> Iterator[range]:
 
 
 def prove(first: int, count: int, workers: int) -> int:
-    """Run `count` random schedules in parallel, and return how many violated an invariant."""
     started, done, moves, faults = time.monotonic(), 0, 0, 0
     undercounts = 0
     with ProcessPoolExecutor(workers) as pool:

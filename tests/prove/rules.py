@@ -14,8 +14,6 @@ from tests.prove.simulated_operator import SandboxState
 
 
 class Schedule(Creating):
-    """Applies events to a simulated cluster and operator, and checks the ledger's invariants."""
-
     # --- Pod events ---
 
     def delete(self) -> None:
@@ -40,7 +38,6 @@ class Schedule(Creating):
             self.cluster.bind(pod, self._machine().name if self.chance(4) else pod.node_name)
 
     def delete_from_outside(self) -> None:
-        """A client other than the operator deletes a Pod."""
         pod = self._any_pod()
         if pod is not None and not pod.deleting:
             self.cluster.delete(pod)
@@ -50,7 +47,6 @@ class Schedule(Creating):
         self.cluster.sync(self._machine())
 
     def exit(self) -> None:
-        """A Pod ends by itself."""
         pod = self._any_pod()
         if pod is not None and not pod.terminal:
             self.cluster.machines[pod.node_name].running.pop(pod.uid, None)
@@ -58,7 +54,6 @@ class Schedule(Creating):
             self.cluster.changed(pod)
 
     def collect(self) -> None:
-        """A Pod that has ended is removed."""
         pod = self.pick([pod for pod in self.cluster.pods.values() if pod.terminal])
         if pod is not None:
             self.cluster.remove(pod)
@@ -76,7 +71,6 @@ class Schedule(Creating):
             del machine.running[uid]
 
     def resize(self) -> None:
-        """A Pod is resized in place."""
         pod = self._any_pod()
         if pod is not None and not pod.terminal:
             pod.size = SIZES[self.size()]
@@ -119,7 +113,6 @@ class Schedule(Creating):
         self.cluster.restart_reporter(self._machine())
 
     def new_capacity(self) -> None:
-        """A NodeCapacity is deleted and created again."""
         self.cluster.new_history(self._machine())
 
     # --- Node events ---
@@ -144,7 +137,6 @@ class Schedule(Creating):
             self.operator.node_is(name, uid)
 
     def collect_orphans(self) -> None:
-        """The Pods of deleted Nodes are garbage-collected."""
         for pod in list(self.cluster.pods.values()):
             if not self.cluster.machines[pod.node_name].present:
                 self.cluster.remove(pod)

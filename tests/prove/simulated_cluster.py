@@ -42,7 +42,6 @@ class Pod:
         return self.phase == "Failed"
 
     def facts(self) -> PodFacts:
-        """Return this version of the Pod as the operator's cache keeps it."""
         return PodFacts(
             self.uid,
             self.name,
@@ -72,10 +71,10 @@ class Request:
     Nobody waits for an `abandoned` request, and the operator cannot know that it may still be executed.
     """
 
-    kind: str  # `kind` is the request's verb: "create", "get" or "delete".
+    kind: str
     name: str
-    pod: Pod | None = None  # A create request carries the Pod to create.
-    pod_uid: str = ""  # A delete request carries the UID of the Pod to delete.
+    pod: Pod | None = None
+    pod_uid: str = ""
     attempt_id: str = ""
     executed: bool = False
     abandoned: bool = False
@@ -105,12 +104,10 @@ class ReportInTransit:
 
 
 class SimulatedCluster:
-    """Simulates the API server, the machines and the network between them and the operator."""
-
     def __init__(self, machine_count: int, *, kubelet_reports: bool) -> None:
         self.version = 0
         self.counter = 0
-        self.pods: dict[str, Pod] = {}  # `pods` holds the existing Pods by name.
+        self.pods: dict[str, Pod] = {}
         self.by_uid: dict[str, Pod] = {}
         # `log` holds every Pod watch event in order, as a pair: the Pod, and whether it was deleted.
         self.log: list[tuple[PodFacts, bool]] = []
@@ -131,7 +128,6 @@ class SimulatedCluster:
     # --- The simulated API server ---
 
     def execute(self, request: Request) -> None:
-        """Carry out a request, and put its response in transit."""
         request.executed = True
         if request.kind == "create":
             request.answer = self._create(request)
@@ -184,12 +180,10 @@ class SimulatedCluster:
         self.log.append((pod.facts(), False))
 
     def bind(self, pod: Pod, node_name: str) -> None:
-        """Bind a Pod to a node, as kube-scheduler or another client would."""
         pod.bound, pod.node_name = True, node_name
         self.changed(pod)
 
     def unbound(self) -> list[Pod]:
-        """Return the Pods that wait to be bound."""
         return [pod for pod in self.pods.values() if not pod.bound and not pod.terminal and not pod.deleting]
 
     def delete(self, pod: Pod) -> None:
@@ -231,7 +225,6 @@ class SimulatedCluster:
         return [uid for uid in machine.running if uid not in self.by_uid]
 
     def is_unique_attempt(self, attempt_id: str | None) -> bool:
-        """Return whether exactly one running Pod has this attempt ID."""
         running = [ours for machine in self.machines.values() for ours, _ in machine.running.values()]
         return attempt_id is not None and running.count(attempt_id) == 1
 
@@ -283,7 +276,6 @@ class SimulatedCluster:
 
 
 def total(sizes: list[Resources]) -> Resources:
-    """Return the sum of these sizes."""
     if not sizes:
         return ZERO
     return Resources(sum(size.cpu_millicores for size in sizes), sum(size.memory_bytes for size in sizes))

@@ -41,8 +41,6 @@ class _PendingRequest:
 
 
 class _NullMetrics:
-    """A stand-in for the operator's metrics that discards every value."""
-
     def __getattr__(self, _: str) -> "_NullMetrics":
         return self
 
@@ -80,8 +78,6 @@ class SandboxState:
 
 
 class SimulatedOperator:
-    """Simulates one operator process, from its start to its end."""
-
     ledger_type: type[Ledger] = Ledger  # mutants.py replaces this capacity ledger class with deliberately faulty ones.
 
     def __init__(self) -> None:
@@ -141,7 +137,6 @@ class SimulatedOperator:
             self.ledger.node_vanished(old)
 
     def pod_event(self, facts: PodFacts, *, deleted: bool) -> None:
-        """Deliver one event of the Pod watch."""
         if deleted:
             self.knowledge.ended(facts.uid)
         else:
@@ -161,7 +156,6 @@ class SimulatedOperator:
         self.take_list(items, version)
 
     def take_list(self, items: list[PodFacts], version: int) -> None:
-        """Replace the cache's Pods with a list."""
         self.pods.replace(items, version)
 
     def run_short_lived_pod(self, facts: PodFacts, order: int) -> None:
@@ -201,7 +195,6 @@ class SimulatedOperator:
     # --- the operator's actions ---
 
     def pod_of(self, sandbox: SandboxState) -> PodFacts | None:
-        """Return the Pod of a Sandbox as the cache shows it."""
         uids = self.pods_of.get(sandbox.uid)
         return self.pods.get(next(iter(uids))) if uids else None
 
@@ -220,7 +213,6 @@ class SimulatedOperator:
         self.send(sandbox)
 
     def send(self, sandbox: SandboxState) -> None:
-        """Send or resend the Pod create request of the Sandbox's current attempt."""
         sandbox.sending = self.binder.send(sandbox.uid, sandbox.memory)
         self._step(sandbox, lambda sending: sending.send(None))
 
@@ -274,7 +266,6 @@ class SimulatedOperator:
         self.ledger.delete_answered(attempt_id)
 
     def stop(self, sandboxes: list[SandboxState]) -> None:
-        """Stop the simulated operator, which forgets its unanswered Pod creates."""
         for sandbox in sandboxes:
             if sandbox.sending is not None:
                 sandbox.sending.close()

@@ -159,7 +159,6 @@ class Harness:
         self.state.streams.sandboxes.observe(cached_sandbox(body), deleted=True)
 
     def deliver_pod_event(self, pod: Object, *, deleted: bool = False) -> None:
-        """Deliver a watch event for the given Pod to the operator's cache."""
         self.state.streams.pods.observe(convert_pod(pod), deleted=deleted)
 
     def _record_timer_delays(self, queue: Any) -> None:

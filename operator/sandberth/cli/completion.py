@@ -20,8 +20,6 @@ _NO_SPACE_NOR_FILES = 6
 
 
 class Shell(StrEnum):
-    """The shells for which `sandberth completion` prints a script."""
-
     BASH = "bash"
     ZSH = "zsh"
     FISH = "fish"

@@ -23,7 +23,6 @@ class _Threads(ThreadPoolExecutor):
     """
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":
-        """Run a function in a new thread."""
         outcome: Future[T] = Future()
 
         def run() -> None:
@@ -184,7 +183,6 @@ def _result(outcome: "Future[T]") -> T:
 
 
 def _wait(outcome: "Future[Any]") -> None:
-    """Wait for a cancelled call to end, ignoring its result."""
     done = threading.Event()
     outcome.add_done_callback(lambda _: done.set())
     done.wait(_CLEANUP_SECONDS)

@@ -19,7 +19,6 @@ class Changes:
         body = new or old or {}
         uid = body["metadata"]["uid"]
         earlier = self._pending.get(uid)
-        # `is_known` says whether the queue's consumer has already received an event for the Sandbox.
         is_known = old is not None if earlier is None else earlier[0] != "ADDED"
         if new is not None:
             self._pending[uid] = ("MODIFIED" if is_known else "ADDED", new)

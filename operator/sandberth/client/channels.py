@@ -49,7 +49,6 @@ def query_of(command: Sequence[str], container: str, *, stdin: bool, tty: bool =
 
 
 def input_messages(data: bytes) -> Iterator[bytes]:
-    """Split input data into websocket messages for the stdin channel."""
     for start in range(0, len(data), _PIECE_BYTES):
         yield bytes([Channel.STDIN]) + data[start : start + _PIECE_BYTES]
 
@@ -60,7 +59,6 @@ def end_of_input() -> bytes:
 
 
 def resize(columns: int, rows: int) -> bytes:
-    """Return the message that sets the size of the terminal."""
     return bytes([Channel.RESIZE]) + msgspec.json.encode({"Width": columns, "Height": rows})
 
 

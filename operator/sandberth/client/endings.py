@@ -13,21 +13,17 @@ _POD_LOST = "PodLost"
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """Why a container ended: a reason for programs, and a clause for messages."""
-
     reason: str
     text: str
 
 
 def of_deleted_sandbox(last_read: Snapshot) -> Ending:
-    """Return the ending of a Sandbox that no longer exists."""
     lifetime = last_read.manifest.get("spec", {}).get("lifetime") or {}
     may_have_expired = "shutdownTime" in lifetime and lifetime.get("shutdownPolicy") == "Delete"
     return Ending(_DELETED, "it was deleted" + ", by a user or because it had expired" * may_have_expired)
 
 
 def of_sandbox(sandbox: Snapshot) -> Ending | None:
-    """Return the ending that a Sandbox shows, or None if it should be running."""
     finished = sandbox.status.condition(SandboxCondition.FINISHED)
     if sandbox.ending and finished is not None:
         return Ending(finished.reason, sandbox.ending)

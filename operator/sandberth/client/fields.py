@@ -182,7 +182,6 @@ def keep_alive_of(namespace: str, name: str, value: timedelta | float | None) ->
 
 
 def timestamp(moment: datetime) -> str:
-    """Return a time in the API's format."""
     return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 

@@ -33,22 +33,18 @@ class Snapshot:
 
     @property
     def name(self) -> str:
-        """Return metadata.name."""
         return str(self.manifest["metadata"]["name"])
 
     @property
     def namespace(self) -> str:
-        """Return metadata.namespace."""
         return str(self.manifest["metadata"]["namespace"])
 
     @property
     def uid(self) -> str:
-        """Return metadata.uid."""
         return str(self.manifest["metadata"]["uid"])
 
     @property
     def version(self) -> int:
-        """Return metadata.resourceVersion."""
         return int(self.manifest["metadata"]["resourceVersion"])
 
     @cached_property
@@ -136,7 +132,6 @@ class Snapshot:
             raise self._failure(f"has ended, so it will not be {wanted}")
 
     def is_placed(self) -> bool:
-        """Return whether the Sandbox has been placed on a node."""
         return _is_true(self.status.condition(names.SandboxCondition.PLACED))
 
     def timeout_error(self, milestone: Milestone, seconds: float) -> SandboxTimeout:

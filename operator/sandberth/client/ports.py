@@ -45,8 +45,6 @@ class Address(NamedTuple):
 
 
 class Ports:
-    """The forwarded ports of one Sandbox."""
-
     def __init__(self, sockets: Sockets, locator: Locator, tasks: Tasks, uid: str) -> None:
         self._sockets = sockets
         self._locator = locator

@@ -118,7 +118,6 @@ class Requests:
         return await self.send("get", SANDBOXES, namespace, send, name=name)
 
     async def list(self, namespace: str, params: dict[str, str]) -> list[dict[str, Any]]:
-        """Return the Sandboxes of a namespace, read page by page."""
         found: list[dict[str, Any]] = []
         page_params: dict[str, str | int] = {**params, "limit": _PAGE_SIZE}
 

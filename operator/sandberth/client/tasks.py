@@ -6,8 +6,6 @@ from typing import Any
 
 
 class Tasks:
-    """The background tasks of one client."""
-
     def __init__(self) -> None:
         # Maps a Sandbox's name to its background tasks, and each task to the UID of the Sandbox that it serves.
         self._running: dict[str, dict[asyncio.Task[None], str]] = {}
@@ -30,7 +28,6 @@ class Tasks:
         await cancel(*(task for task, owner in self._running.get(name, {}).items() if uid in {None, owner}))
 
     async def stop_all(self) -> None:
-        """Cancel the background tasks of all Sandboxes and wait for them to end."""
         await cancel(*(task for tasks in self._running.values() for task in tasks))
 
 

@@ -139,7 +139,6 @@ class Follower:
                 await self.stop()
 
     async def stop(self) -> None:
-        """End the watch."""
         task, self._task = self._task, None
         if task is not None:
             await cancel(task)
@@ -177,8 +176,6 @@ class Follower:
                 mailbox.fail(self._requests.translated(error, "watch", SANDBOXES, self._namespace, ""))
 
     async def _current_version(self) -> str:
-        """Return the current resourceVersion of the namespace's Sandbox list, from which a watch can start."""
-
         async def send(connection: Connection) -> bytes:
             return await connection.list(self._path, {"limit": 1}, timeout_seconds=None)
 

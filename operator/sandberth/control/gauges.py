@@ -42,7 +42,6 @@ class Gauges(Collector):
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the current value of every metric."""
         yield _gauge("sandberth_leader", "1 while this process may write, 0 on standby.", self.leadership.holds)
         yield from self._sandboxes()
         yield self._pools()

@@ -35,8 +35,6 @@ class Settings:
 
 @dataclass(frozen=True, slots=True)
 class ScoreSettings:
-    """The options that only `sandberth scores` has."""
-
     host: str = "127.0.0.1"
     port: int = 8888
     scheduler_names: frozenset[str] = frozenset({names.SCHEDULER_NAME})

@@ -36,8 +36,6 @@ _CREATE_IS_UNANSWERED = (AllocationState.RESERVED, AllocationState.OBSERVED_EARL
 
 
 class Reservation(NamedTuple):
-    """Records the node and the sizes in an unanswered request to create a Pod."""
-
     node_name: str
     nominal: Resources
     requests: Requests
@@ -71,12 +69,10 @@ class Allocation:
 
     @property
     def create_is_unanswered(self) -> bool:
-        """Return whether the request to create the Pod still lacks a definite response."""
         return self.state in _CREATE_IS_UNANSWERED
 
     @property
     def is_observed(self) -> bool:
-        """Return whether the Pod cache has shown the Pod."""
         return self.state in (AllocationState.OBSERVED, AllocationState.OBSERVED_EARLY)
 
     @property
@@ -214,7 +210,6 @@ class Account:
         return self.last_report.report
 
     def report_expired(self, now_s: float) -> bool:
-        """Return whether the node has no report, or only one that is too old to trust."""
         return now_s > self.last_report.counts_until_s
 
     def freshness(self, now_s: float) -> Freshness:
@@ -328,13 +323,11 @@ class Account:
         self._count(allocation, 1)
 
     def remove(self, allocation: Allocation) -> None:
-        """Remove an allocation, freeing exactly what it held."""
         del self.allocations[allocation.key]
         self._count(allocation, -1)
         self.changes += 1
 
     def resize(self, allocation: Allocation, nominal: Resources, requests: Requests) -> None:
-        """Replace the sizes of an allocation of this account."""
         if nominal == allocation.nominal and requests == allocation.requests:
             return
         if allocation.counts_optimistically:
@@ -351,7 +344,6 @@ class Account:
         allocation.starting = starting
 
     def set_warm(self, allocation: Allocation, *, warm: bool) -> None:
-        """Set whether the allocation is a warm Pod, which holds capacity but does not count as load."""
         self._count(allocation, -1)
         allocation.warm = warm
         self._count(allocation, 1)
@@ -362,7 +354,6 @@ class Account:
         self.optimistic.delta_cpu = self.optimistic.delta_memory = 0
 
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
-        """Record how much CPU was allocated when the node took its last report."""
         self.last_report.accounted_cpu, self.last_report.score = cpu_millicores, replace(self.score)
 
     def settle(self, allocation: Allocation) -> None:

@@ -63,8 +63,6 @@ class Toleration:
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """Describes one match expression of a node selector term."""
-
     key: str
     operator: str
     values: tuple[str, ...] = ()
@@ -113,7 +111,6 @@ class Term:
     fields: tuple[Requirement, ...] = ()
 
     def matches(self, node: NodeFacts) -> bool:
-        """Return whether the node satisfies every expression and every field."""
         if not self.expressions and not self.fields:
             return False
         return all(expression.holds(node.labels) for expression in self.expressions) and all(
@@ -148,7 +145,6 @@ class Constraints:
         return [taint for taint in soft if not any(toleration.tolerates(taint) for toleration in self.tolerations)]
 
     def rejection(self, node: NodeFacts) -> Rejection | None:
-        """Return why `node` violates the constraints, or None."""
         for taint in node.taints:
             if taint.effect != "PreferNoSchedule" and not any(t.tolerates(taint) for t in self.tolerations):
                 return Rejection.TAINTED

@@ -30,7 +30,6 @@ class SandberthError(Exception):
 
 
 def _new_error(kind: type[SandberthError], os_fields: dict[str, Any]) -> BaseException:
-    """Create an error without running its constructor."""
     # Call `OSError.__new__` directly, because `kind.__new__` raises TypeError if a class such as LookupError comes
     # before OSError among the base classes.
     error = OSError.__new__(kind) if issubclass(kind, OSError) else Exception.__new__(kind)

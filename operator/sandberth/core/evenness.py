@@ -25,11 +25,10 @@ class Evenness:
 
     cv_count: float
     cv_allocated: float
-    max_over_mean: float  # `max_over_mean` is the fullest node's allocated share of CPU, divided by the mean share.
+    max_over_mean: float
 
 
 def evenness(counts: Sequence[int], fractions: Sequence[float]) -> Evenness:
-    """Measure the spread from each node's sandbox count and allocated share of CPU."""
     mean = math.fsum(fractions) / len(fractions) if fractions else 0.0
     return Evenness(
         coefficient_of_variation(counts),

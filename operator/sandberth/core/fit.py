@@ -27,7 +27,7 @@ class Requirements:
     divides_cpu: bool = False
     constraints: Constraints = UNCONSTRAINED
     preferred_node: str | None = None
-    warm: bool = False  # `warm` is True if the Pod is created for a pool and not for a Sandbox.
+    warm: bool = False
     priority_class: str = ""
     # Equality and hash ignore these fields, so that Sandboxes which differ only in them share one waiting queue.
     images: tuple[str, ...] = field(default=(), compare=False)
@@ -35,11 +35,9 @@ class Requirements:
 
     @property
     def scored_cpu(self) -> int:
-        """The CPU, in millicores, that the Sandbox adds to a node's score."""
         return max(self.nominal.cpu_millicores, LEAST_SCORED_CPU)
 
     def requests_at(self, overcommit_percent: int) -> Requests:
-        """Return the effective requests on a node with this overcommit ratio."""
         if not self.divides_cpu:
             return self.requests
         requests = self.requests

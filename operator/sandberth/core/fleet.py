@@ -24,8 +24,6 @@ _NO_SETTINGS = NodeSettings()
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """Holds everything that a decision needs to know about one node."""
-
     facts: NodeFacts
     account: Account
     health: Health
@@ -43,7 +41,6 @@ class Node:
         return self.fact_changes + self.account.changes
 
     def overcommit_percent(self, default: int) -> int:
-        """Return this node's own overcommit ratio in percent, or the default if it has none."""
         return self.settings.overcommit_percent or default
 
     def with_only(self, allocations: Iterable[Allocation]) -> "Node":
@@ -68,7 +65,6 @@ class Fleet:
         self._by_name: dict[str, Node] = {}
 
     def by_name(self, name: str) -> Node | None:
-        """Return the current node of this name, or None."""
         return self._by_name.get(name)
 
     def unlisted(self, requests: Requests) -> list[str]:

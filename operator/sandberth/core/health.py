@@ -119,7 +119,6 @@ class StartHistory:
         self._changed: set[str] = set()
 
     def failing(self) -> list[Health]:
-        """Return the health of the failing nodes."""
         return [health for health in self._suspects if health.is_failing]
 
     def failed_on(self, workload: int, now_s: float) -> list[Health]:
@@ -128,7 +127,6 @@ class StartHistory:
         return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < LONGEST_PAUSE_SECONDS]
 
     def count_failure(self, health: Health, start: Start, cause: str, now_s: float) -> None:
-        """Record that a Pod has failed to start on a node."""
         failure = _Failure(start, cause, health.starts, now_s)
         other, created_at = self._newest.get(start.workload, (health, ""))
         if other is not health and created_at >= start.created_at:
@@ -139,7 +137,6 @@ class StartHistory:
         _remember(self._unconfirmed, start.workload, by_node)
 
     def count_start(self, health: Health, start: Start, now_s: float) -> None:
-        """Record that a Pod has started on a node."""
         health.starts += 1
         self.set_healthy(health)
         by_node = self._unconfirmed.pop(start.workload, {})

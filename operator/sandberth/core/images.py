@@ -74,7 +74,6 @@ class Images:
         self._size_bytes: dict[str, int] = {}
 
     def presence(self, node_name: str, image: str, now_s: float) -> Presence:
-        """Return whether a node has an image, is pulling it, or lacks it."""
         if node_name not in self._evidence.get(image, ()):
             return Presence.ABSENT
         if image in self._listed.get(node_name, ()) or (node_name, image, Presence.PRESENT) in self._pods:
@@ -95,11 +94,9 @@ class Images:
         return self._evidence.get(image, ())
 
     def size_bytes(self, image: str) -> int | None:
-        """Return the size of an image, or None if no Node has listed it."""
         return self._size_bytes.get(image)
 
     def set_listed(self, node_name: str, sizes: Mapping[str, int]) -> None:
-        """Replace the images that a Node lists, given with their sizes in bytes."""
         former = self._listed.pop(node_name, {})
         if sizes:
             self._listed[node_name] = sizes

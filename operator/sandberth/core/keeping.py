@@ -66,7 +66,6 @@ class KeptRoom:
         return {uid: keeping.node_uid for uid, keeping in self._by_uid.items() if keeping.node_uid is not None}
 
     def has_node(self, uid: str) -> bool:
-        """Return whether a node is kept for this Sandbox."""
         return uid in self._by_uid and self._by_uid[uid].node_uid is not None
 
     def review(self, waiters: Sequence[Waiter], parameters: Parameters, now_s: float) -> None:

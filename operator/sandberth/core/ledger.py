@@ -60,8 +60,8 @@ class Ledger:
         self._node_uids: dict[str, str] = {}  # A Pod only has its Node's name, so `_node_uids` maps names to UIDs.
         self._without_node: dict[str, dict[str, Allocation]] = {}  # A Pod can be seen before its Node is.
         self._attempts: dict[str, Allocation] = {}
-        self._pods: dict[str, Allocation] = {}  # `_pods` finds an allocation by the UID of its Pod.
-        self._assumed: dict[str, Allocation] = {}  # `_assumed` holds the created Pods that the cache does not show yet.
+        self._pods: dict[str, Allocation] = {}
+        self._assumed: dict[str, Allocation] = {}
         self._pods_version = 0
         self._usage = UsageFraction()
 
@@ -70,11 +70,9 @@ class Ledger:
         return self._accounts[node_uid]
 
     def accounts(self) -> Iterator[Account]:
-        """Return the accounts of all known Nodes."""
         return iter(self._accounts.values())
 
     def attempt(self, attempt_id: str) -> Allocation | None:
-        """Return the allocation of an attempt, or None."""
         return self._attempts.get(attempt_id)
 
     @property
@@ -205,7 +203,6 @@ class Ledger:
             self._add_tombstone(attempt_id, node_name, pod_uid)
 
     def set_warm(self, attempt_id: str, *, warm: bool) -> None:
-        """Mark an attempt as a warm Pod of a pool, or remove that mark when a Sandbox claims the Pod."""
         allocation = self._attempts.get(attempt_id)
         if allocation is None or allocation.warm == warm:
             return
@@ -296,7 +293,6 @@ class Ledger:
         return None if node_uid is None else self._accounts[node_uid]
 
     def _has_ended(self, pod: PodAllocation, former: Allocation | None, resource_version: int) -> bool:
-        """Return whether a Pod that is not in the cache has already ended."""
         if resource_version <= self._pods_version or (former is not None and former.ended_pod_uid == pod.pod_uid):
             return True
         node_uid = self._node_uids.get(pod.node_name)

@@ -26,8 +26,6 @@ class Allocatable:
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """Describes one Node as it was last seen."""
-
     uid: str
     name: str
     labels: Mapping[str, str]

@@ -22,8 +22,6 @@ _BINARY_SUFFIXES: Final = ("", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
 
 class QuantityError(ValueError):
-    """A value is not a valid Kubernetes quantity."""
-
     def __init__(self, text: str, message: str) -> None:
         super().__init__(f"{text[:_LENGTH_LIMIT]!r} {message}")
         self.text = text

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ANY_ADDRESS, Requests
 
-Amounts = Mapping[str, str | int | float]  # `Amounts` maps resource names to Kubernetes quantities.
+Amounts = Mapping[str, str | int | float]
 _Sums = dict[str, int]  # `_Sums` holds CPU in millicores, and every other resource in whole units.
 
 
@@ -33,8 +33,8 @@ class Container:
 
     requests: Amounts = field(default_factory=dict)
     limits: Amounts = field(default_factory=dict)
-    allocated: Amounts = field(default_factory=dict)  # `allocated` is the container's status.allocatedResources.
-    actual: Amounts = field(default_factory=dict)  # `actual` is the container's status.resources.requests.
+    allocated: Amounts = field(default_factory=dict)
+    actual: Amounts = field(default_factory=dict)
     ports: Sequence[Port] = ()
     is_sidecar: bool = False
 

@@ -41,5 +41,4 @@ class Requests:
 
     @property
     def size(self) -> Resources:
-        """Return only the CPU and memory of these requests."""
         return Resources(self.cpu_millicores, self.memory_bytes)

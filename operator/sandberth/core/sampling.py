@@ -21,8 +21,6 @@ FEWEST_TO_REMEMBER = 3
 
 
 class Sampler(StrEnum):
-    """Selects how the nodes that a decision compares are picked."""
-
     UNIFORM = "uniform"
     DECK = "deck"
 

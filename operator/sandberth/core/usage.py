@@ -19,7 +19,6 @@ class UsageFraction:
 
     @property
     def value(self) -> float:
-        """Return the share of its CPU that a sandbox uses on average, between 0 and 1."""
         return min(1.0, max(0.0, self._used / self._allocated)) if self._allocated > 0 else 1.0
 
     def learn(self, report: Report) -> None:

@@ -32,7 +32,6 @@ def sized(cpu: str, memory: str, node_selector: Mapping[str, str], namespace: st
 
 
 def is_only_a_size(sandbox: Sandbox) -> bool:
-    """Return whether `sized` built the Sandbox from CPU and memory alone, without a manifest."""
     return sandbox.spec.image == _NAME
 
 
@@ -95,7 +94,6 @@ async def check_with_server(client: Client, manifest: Mapping[str, Any]) -> None
 
 
 def _without_nulls(value: Any) -> Any:
-    """Drop fields without a value, as the API server does."""
     if isinstance(value, Mapping):
         return {key: _without_nulls(item) for key, item in value.items() if item is not None}
     return [_without_nulls(item) for item in value] if isinstance(value, list) else value

@@ -21,7 +21,7 @@ FLAGS_CONFIGMAP: Final = "sandberth-flags"
 INSTALLED_FLAGS_CONFIGMAP: Final = "sandberth-installed-flags"
 # The operator writes the flag values that it is using into this ConfigMap.
 FLAGS_STATUS_CONFIGMAP: Final = "sandberth-flags-status"
-INVALID_FLAG: Final = "InvalidFlag"  # The reason of the Event for a feature flag with an invalid value.
+INVALID_FLAG: Final = "InvalidFlag"
 LOW_OVERCOMMIT: Final = "LowOvercommit"
 OPERATOR_SERVICE_ACCOUNT: Final = "sandberth-operator"
 OPERATOR_LEASE: Final = "sandberth-operator"
@@ -117,7 +117,6 @@ class Network(StrEnum):
     ISOLATED = "Isolated"
 
     def at_least(self, minimum: "Network") -> "Network":
-        """Return the stricter one of this network and `minimum`."""
         return minimum if self is Network.OPEN or minimum is Network.ISOLATED else self
 
 
@@ -134,8 +133,6 @@ class SandboxCondition(StrEnum):
 
 
 class PlacedReason(StrEnum):
-    """The reasons of the Placed condition, which say why a Sandbox has or lacks a node."""
-
     PLACED = "Placed"
     NO_ELIGIBLE_NODE = "NoEligibleNode"
     QUOTA_EXCEEDED = "QuotaExceeded"
@@ -159,8 +156,6 @@ QUEUED: Final = WAITS_FOR_NODE | {PlacedReason.QUOTA_EXCEEDED}
 
 
 class ReadyReason(StrEnum):
-    """The reasons of the Ready condition, which say why a Sandbox is or is not usable."""
-
     POD_READY = "PodReady"
     STARTING = "Starting"
     IMAGE_PULL_FAILED = "ImagePullFailed"
@@ -173,8 +168,6 @@ class ReadyReason(StrEnum):
 
 
 class FinishedReason(StrEnum):
-    """The reasons of the Finished condition, which say how a Sandbox ended."""
-
     COMPLETED = "Completed"
     FAILED = "Failed"
     EXPIRED = "Expired"
@@ -202,23 +195,17 @@ class MissReason(StrEnum):
 
 
 class NodeCapacityCondition(StrEnum):
-    """The conditions of a NodeCapacity."""
-
     FRESH = "Fresh"
     SCHEDULABLE = "Schedulable"
 
 
 class FreshReason(StrEnum):
-    """The reasons of the Fresh condition, which says whether a node's usage report is recent enough."""
-
     REPORTED = "Reported"
     NO_REPORT = "NoReport"
     STALE = "Stale"
 
 
 class SchedulableReason(StrEnum):
-    """The reasons of the Schedulable condition, which says whether a node accepts new Sandboxes."""
-
     SCHEDULABLE = "Schedulable"
     NO_REPORT = "NoReport"
     STALE = "Stale"

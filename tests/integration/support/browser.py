@@ -109,7 +109,6 @@ class Visitor:
         return self.page.get_by_role("row").filter(has=self.page.get_by_role("rowheader", name=name, exact=True))
 
     def overflow(self) -> int:
-        """Return by how many pixels the page is wider than its window."""
         width: int = self.page.evaluate("document.documentElement.scrollWidth - window.innerWidth")
         return width
 
@@ -124,7 +123,6 @@ class Visitor:
         self.page.screenshot(path=SCREENSHOTS / f"{name}.png")
 
     def assert_no_errors(self) -> None:
-        """Assert that the page logged no error and contacted no other server."""
         assert self.errors == []
         foreign = [url for url in self.requests if not url.startswith((self.url, "data:"))]
         assert foreign == []

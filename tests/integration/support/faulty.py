@@ -36,7 +36,6 @@ class Faulty:
         return Counter(watch.call.resource for watch in tuple(self.proxy.watches) if not watch.silent) == STREAMS
 
     def is_running(self) -> bool:
-        """Return whether the operator process is still running."""
         return self.program.process is not None and self.program.process.poll() is None
 
     def metric(self, name: str) -> float:

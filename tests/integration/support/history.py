@@ -40,7 +40,6 @@ class History:
             raise AssertionError(f"{name}: no {kind} {reason} {text!r} within {seconds} s, but {seen}") from error
 
     def statuses(self, name: str = "box") -> list[Object]:
-        """Return all statuses that a Sandbox has had, oldest first."""
         return [each.get("status") or {} for each in tuple(self.versions) if each["metadata"]["name"] == name]
 
 

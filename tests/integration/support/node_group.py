@@ -71,7 +71,6 @@ class NodeGroup:
         return name
 
     def add_nodes(self, count: int, **size: Any) -> list[str]:
-        """Add several nodes of the same size, and return their names."""
         with ThreadPoolExecutor(count) as threads:
             return [future.result() for future in [threads.submit(self.add_node, **size) for _ in range(count)]]
 
@@ -177,7 +176,6 @@ class NodeGroup:
         )
 
     def patch_spec(self, name: str, **spec: Any) -> None:
-        """Patch a Sandbox's spec."""
         self._objects.patch(names.SANDBOX_KIND, name, {"spec": spec}, self.namespace)
 
     def foreign_pod(self, name: str, node: str, requests: Mapping[str, str], **container: Any) -> Object:
@@ -211,7 +209,6 @@ class NodeGroup:
         return pod
 
     def container_resources(self, name: str) -> Object:
-        """Return requests and limits of the first container of a Sandbox's Pod."""
         resources: Object = self.pod(name)["spec"]["containers"][0]["resources"]
         return resources
 
@@ -244,7 +241,6 @@ class NodeGroup:
         return Counter(pod["spec"]["nodeName"] for pod in pods if pod["status"]["phase"] in phases)
 
     def phases(self) -> Counter[str]:
-        """Return how many Sandboxes are in each phase."""
         sandboxes = self._objects.list(names.SANDBOX_KIND, self.namespace)
         return Counter((sandbox.get("status") or {}).get("phase", "") for sandbox in sandboxes)
 
@@ -259,14 +255,12 @@ class NodeGroup:
 def a_sized_template(
     requests: Mapping[str, str] | None = None, limits: Mapping[str, str] | None = None, **pod_fields: Any
 ) -> Object:
-    """Return a spec whose template has one container of this size."""
     resources = {"requests": dict(requests or {}), "limits": dict(limits or {})}
     container = {"name": "main", "image": "busybox", "resources": resources}
     return a_template_spec(**{"containers": [container], **pod_fields})
 
 
 def condition(status: Object, kind: str) -> Object:
-    """Return the condition of this type, or an empty dict if the status has none."""
     found: Object = next((item for item in status.get("conditions", ()) if item["type"] == kind), {})
     return found
 

@@ -77,7 +77,7 @@ class NodePlan:
     gib: int
     zone: str
     taint_effect: str | None
-    limits: dict  # `limits` is the spec of the node's NodeCapacity.
+    limits: dict
 
 
 @dataclass(frozen=True)

@@ -46,7 +46,6 @@ class Pool:
 
 
 def pods_of(sandboxes, name="box"):
-    """Return the Pods that a Sandbox owns."""
     pods = sandboxes.objects.list("Pod", sandboxes.namespace)
     return [pod for pod in pods if pod["metadata"]["ownerReferences"][0]["name"] == name]
 

@@ -43,7 +43,6 @@ class Prometheus:
             return json.load(answer)["data"]
 
     def series(self, expression: str) -> list[dict[str, Any]]:
-        """Run an instant query and return the resulting series."""
         try:
             found: list[dict[str, Any]] = self.get("query", query=expression)["result"]
         except urllib.error.HTTPError as error:

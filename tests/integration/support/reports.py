@@ -45,8 +45,6 @@ class ReporterSetup:
         self.objects.delete(names.NODECAPACITY_KIND, name)
 
     def report_when(self, name: str, claim: Callable[[StoredReport], bool], what: str = "") -> StoredReport:
-        """Wait for a report of this node that satisfies `claim`, and return it."""
-
         def wanted() -> StoredReport | None:
             found = self.objects.get(names.NODECAPACITY_KIND, name)
             body = (found or {}).get("status", {}).get("report")

@@ -71,7 +71,6 @@ class Sandboxes:
         return result
 
     def reason(self, kind: str, name: str = "box") -> str | None:
-        """Return the reason of a condition, or None if the status has no such condition."""
         reason: str | None = condition(self.status(name), kind).get("reason")
         return reason
 
@@ -132,7 +131,6 @@ class Sandboxes:
 
 
 def attempt_of(pod: Object) -> int:
-    """Return the attempt number from a Pod's label."""
     return int(pod["metadata"]["labels"][names.ATTEMPT_LABEL].rpartition(".")[2])
 
 

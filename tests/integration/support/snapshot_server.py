@@ -59,7 +59,6 @@ def a_placement(number: int = 1, **fields: Any) -> Snapshot:
 
 
 def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
-    """Return a dashboard snapshot of a cluster with these nodes."""
     return {
         "process": {"version": "1.2.3", "started": "life-1", "role": "leading", "leader": "", "upSeconds": 60},
         "totals": {

@@ -15,8 +15,6 @@ ROWS = (("box-of-a-user-with-a-long-name-0001", "2", Styled(LONG, "red"), "10.0.
 
 
 class Terminal:
-    """A fake stdout that looks like a terminal of a given width."""
-
     def __init__(self, monkeypatch: pytest.MonkeyPatch, width: int) -> None:
         monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
         for name in ("NO_COLOR", "FORCE_COLOR", "TTY_INTERACTIVE"):

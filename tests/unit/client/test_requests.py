@@ -43,7 +43,6 @@ async def client(server: ScriptedServer) -> AsyncIterator[AsyncClient]:
 
 
 async def drop_connection(request: web.Request) -> web.StreamResponse:
-    """Close the connection without sending a response."""
     assert request.transport is not None
     request.transport.close()
     return web.Response()

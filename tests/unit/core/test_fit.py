@@ -15,7 +15,6 @@ ROOMY = an_allocatable(cpu_millicores=10**9, memory_bytes=10**15, ephemeral_stor
 def node_with(
     allocatable: Allocatable, *, nominal: Resources | None = None, requests: Requests | None = None, pods: int = 0
 ) -> Node:
-    """Return a node that holds `pods` Pods of the given size."""
     fleet = a_fleet(a_node(allocatable=allocatable))
     for number in range(pods):
         hold(fleet, "node-a", pod_uid=f"pod-{number}", nominal=nominal or a_size(0, 0), requests=requests or Requests())

@@ -34,7 +34,6 @@ class FullCluster:
         return self.waiters[-1]
 
     def start(self, memory_gib, priority=0):
-        """Try to place a new Sandbox, and return the choice."""
         uid = f"s{self.rng.random()}"
         requirements = some_requirements(1_000, memory_gib * GIB)
         return self.place(Waiter(uid, requirements, frozenset(), (-priority, self.now_s), self.now_s))

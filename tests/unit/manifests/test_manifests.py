@@ -82,7 +82,6 @@ def documents(path: Path) -> list[dict[str, Any]]:
 
 
 def objects(kind: str, *folders: Path) -> dict[str, dict[str, Any]]:
-    """Return the objects of the given kind from the given manifest folders, keyed by name."""
     return {
         document["metadata"]["name"]: document
         for folder in folders

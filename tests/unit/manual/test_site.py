@@ -17,8 +17,6 @@ ELSEWHERE = re.compile(r"(https?:)?//", re.IGNORECASE)
 
 
 class Fetched(HTMLParser):
-    """An HTML parser that collects the URLs that a browser would load for a page."""
-
     def __init__(self) -> None:
         super().__init__()
         self.addresses: list[str] = []

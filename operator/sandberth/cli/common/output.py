@@ -22,8 +22,6 @@ _FOLDED_WIDTH = 20  # A column whose text wraps is at least this many characters
 
 
 class Output(StrEnum):
-    """The values of the --output option."""
-
     TABLE = "table"
     WIDE = "wide"
     NAME = "name"
@@ -32,8 +30,6 @@ class Output(StrEnum):
 
 
 class TableOrJson(StrEnum):
-    """Output formats for results that are not a list of objects."""
-
     TABLE = "table"
     JSON = "json"
 
@@ -154,7 +150,6 @@ def _folded_lines(
 
 
 def print_document(document: Any, output: Output) -> None:
-    """Print a document as YAML if `output` says so, else as JSON."""
     if output is Output.YAML:
         import yaml  # noqa: PLC0415
 
@@ -186,7 +181,6 @@ def _styled(cell: Cell) -> Styled:
 
 
 def _width(text: str) -> int:
-    """Return the width of a text in terminal cells."""
     if text.isascii():
         return len(text)
     from rich.cells import cell_len  # noqa: PLC0415

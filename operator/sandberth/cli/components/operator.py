@@ -16,8 +16,6 @@ _LONGEST_LEASE_SECONDS = 600
 
 
 class LogFormat(StrEnum):
-    """The format of log lines."""
-
     TEXT = "text"
     JSON = "json"
 

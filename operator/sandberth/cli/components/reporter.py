@@ -14,8 +14,6 @@ from sandberth.reporter.settings import KubeletSettings, Phase, ReporterSettings
 
 
 class Source(StrEnum):
-    """Where the reporter reads a node's Pods: from the API server or from the kubelet."""
-
     API = "api"
     KUBELET = "kubelet"
 

@@ -33,8 +33,6 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate on the API ser
 
 
 class Source(StrEnum):
-    """Where a flag's value comes from."""
-
     DEFAULT = "default"
     INSTALLED = "installed"
     CONFIGMAP = "ConfigMap"
@@ -48,14 +46,13 @@ class Source(StrEnum):
 class State:
     """The flags ConfigMap, the values chosen at installation, and the values that replace invalid ones."""
 
-    body: Mapping[str, Any] | None  # `body` is None if the flags ConfigMap does not exist.
+    body: Mapping[str, Any] | None
     installed_lines: str = ""
     last_good: Mapping[str, str] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
 
     @property
     def data(self) -> dict[str, str]:
-        """The keys and values that the flags ConfigMap contains."""
         body = self.body or {}
         return dict.fromkeys(body.get("binaryData") or (), _BINARY) | dict(body.get("data") or {})
 
@@ -85,7 +82,6 @@ def _values(key: str) -> list[str]:
 
 
 def complete_key(incomplete: str) -> list[str]:
-    """Return the flag keys that start with `incomplete`, for shell completion."""
     from sandberth.flags import KEYS  # noqa: PLC0415
 
     return [key for key in sorted(KEYS) if key.startswith(incomplete)]

@@ -53,8 +53,6 @@ _COLUMNS = (
 
 
 class Sorting(StrEnum):
-    """What the nodes are sorted by."""
-
     NAME = "name"
     SCORE = "score"
     SANDBOXES = "sandboxes"
@@ -142,7 +140,6 @@ class NodeTable:
         self._output = output
 
     def print(self, snapshot: "ClusterSnapshot") -> None:
-        """Print the load of each node in the cluster snapshot, in the chosen output format."""
         if self._output in {Output.TABLE, Output.WIDE}:
             typer.echo("\n".join(self.lines(snapshot)))
             return
@@ -156,7 +153,6 @@ class NodeTable:
         print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
 
     def lines(self, snapshot: "ClusterSnapshot") -> list[str]:
-        """Return the lines that `sandberth top` prints: the table of nodes and the summary below it."""
         rows = self._rows(snapshot)
         figures = [self._figure(row) for row in rows]
         most = max(figures, default=0.0)

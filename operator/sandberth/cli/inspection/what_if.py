@@ -192,7 +192,6 @@ def _document(answer: "Estimate") -> dict[str, Any]:
 
 
 def obstacle_entry(obstacle: "Obstacle") -> dict[str, Any]:
-    """Return one reason why nodes reject a Sandbox as a JSON object."""
     return {
         "reason": obstacle.reason.value,
         "count": obstacle.count,

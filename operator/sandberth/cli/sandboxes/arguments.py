@@ -71,8 +71,6 @@ def copy_of(text: str) -> tuple[str, str]:
 
 
 class Remote(NamedTuple):
-    """A path in a Sandbox."""
-
     namespace: str | None
     name: str
     path: str

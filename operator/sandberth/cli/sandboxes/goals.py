@@ -11,8 +11,6 @@ from sandberth.kube.names import FinishedReason, Phase
 
 
 class Goal(StrEnum):
-    """The state of a Sandbox that `sandberth wait` waits for."""
-
     READY = "ready"
     RUNNING = "running"
     FINISHED = "finished"

@@ -104,7 +104,6 @@ def is_asked_for(sandbox: Mapping[str, Any], phases: Collection[Phase] | None, n
 
 
 def row(sandbox: Mapping[str, Any], now: datetime, *, with_namespace: bool = False) -> tuple[Cell, ...]:
-    """Return the cells of a Sandbox, for the columns of `sandberth list`."""
     metadata, status = sandbox["metadata"], sandbox.get("status") or {}
     size = status.get("resources") or {}
     decision = status.get("placement") or {}

@@ -17,7 +17,7 @@ from sandberth.kube.names import Phase
 if TYPE_CHECKING:
     from sandberth.kube.api.client import Client
 
-_SHOWN = 3  # An error message lists at most this many Sandboxes.
+_SHOWN = 3
 
 
 def wait_for_sandboxes(

@@ -36,7 +36,6 @@ class Command:
 
     @property
     def shown(self) -> tuple[str, ...]:
-        """The command as results and errors show it."""
         return (self.purpose,) if self.purpose else self.words
 
 

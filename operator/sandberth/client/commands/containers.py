@@ -53,7 +53,6 @@ class Container:
         return await self._output_of(text) == wrapper.DONE
 
     async def is_running(self) -> bool:
-        """Return whether the container can still start programs."""
         output = await self._output_of(wrapper.probing())
         # A "shell not found" error also proves that the container runs, because the runtime looks for the shell only in
         # a running container.

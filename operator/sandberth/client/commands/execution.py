@@ -53,8 +53,6 @@ class ExecResult:
 
 
 class Executor:
-    """Runs commands in the Pod of one Sandbox."""
-
     def __init__(self, sockets: Sockets, locator: Locator, queues: CommandQueues) -> None:
         self._sockets = sockets
         self._locator = locator
@@ -63,7 +61,6 @@ class Executor:
         self._missing_shells: set[tuple[str, str]] = set()
 
     async def run(self, command: Command, stdin: bytes | None, max_output_bytes: int) -> ExecResult:
-        """Run a command, send it all input, and return its exit code and output."""
         printed: dict[str, list[bytes]] = {"stdout": [], "stderr": []}
         try:
             async with self.queued(command) as process, _sending_input(process, stdin):
@@ -93,7 +90,6 @@ class Executor:
 
     @asynccontextmanager
     async def attach(self, container: str, *, stdin: bool, tty: bool) -> AsyncIterator[AsyncProcess]:
-        """Attach to the container's main process and yield its streams."""
         query = channels.query_of((), container, stdin=stdin, tty=tty)
         async with AsyncExitStack() as stack:
             socket = await self._locator.with_pod(lambda pod: self._sockets.open_confirmed(stack, pod, "attach", query))

@@ -14,8 +14,6 @@ COMMANDS_AT_ONCE = 10
 
 
 class CommandQueue:
-    """The queue of one Sandbox."""
-
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._slots = asyncio.Semaphore(limit)
@@ -65,5 +63,4 @@ class CommandQueues:
         self._queues: WeakValueDictionary[str, CommandQueue] = WeakValueDictionary()
 
     def of(self, uid: str) -> CommandQueue:
-        """Return the queue of the Sandbox with this UID."""
         return self._queues.setdefault(uid, CommandQueue(self._limit))

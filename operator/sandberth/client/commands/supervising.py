@@ -56,8 +56,6 @@ class SupervisedProcess(AsyncProcess):
 
 
 class WrappedProcess(SupervisedProcess):
-    """A command that runs in the wrapper, which wrapper.py describes."""
-
     def __init__(self, socket: PingingWebSocket, wrapped: Wrapper, container: Container, shell: str) -> None:
         super().__init__(socket, wrapped.command, container)
         self._wrapper = wrapped

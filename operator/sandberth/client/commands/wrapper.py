@@ -49,8 +49,6 @@ _WRAPPER, _KILL = _script("wrapper.sh"), _script("kill.sh")
 
 @dataclass(frozen=True, slots=True)
 class Wrapper:
-    """The wrapper of one run of a command."""
-
     command: Command
     token: str = field(default_factory=lambda: secrets.token_hex(16))
     mark_kib: int = field(default_factory=lambda: _SMALLEST_MARK_KIB + secrets.randbelow(_SMALLEST_MARK_KIB))

@@ -48,14 +48,12 @@ def local_source(path: AnyPath) -> Path:
 
 
 def local_error(error: OSError, path: AnyPath) -> FileError:
-    """Return the error for a failed access to a local path."""
     # Use `os.strerror`, because on Windows `error.strerror` lacks the POSIX wording that `file_error` recognizes.
     cause = os.strerror(error.errno) if error.errno else str(error)
     return file_error(str(path), f"{path} on this machine", cause)
 
 
 def with_slashes(local: AnyPath) -> str:
-    """Return a local path with forward slashes, also on Windows."""
     return os.fspath(local).replace("\\", "/") if ON_WINDOWS else os.fspath(local)
 
 

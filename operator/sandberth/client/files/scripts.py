@@ -65,8 +65,6 @@ fi; exec tar $links -xpof -"""
 
 
 class RunningScript:
-    """A running shell script that reads or writes files in a Sandbox."""
-
     def __init__(self, process: AsyncProcess, path: str, subject: str) -> None:
         self._path = path
         self._process = process

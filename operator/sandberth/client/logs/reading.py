@@ -44,7 +44,6 @@ class Logs:
             self._params["timestamps"] = "true"
 
     async def read(self) -> str:
-        """Return the log so far as UTF-8 text."""
         return await self._locator.with_pod(self._read)
 
     async def _read(self, pod: Pod) -> str:
@@ -77,8 +76,6 @@ class Logs:
             yield begun.decode("utf-8", "replace")
 
     async def chunks(self, *, follow: bool) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes of the log as they arrive."""
-
         async def start(pod: Pod) -> tuple[bytes, AsyncGenerator[bytes, None]]:
             chunks = self._chunks(pod, follow=follow)
             # The log is not requested until its first chunk is read. Read that chunk here, so that `with_pod` can retry

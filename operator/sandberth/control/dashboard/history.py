@@ -22,7 +22,6 @@ class Spread(NamedTuple):
 
 
 def spread_of(shares: Sequence[float]) -> Spread:
-    """Return how unevenly the nodes are loaded, given each node's allocated share of its CPU."""
     if not any(shares):
         return Spread(None, None)
     even = evenness((), shares)
@@ -45,9 +44,7 @@ class History:
         self._values: deque[float | None] = deque(maxlen=length)
 
     def add(self, cv: float | None) -> None:
-        """Record the current coefficient of variation of node load."""
         self._values.append(None if cv is None else round(cv, 4))
 
     def values(self) -> Iterable[float | None]:
-        """Return the recorded values, oldest first."""
         return self._values

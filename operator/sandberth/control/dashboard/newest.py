@@ -23,5 +23,4 @@ class Newest:
         return self._message
 
     def seconds_to_next(self) -> float:
-        """Return the time until the snapshot expires."""
         return max(0.0, self._made_at_s + self._interval_seconds - self._now_s())

@@ -38,7 +38,6 @@ class Page:
             await asyncio.sleep(INTERVAL_SECONDS)
 
     def compose(self) -> bytes:
-        """Return the current snapshot as JSON."""
         state = self._state
         now_s = state.now_s()
         process = Process(__version__, self._started, self._role(), self._leader(), int(now_s - self._started_s))

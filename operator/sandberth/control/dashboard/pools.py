@@ -22,7 +22,6 @@ class PoolRow(NamedTuple):
 
 
 def pool_rows(pools: Iterable[SandboxPool | UnreadablePool]) -> list[PoolRow]:
-    """Return a dashboard row for each SandboxPool, sorted by namespace and name."""
     return sorted(map(_row, pools), key=lambda row: (row.namespace, row.name))
 
 

@@ -54,7 +54,6 @@ class Rows:
     def build(
         self, fleet: Fleet, *, overcommit_percent: int, now_s: float, pool_uids: Container[str] = ()
     ) -> list[Row]:
-        """Return a row for each node, by name."""
         known, self._known = self._known, {}
         rows = [
             _row(node, self._refresh_sums(node, known), overcommit_percent, now_s, pool_uids)

@@ -69,7 +69,6 @@ class DashboardServer:
         self.port = self._runner.addresses[0][1]
 
     async def stop(self) -> None:
-        """Close the server and all connections."""
         await self._runner.cleanup()
 
     @web.middleware

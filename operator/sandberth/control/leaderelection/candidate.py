@@ -19,7 +19,6 @@ class Timing:
 
     @property
     def renew_seconds(self) -> float:
-        """The time from the start of one Lease renewal to the next."""
         return self.duration_seconds / 6
 
     @property
@@ -37,12 +36,10 @@ class Timing:
 
     @property
     def poll_seconds(self) -> float:
-        """The time between two reads of a Lease that another candidate holds."""
         return min(1.0, self.duration_seconds / 10)
 
     @property
     def retry_seconds(self) -> float:
-        """The delay before a failed Lease request is retried."""
         return min(0.5, self.duration_seconds / 20)
 
 
@@ -57,8 +54,6 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Wait for `seconds` before the next step of the election."""
-
     seconds: float
 
 
@@ -99,7 +94,6 @@ class LeaseCandidate:
         self._next_try_s = -inf
 
     def advance(self, now_s: float) -> Step:
-        """Advance the election, and return the step that the caller must take now."""
         if self.leads:
             return self._next_of_leader(now_s)
         if now_s < self._next_try_s:

@@ -40,7 +40,6 @@ class Leadership:
         return -inf if self.is_over else self._valid_until_s - self._now_s()
 
     async def wait_until_leading(self) -> None:
-        """Return once this process leads for the first time."""
         await self._begun.wait()
 
     def extend(self, valid_until_s: float) -> None:

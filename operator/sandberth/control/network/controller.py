@@ -53,7 +53,7 @@ class NetworkController:
         self._state = state
         self._networks = networks = state.networks
         self._is_active = False
-        self._failures: dict[str, int] = {}  # Counts each namespace's failed reconciles in a row.
+        self._failures: dict[str, int] = {}
         self._forbidden = ""  # The API server's message if it forbade the first list of namespaces or NetworkPolicies.
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, lambda namespace: ("", namespace))
         informer: Callable[..., Informer[Any]] = partial(Informer, state.api.client, idle_seconds=IDLE_SECONDS)
@@ -81,7 +81,6 @@ class NetworkController:
         self.queue.close()
 
     async def run(self) -> None:
-        """Reconcile namespaces until the queue is closed."""
         await self.queue.run({"": Limiter(_WORKERS)})
 
     # --- reading, on every replica ---

@@ -36,7 +36,7 @@ class Capacities:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._errors: dict[str, int] = {}  # Counts consecutive errors for each node name.
+        self._errors: dict[str, int] = {}
         self.queue: WorkQueue[str] = WorkQueue(self.ensure)
 
     async def ensure(self, name: str) -> None:

@@ -35,7 +35,6 @@ class NodeController:
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
-        """Add the kopf handlers for NodeCapacities and Nodes."""
         streams = self._state.streams
 
         @kopf.on.event(names.GROUP, names.VERSION, names.NODECAPACITIES, registry=registry)
@@ -61,7 +60,6 @@ class NodeController:
         self.capacities.queue.close()
 
     async def run(self) -> None:
-        """Create NodeCapacities and write their statuses until the queue is closed."""
         async with asyncio.TaskGroup() as group:
             views = group.create_task(self._views.run(), name="views")
             stuck_pods = group.create_task(self._stuck_pods.run(), name="stuck Pods")

@@ -17,8 +17,6 @@ from sandberth.core.resources import Resources
 
 @dataclass(frozen=True, slots=True)
 class NodeSample:
-    """Holds the values from which one node's metrics are computed."""
-
     node: Node
     account: Account
     accounted: Resources
@@ -146,7 +144,6 @@ NODE_METRICS: Final = (
 
 
 def exposition(fleet: Fleet, now_s: float, parameters: Parameters) -> str:
-    """Return the metrics of all nodes in the Prometheus text format."""
     samples = [
         (f'{{node="{_escaped(node.facts.name)}"}}', _sample(node, now_s, parameters)) for node in fleet.nodes.values()
     ]

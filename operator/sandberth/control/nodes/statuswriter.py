@@ -42,7 +42,6 @@ class NodeStatusWriter:
         self._position = 0
 
     def mark_changed(self, uid: str) -> None:
-        """Schedule a write of a node's status for the next tick."""
         self._changed.add(uid)
 
     def mark_load_changed(self, uid: str, *, pod_added_or_removed: bool = False) -> None:
@@ -53,17 +52,14 @@ class NodeStatusWriter:
             self._pod_times.append(self._state.now_s())
 
     def forget(self, uid: str) -> None:
-        """Cancel the scheduled status writes of a node."""
         self._changed.discard(uid)
         self._load_changed.pop(uid, None)
 
     async def run(self) -> None:
-        """Write NodeCapacity statuses at each tick, until cancelled."""
         while True:
             await asyncio.gather(self.tick(), asyncio.sleep(TICK_SECONDS))
 
     async def tick(self) -> None:
-        """Write the NodeCapacity statuses that are due now."""
         now_s = self._state.now_s()
         due = list(dict.fromkeys([*self._changed, *self._advance_round(now_s)]))
         for start in range(0, len(due), _WRITES_AT_ONCE):

@@ -40,7 +40,6 @@ class StuckPods:
         state.streams.pods.subscribe(self._handle_pod)
 
     async def run(self) -> None:
-        """Check in rounds, until cancelled."""
         while True:
             began_s = self._state.now_s()
             await self.check()

@@ -36,14 +36,11 @@ class Scored(NamedTuple):
 
 
 class History:
-    """Keeps the latest placement decisions by Pod UID."""
-
     def __init__(self) -> None:
         self._by_uid: OrderedDict[str, Scored] = OrderedDict()
         self._unpublished: deque[Scored] = deque(maxlen=LENGTH)
 
     def add(self, uid: str, scored: Scored) -> None:
-        """Add a decision, dropping the oldest if there are too many."""
         self._by_uid[uid] = scored
         self._unpublished.append(scored)
         if len(self._by_uid) > _KEPT:

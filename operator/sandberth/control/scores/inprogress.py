@@ -31,7 +31,6 @@ class InProgress:
         self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests)
 
     def remove(self, uid: str) -> None:
-        """Release the capacity that is reserved for a Pod."""
         if self._versions.pop(uid, None) is not None:
             self._state.ledger.release(_attempt_id(uid))
 

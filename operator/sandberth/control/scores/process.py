@@ -131,8 +131,6 @@ class Extender:
 
 
 def run_scores(settings: Settings, scoring: ScoreSettings, *, json_logs: bool = False) -> None:
-    """Run the extender until SIGTERM or SIGINT."""
-
     async def run() -> None:
         stopped = asyncio.Event()
         stop_on_signals(stopped)

@@ -36,8 +36,6 @@ _decode_pod = msgspec.json.Decoder(Pod).decode
 
 
 class Scorer:
-    """Answers kube-scheduler's requests to score nodes for a Pod."""
-
     def __init__(self, state: State, settings: ScoreSettings) -> None:
         self._state = state
         self._settings = settings

@@ -38,7 +38,6 @@ class ExtenderServer:
         return int(sock.getsockname()[1])
 
     async def stop(self) -> None:
-        """Close the server and its connections."""
         await self._runner.cleanup()
 
     async def _prioritize(self, request: web.Request) -> web.Response:

@@ -26,10 +26,8 @@ class DecisionLog:
         self._number = 0
 
     def add(self, namespace: str, name: str, decision: Decision, message: str) -> None:
-        """Add a decision, dropping the oldest if the log is full."""
         self._number += 1
         self._entries.append(Entry(self._number, namespace, name, decision, message))
 
     def newest_first(self) -> list[Entry]:
-        """Return the entries, newest first."""
         return list(reversed(self._entries))

@@ -201,7 +201,6 @@ def _key(about: About, reason: str, case: str = "") -> Key:
 
 
 def _truncated(message: str) -> str:
-    """Truncate a message to the API server's limit."""
     content = message.encode(errors="replace")
     if len(content) <= _MESSAGE_BYTES:
         return message

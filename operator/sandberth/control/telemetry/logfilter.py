@@ -27,7 +27,6 @@ class RepeatFilter(logging.Filter):
         self._kinds: dict[tuple[str, str], tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Return whether this log record should be written, or dropped as a repeat."""
         if getattr(record, "every_one", False):
             return True
         kind, now = (record.name, str(record.msg)), self._clock()

@@ -149,7 +149,6 @@ class Metrics:
         return _start_series(Histogram(name, text, labels, registry=self.registry, buckets=buckets), labels)
 
     def count_decision(self, mode: AccountingMode, decision: NodeChoice) -> None:
-        """Count one placement decision."""
         placed = FALLBACK if decision.fallback else PLACED
         outcome = NO_NODE if decision.chosen is None else placed
         self._placements.labels(mode.value, outcome).inc()
@@ -160,16 +159,13 @@ class Metrics:
             self.count_image(decision.presence)
 
     def count_image(self, presence: Presence) -> None:
-        """Count one new Pod by whether its node had its images."""
         self.placement_images.labels(presence.name.lower()).inc()
 
     def count_start(self, seconds: float, *, warm: bool) -> None:
-        """Count the first start of a Sandbox."""
         self.start_seconds.observe(seconds)
         self._running_seconds.labels("warm" if warm else "cold").observe(seconds)
 
     def count_response(self, verb: str, path: str, status: int, seconds: float) -> None:
-        """Count one response of the API server."""
         resource, _ = resource_of(path)
         series = self._answers.get((verb, resource, status))
         if series is None:  # Cache the Prometheus series, because `labels()` costs more than the increment.

@@ -8,7 +8,6 @@ _PAUSE_SECONDS = 60.0
 
 
 def find_malloc_trim() -> Callable[[int], int] | None:
-    """Return glibc's `malloc_trim`, or None with another C library."""
     trim: Callable[[int], int] | None = getattr(ctypes.CDLL(None), "malloc_trim", None)
     return trim
 

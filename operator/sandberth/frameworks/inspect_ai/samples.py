@@ -39,8 +39,6 @@ def marks(task: str, sample: object) -> tuple[dict[str, str], dict[str, str]]:
 
 
 class Samples:
-    """Owns the Sandboxes of one run, from before each is created until it is deleted."""
-
     def __init__(self, client: AsyncClient, *, keep_alive_seconds: float, start_seconds: float) -> None:
         self.client = client
         self._keep_alive_seconds = keep_alive_seconds
@@ -70,7 +68,6 @@ class Samples:
         return sandbox
 
     async def delete(self, name: str) -> None:
-        """Delete a sample's Sandbox."""
         await self.client.delete(name)
         self._names.discard(name)
 

@@ -50,7 +50,6 @@ def without_program(container: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def waiting_pod_spec(pod_spec: Mapping[str, Any], architecture: str) -> dict[str, Any]:
-    """Return a pod spec whose first container runs the launcher."""
     main, *others = pod_spec["containers"]
     main = without_program(main)
     main["command"] = [EXECUTABLE, "wait", PROGRAM_FILE, main.get("terminationMessagePath") or "/dev/termination-log"]

@@ -38,7 +38,6 @@ class Shape:
     digest: str
 
     def differences(self, other: "Shape") -> list[str]:
-        """Return the paths of the Pod fields in which this shape differs from `other`."""
         return [path for path, _, _ in _differences(self.fields, other.fields, "")]
 
     def describe_differences(self, template: "Shape", most: int) -> str:

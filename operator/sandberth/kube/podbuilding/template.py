@@ -96,12 +96,10 @@ def scheduler_fields(pod: Mapping[str, Any]) -> list[str]:
 
 
 def claims_of(spec: SandboxSpec) -> list[str]:
-    """Return the names of the PersistentVolumeClaims that the template mounts."""
     return [] if spec.pod_template is None else volume_claims(spec.pod_template.spec)
 
 
 def volume_claims(pod: Mapping[str, Any]) -> list[str]:
-    """Return the names of the PersistentVolumeClaims that a pod spec mounts."""
     claims = (_mapping(volume.get("persistentVolumeClaim")) for volume in _mappings(pod.get("volumes")))
     return [name for claim in claims if isinstance(name := claim.get("claimName"), str) and name]
 

@@ -83,14 +83,11 @@ class _Spec(_Scheduling):
 
 
 class RuntimeClass(msgspec.Struct):
-    """The scheduling constraints and overhead that a RuntimeClass adds to its Pods."""
-
     scheduling: _Scheduling | None = None
     overhead: dict[str, Any] | None = None
 
     @property
     def pod_overhead(self) -> Mapping[str, Any]:
-        """The resources added to each Pod's own requests, as quantities by name."""
         return (self.overhead or {}).get("podFixed") or {}
 
 

@@ -74,7 +74,6 @@ class _Object(Slim):
 
 
 def decode_namespace(content: bytes) -> NamespaceFacts:
-    """Reduce a Namespace in JSON to the fields that the cache keeps."""
     metadata = msgspec.json.decode(content, type=_Object).metadata
     labels = metadata.labels or {}
     allows = labels.get(names.ALLOW_INTERNET_LABEL)
@@ -89,7 +88,6 @@ def decode_namespace(content: bytes) -> NamespaceFacts:
 
 
 def decode_policy(content: bytes) -> PolicyFacts:
-    """Reduce a NetworkPolicy in JSON to the fields that the cache keeps."""
     policy = msgspec.json.decode(content, type=_Object)
     metadata = policy.metadata
     return PolicyFacts(

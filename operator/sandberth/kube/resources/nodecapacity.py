@@ -13,8 +13,6 @@ from sandberth.kube.resources.reportlines import MAX_REPORTED_SANDBOXES
 
 
 class Amounts(ApiModel):
-    """An amount of cpu and memory, as quantities."""
-
     cpu: str
     memory: str
 
@@ -44,7 +42,7 @@ class StoredReport(ApiModel):
     capacity: Amounts | None = None
     allocated: Amounts  # The nominal sizes of the node's Sandboxes, plus the effective requests of its other Pods.
     requested: Amounts | None = None  # The sum of the effective requests of all Pods on the node.
-    used: Amounts | None = None  # `used` is None if the node's usage is unknown.
+    used: Amounts | None = None
     pods: int = Field(0, ge=0, strict=True)
     sandboxes: tuple[str, ...] = Field((), max_length=MAX_REPORTED_SANDBOXES)
 
@@ -55,15 +53,11 @@ class StoredReport(ApiModel):
 
 
 class FailingStarts(ApiModel):
-    """The evidence that starts fail on a node."""
-
     namespaces: tuple[str, ...] = Field(max_length=2)
     cause: str
 
 
 class NodeCapacityView(ApiModel):
-    """The operator's accounting for the node."""
-
     accounted: Amounts
     in_progress: int = Field(0, ge=0)  # Pod creates that have no response yet.
     unconfirmed: int = Field(0, ge=0)  # Pods that were created but are not in the node's last report.
@@ -79,19 +73,15 @@ class NodeCapacityStatus(ApiModel):
     conditions: tuple[Condition, ...] = ()
 
     def condition(self, condition_type: str) -> Condition | None:
-        """Return the condition of the given type, or None if the status has none."""
         return next((item for item in self.conditions if item.type == condition_type), None)
 
 
 class NodeCapacity(ApiObject):
-    """One NodeCapacity: metadata, spec and status."""
-
     spec: NodeCapacitySpec = NodeCapacitySpec()
     status: NodeCapacityStatus = NodeCapacityStatus()
 
     @property
     def owner_node_uid(self) -> str | None:
-        """Return the UID of the Node that owns this object, None if no Node does."""
         return next((owner.uid for owner in self.metadata.owner_references if owner.kind == "Node"), None)
 
 

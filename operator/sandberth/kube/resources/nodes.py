@@ -14,8 +14,6 @@ from sandberth.kube.resources.podmodel import Slim
 
 
 class Metadata(Slim):
-    """The part of a Node's metadata that is read."""
-
     name: str
     uid: str
     resource_version: str = "0"
@@ -23,37 +21,27 @@ class Metadata(Slim):
 
 
 class Taint(Slim):
-    """One taint of a Node."""
-
     key: str
     effect: str = ""
     value: str | None = None
 
 
 class Spec(Slim):
-    """The part of a Node's spec that is read."""
-
     taints: list[Taint] | None = None
     unschedulable: bool | None = None
 
 
 class Condition(Slim):
-    """One condition of a Node."""
-
     type: str
     status: str = "Unknown"
 
 
 class Image(Slim):
-    """One image on a Node, with all of its names."""
-
     names: tuple[str, ...] | None = None
     size_bytes: int = 0
 
 
 class Status(Slim):
-    """The fields of a Node's status that Sandberth reads."""
-
     allocatable: dict[str, str | int | float] | None = None
     conditions: list[Condition] | None = None
     images: list[Image] | None = None
@@ -69,8 +57,6 @@ class Status(Slim):
 
 
 class NodeObject(Slim):
-    """The fields of a Node that Sandberth reads."""
-
     metadata: Metadata
     spec: Spec = msgspec.field(default_factory=Spec)
     status: Status = msgspec.field(default_factory=Status)
@@ -91,13 +77,11 @@ def convert_node(document: Mapping[str, Any]) -> NodeObject:
 
 
 def node_key(node: NodeObject) -> Key:
-    """Return the key of a Node for a Store."""
     metadata = node.metadata
     return Key(metadata.uid, "", metadata.name, int(metadata.resource_version))
 
 
 def node_facts(node: NodeObject) -> NodeFacts:
-    """Return the Node's facts that placement uses."""
     return NodeFacts(
         uid=node.metadata.uid,
         name=node.metadata.name,

@@ -127,8 +127,6 @@ class OwnerReference(ApiModel):
 
 
 class ObjectMeta(ApiModel):
-    """The metadata that Sandberth reads."""
-
     name: str
     namespace: str = ""
     uid: str = ""
@@ -143,8 +141,6 @@ class ObjectMeta(ApiModel):
 
 
 class ApiObject(ApiModel):
-    """An object with metadata; common fields are properties."""
-
     metadata: ObjectMeta
 
     @classmethod
@@ -157,7 +153,6 @@ class ApiObject(ApiModel):
 
     @property
     def name(self) -> str:
-        """Return metadata.name."""
         return self.metadata.name
 
     @property
@@ -167,16 +162,13 @@ class ApiObject(ApiModel):
 
     @property
     def resource_version(self) -> str:
-        """Return metadata.resourceVersion."""
         return self.metadata.resource_version
 
     @property
     def deletion_timestamp(self) -> datetime | None:
-        """Return when deletion was requested, or None."""
         return self.metadata.deletion_timestamp
 
     def attempt_id(self, attempt: int) -> str:
-        """Return the ID of this object's n-th attempt to get a Pod."""
         return f"{self.uid}.{attempt}"
 
 

@@ -22,8 +22,6 @@ class OwnerReference(Slim):
 
 
 class Metadata(Slim):
-    """The part of an object's metadata that is read."""
-
     name: str = ""
     namespace: str = ""
     uid: str = ""
@@ -36,15 +34,11 @@ class Metadata(Slim):
 
 
 class ResourceRequirements(Slim):
-    """Requests and limits of a container or of a pod."""
-
     requests: Quantities | None = None
     limits: Quantities | None = None
 
 
 class ContainerPort(Slim):
-    """One port of a container."""
-
     container_port: int = 0
     host_port: int | None = None
     protocol: str | None = None
@@ -52,8 +46,6 @@ class ContainerPort(Slim):
 
 
 class ContainerSpec(Slim):
-    """A container or init container."""
-
     name: str = ""
     image: str | None = None
     command: Any = None
@@ -66,8 +58,6 @@ class ContainerSpec(Slim):
 
 
 class PodSpec(Slim):
-    """The fields that Sandberth reads from the spec of a Pod or a Pod template."""
-
     containers: list[ContainerSpec]
     init_containers: list[ContainerSpec] | None = None
     node_name: str | None = None
@@ -85,21 +75,15 @@ class PodSpec(Slim):
 
 
 class Waiting(Slim):
-    """Why a container does not run yet."""
-
     reason: str = ""
     message: str = ""
 
 
 class Running(Slim):
-    """The state of a running container."""
-
     started_at: str | None = None
 
 
 class Terminated(Slim):
-    """How a container ended."""
-
     exit_code: int = 0
     reason: str = ""
     message: str = ""
@@ -116,8 +100,6 @@ class ContainerState(Slim):
 
 
 class ContainerStatus(Slim):
-    """The status of one container."""
-
     name: str = ""
     restart_count: int = 0
     state: ContainerState | None = None
@@ -127,8 +109,6 @@ class ContainerStatus(Slim):
 
 
 class Condition(Slim):
-    """One condition of a pod."""
-
     type: str = ""
     status: str = ""
     reason: str | None = None
@@ -136,14 +116,10 @@ class Condition(Slim):
 
 
 class PodAddress(Slim):
-    """One IP address of a pod."""
-
     ip: str = ""
 
 
 class PodStatus(Slim):
-    """The part of a pod's status that is read."""
-
     phase: str = "Pending"
     reason: str = ""
     message: str = ""
@@ -159,8 +135,6 @@ class PodStatus(Slim):
 
 
 class Pod(Slim):
-    """The fields of a Pod that Sandberth reads."""
-
     metadata: Metadata
     spec: PodSpec
     status: PodStatus = msgspec.field(default_factory=PodStatus)

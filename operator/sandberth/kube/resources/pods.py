@@ -120,7 +120,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     message: str
     started_at: str | None  # The earliest known start time of the Pod's current containers.
     finished_at: str | None  # When the last container ended, if the Pod is in a terminal phase.
-    restarts: int  # The sum of the restart counts of all containers.
+    restarts: int
     waiting_reason: str
     waiting_message: str
     ran: bool
@@ -156,7 +156,6 @@ class PodFacts(msgspec.Struct, frozen=True):
 
     @property
     def controller_uid(self) -> str | None:
-        """The UID of the Sandbox or pool that controls the pod."""
         return self.warm.pool_uid if self.warm else self.owner_uid
 
     @property
@@ -181,7 +180,6 @@ class PodFacts(msgspec.Struct, frozen=True):
         return is_waiting and not self.ran and not self.pod_ip
 
     def disowned(self) -> "PodFacts":
-        """Return a copy of these cached Pod fields in which the Pod belongs to no Sandbox."""
         node_name = self.node_name if self.bound else ""
         return msgspec.structs.replace(
             self, owner_uid=None, attempt_id=None, nominal=self.requests.size, node_name=node_name, claimed=None
@@ -217,7 +215,6 @@ def spec_requests(spec: Mapping[str, Any]) -> Requests:
 
 
 def pod_facts(pod: Pod) -> PodFacts:
-    """Reduce a decoded Pod to the fields that the cache keeps."""
     metadata, spec, status = pod.metadata, pod.spec, pod.status
     annotations = metadata.annotations or {}
     controller_uid, warm, claimed = _controller(metadata, spec)

@@ -53,52 +53,38 @@ Switch = Annotated[bool | None, AfterValidator(lambda value: value or None)]
 
 
 class SecretReference(ApiModel):
-    """A Secret of the Sandbox's namespace."""
-
     name: str
 
 
 class KeyReference(ApiModel):
-    """One key of a Secret or ConfigMap of the Sandbox's namespace."""
-
     name: str
     key: str
     optional: bool | None = None
 
 
 class FieldReference(ApiModel):
-    """A field of the Pod, such as `metadata.name`."""
-
     field_path: str
 
 
 class EnvSource(ApiModel):
-    """The source of an environment variable's value: a Secret key, a ConfigMap key or a Pod field."""
-
     secret_key_ref: KeyReference | None = None
     config_map_key_ref: KeyReference | None = None
     field_ref: FieldReference | None = None
 
 
 class EnvVar(ApiModel):
-    """One environment variable."""
-
     name: str
     value: str | None = None
     value_from: EnvSource | None = None
 
 
 class Port(ApiModel):
-    """A port that the program listens on."""
-
     container_port: int = Field(ge=1, le=65535)
     name: str | None = None
     protocol: Literal["TCP", "UDP", "SCTP"] = "TCP"
 
 
 class TemplateMetadata(ApiModel):
-    """Labels and annotations for the Pod, on top of the Sandbox's own."""
-
     labels: dict[str, str] = Field(default_factory=dict)
     annotations: dict[str, str] = Field(default_factory=dict)
 
@@ -284,7 +270,6 @@ class SandboxStatus(ApiModel):
     placement: Annotated[Decision | None, WrapValidator(_readable)] = None
 
     def condition(self, condition_type: str) -> Condition | None:
-        """Return the condition of the given type, or None if the status has none."""
         return next((item for item in self.conditions if item.type == condition_type), None)
 
     @property
@@ -295,29 +280,23 @@ class SandboxStatus(ApiModel):
 
 
 class Sandbox(ApiObject):
-    """One Sandbox: metadata, spec and status."""
-
     spec: SandboxSpec
     status: SandboxStatus = SandboxStatus()
 
     @property
     def namespace(self) -> str:
-        """Return metadata.namespace."""
         return self.metadata.namespace
 
     @property
     def generation(self) -> int:
-        """Return metadata.generation, which counts the versions of the spec."""
         return self.metadata.generation
 
     @property
     def labels(self) -> Mapping[str, str]:
-        """Return metadata.labels."""
         return self.metadata.labels
 
     @property
     def annotations(self) -> Mapping[str, str]:
-        """Return metadata.annotations."""
         return self.metadata.annotations
 
     @property

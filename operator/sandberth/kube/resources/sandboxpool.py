@@ -29,8 +29,6 @@ _TOOL_KEYS = frozenset({"app.kubernetes.io/managed-by", "kubernetes.io/change-ca
 
 
 class Expression(ApiModel):
-    """One requirement of a label selector."""
-
     key: str
     operator: Literal["In", "NotIn", "Exists", "DoesNotExist"]
     values: tuple[str, ...] = ()
@@ -43,7 +41,6 @@ class Selector(ApiModel):
     match_expressions: tuple[Expression, ...] = ()
 
     def selects(self, labels: Mapping[str, str]) -> bool:
-        """Return whether the labels meet every requirement."""
         return self.match_labels.items() <= labels.items() and all(
             Requirement(each.key, each.operator, each.values).holds(labels) for each in self.match_expressions
         )
@@ -80,7 +77,6 @@ class PoolSpec(ApiModel):
 
     @property
     def max_age_seconds(self) -> int:
-        """The age in seconds at which the pool replaces a warm Pod."""
         return sum(int(count) * _UNIT_SECONDS[unit] for count, unit in re.findall(r"([0-9]+)(.)", self.max_age))
 
     def is_free(self, key: str) -> bool:
@@ -89,8 +85,6 @@ class PoolSpec(ApiModel):
 
 
 class PoolStatus(ApiModel):
-    """The status of a SandboxPool, which the operator writes."""
-
     ready: int = 0
     starting: int = 0
     outdated: int = 0
@@ -112,8 +106,6 @@ class UnreadablePool(ApiObject):
 
 
 class SandboxPool(ApiObject):
-    """One SandboxPool: metadata, spec and status."""
-
     spec: PoolSpec
     status: PoolStatus = PoolStatus()
 

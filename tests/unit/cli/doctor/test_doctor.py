@@ -68,7 +68,6 @@ def established(definition: Object) -> Object:
 
 
 def an_installation(**changes: Any) -> Installation:
-    """Return a healthy installation with the given changes applied."""
     healthy = Installation(
         namespace=NAMESPACE,
         server={"major": "1", "minor": "36+", "gitVersion": "v1.36.3"},
@@ -89,7 +88,6 @@ def an_installation(**changes: Any) -> Installation:
 
 
 def findings(**changes: Any) -> list[Finding]:
-    """Return the problems that the doctor finds after the given changes to a healthy installation."""
     return [each for each in examine(an_installation(**changes), SHIPPED, NOW) if each.severity is not Severity.OK]
 
 

@@ -164,8 +164,6 @@ def test_cli_reports_an_invalid_feature_flag_and_still_applies_the_valid_flags(
 
 @pytest.fixture
 def empty_api(snapshot: ClusterSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make every API request of the cluster snapshot return no objects."""
-
     async def no_objects(_: str) -> list[Any]:
         return []
 

@@ -16,7 +16,6 @@ _REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, 
 
 
 def check_coverage(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Check that every node has a NodeCapacity with a fresh report, and that some node accepts Sandboxes."""
     nodes, capacities = installation.nodes, installation.capacities
     if isinstance(nodes, Unread):
         yield skipped(_CHECK, nodes)
@@ -44,7 +43,6 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
 
 
 def check_zombies(installation: Installation) -> Iterator[Finding]:
-    """Check whether nodes still report sandboxes whose Sandbox object was deleted or has a newer Pod."""
     check, capacities, sandboxes = "left running", installation.capacities, installation.sandboxes
     if isinstance(capacities, Unread) or isinstance(sandboxes, Unread):
         # Skip this check, because other checks already report that NodeCapacities or Sandboxes could not be read.

@@ -17,7 +17,6 @@ from sandberth.cli.doctor.checks.waiting import check_stranded, check_waiting
 
 
 def examine(installation: Installation, shipped: Shipped, now: datetime) -> list[Finding]:
-    """Run all checks on an installation and return their findings."""
     return [
         *check_server(installation),
         *check_definitions(installation, shipped),

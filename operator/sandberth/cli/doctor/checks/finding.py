@@ -27,7 +27,6 @@ class Finding:
 
 
 def ok(check: str, message: str) -> Finding:
-    """Return the finding of a check that passed."""
     return Finding(Severity.OK, check, message)
 
 

@@ -34,7 +34,6 @@ class Right:
 
     @property
     def text(self) -> str:
-        """The permission as text: `update sandboxes/status`."""
         subresource = f"/{self.subresource}" if self.subresource else ""
         name = f" {self.name}" if self.name else ""
         where = f" in {self.namespace}" if self.namespace else ""
@@ -51,7 +50,7 @@ class Installation:
     policies: Mapping[str, Object | Unread]
     bindings: Mapping[str, Object | Unread]
     operator: Object | Unread
-    reporter: Object | Unread  # The DaemonSet of the per-node reporter.
+    reporter: Object | Unread
     api_reporter: Object | Unread
     lease: Object | Unread
     flags: Object | Unread
@@ -66,7 +65,7 @@ class Installation:
     pools: Sequence[Object] | Unread = ()  # There are no pools if the SandboxPool CRD is not installed.
     scheduler: Object | Unread = _ABSENT
     scheduler_lease: Object | Unread = _ABSENT
-    unscheduled_pods: Sequence[Object] | Unread = ()  # Pods that ask for Sandberth's scheduler and have no node yet.
+    unscheduled_pods: Sequence[Object] | Unread = ()
     # The metadata of Pods that have an attempt ID label but no ownerReferences.
     ownerless_pods: Sequence[Object] | Unread = ()
     # The metadata of all closed Pods, which are found by their network label.
@@ -77,18 +76,15 @@ class Installation:
 
 
 def condition_of(body: Object, kind: str) -> Object:
-    """Return an object's status condition of the given type, or {} if the object has none."""
     conditions: list[Object] = (body.get("status") or {}).get("conditions") or []
     return next((item for item in conditions if item.get("type") == kind), {})
 
 
 def image_of(workload: Object) -> str:
-    """Return the image of a Deployment or DaemonSet's first container."""
     return str(workload["spec"]["template"]["spec"]["containers"][0].get("image") or "")
 
 
 def image_version(image: str) -> str:
-    """Return the tag of an image, "" if it has none."""
     last = image.partition("@")[0].rpartition("/")[2]
     return last.partition(":")[2]
 

@@ -32,7 +32,6 @@ def skipped(check: str, unread: Unread) -> Finding:
 
 
 def check_server(installation: Installation) -> Iterator[Finding]:
-    """Check that the API server is not older than the oldest supported Kubernetes version."""
     check, server = "kubernetes", installation.server
     if isinstance(server, Unread):
         yield skipped(check, server)
@@ -48,7 +47,6 @@ def check_server(installation: Installation) -> Iterator[Finding]:
 
 
 def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
-    """Check that the CRDs exist, are served and match this version of Sandberth."""
     check = "crds"
     for name, wanted in shipped.of("CustomResourceDefinition").items():
         found = installation.definitions[name]
@@ -72,7 +70,6 @@ def _schemas(definition: Object) -> Mapping[str, object]:
 
 
 def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Finding]:
-    """Check that the admission policies exist, are enforced and match this version of Sandberth."""
     check = "admission"
     good = []
     for name, wanted in shipped.of("ValidatingAdmissionPolicy").items():
@@ -103,7 +100,6 @@ def check_policies(installation: Installation, shipped: Shipped) -> Iterator[Fin
 
 
 def check_rights(installation: Installation) -> Iterator[Finding]:
-    """Check that the service accounts have the required permissions."""
     check, rights = "rights", installation.rights
     if isinstance(rights, Unread):
         yield skipped(check, rights)

@@ -15,7 +15,6 @@ _STALE_LEASES = 2  # A Lease counts as expired only after this many lease durati
 
 
 def check_operator(installation: Installation, now: datetime) -> Iterator[Finding]:
-    """Check the Deployment of the operator, and whether one of its replicas is the leader."""
     check, operator, where = "operator", installation.operator, installation.namespace
     logs = f"kubectl -n {where} logs deployment/{names.OPERATOR_SERVICE_ACCOUNT}"
     if isinstance(operator, Unread):
@@ -46,7 +45,6 @@ def _check_process(program: str, installation: Installation, missing: str, fix: 
 
 
 def check_replicas(check: str, workload: Object, fix: str) -> Finding:
-    """Check how many replicas of a Deployment are ready."""
     wanted = int(workload["spec"].get("replicas") or 0)
     ready = int((workload.get("status") or {}).get("readyReplicas") or 0)
     image = image_of(workload)
@@ -84,7 +82,6 @@ def _sole_leader(operator: Object) -> Iterator[Finding]:
 
 
 def check_lease(check: str, lease: Object | Unread, program: str, now: datetime, fix: str) -> Finding:
-    """Check that a replica of the program holds and renews the Lease."""
     if isinstance(lease, Unread):
         return error(check, f"there is no Lease: no {program} leads", fix) if lease.is_absent else skipped(check, lease)
     spec = lease.get("spec") or {}

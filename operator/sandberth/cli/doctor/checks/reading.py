@@ -131,7 +131,6 @@ async def _namespaces(client: Client, namespace: str) -> Sequence[Object]:
 async def read_programs(
     client: Client, namespace: str
 ) -> tuple[Object | Unread, Object | Unread, Object | Unread, Object | Unread]:
-    """Return the API server's version and the workloads of the operator, the reporter and the API reporter."""
     server, operator, reporter, api_reporter = await asyncio.gather(
         _or_unread(client.get("/version")),
         _or_unread(client.get(_workload("deployments", namespace, names.OPERATOR_SERVICE_ACCOUNT))),

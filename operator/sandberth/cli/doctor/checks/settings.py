@@ -16,7 +16,6 @@ _OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
 
 
 def check_flags(installation: Installation) -> Iterator[Finding]:
-    """Check the flags ConfigMap for invalid values and unknown keys."""
     check, flags = "flags", installation.flags
     if isinstance(flags, Unread) and not flags.is_absent:
         yield skipped(check, flags)
@@ -59,7 +58,6 @@ def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Findi
 
 
 def stray_flags(found_in: str, installed_in: str) -> Finding:
-    """Return a warning about a flags ConfigMap outside the operator's namespace."""
     return warning(
         "flags",
         f"ConfigMap {found_in}/{FLAGS_CONFIGMAP} has no effect: the operator reads the one in {installed_in}",
@@ -68,7 +66,6 @@ def stray_flags(found_in: str, installed_in: str) -> Finding:
 
 
 def check_node_settings(installation: Installation) -> Iterator[Finding]:
-    """Warn about each NodeCapacity whose spec.overcommitPercent is implausibly low."""
     for capacity in () if isinstance(installation.capacities, Unread) else installation.capacities:
         name, percent = capacity["metadata"]["name"], (capacity.get("spec") or {}).get("overcommitPercent")
         if isinstance(percent, int) and (message := low_overcommit("spec.overcommitPercent", percent)):

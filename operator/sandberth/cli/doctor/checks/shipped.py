@@ -46,7 +46,6 @@ class Shipped:
     namespace: str
 
     def of(self, kind: str) -> Mapping[str, Object]:
-        """Return the objects of a kind, by name."""
         return self.objects.get(kind, {})
 
     def rights(self, *accounts: str) -> Iterator[Right]:

@@ -59,17 +59,14 @@ class ClusterSnapshot:
 
     @property
     def own_namespace(self) -> str:
-        """The namespace of the user's kubeconfig context."""
         return self._client.access.namespace
 
     @property
     def fleet(self) -> Fleet:
-        """The nodes and the Pods that are allocated to each."""
         return self.state.fleet
 
     @property
     def parameters(self) -> Parameters:
-        """The placement parameters that result from the feature flags."""
         return self.state.flags.parameters
 
     @property
@@ -86,7 +83,6 @@ class ClusterSnapshot:
 
     @property
     def uses_pools(self) -> bool:
-        """Whether the cluster has a pool or a warm Pod."""
         return bool(self.state.warm.pools or self.state.warm.pods)
 
     @property

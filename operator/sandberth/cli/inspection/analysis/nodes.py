@@ -53,7 +53,6 @@ class NodeRow:
 
 
 def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
-    """Return all nodes sorted by name, each with its score for one more Sandbox with `requirements`."""
     candidates, rejected = evaluate_all(
         snapshot.fleet, requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
     )

@@ -50,7 +50,6 @@ async def ask_replicas(client: Client, namespace: str, uid: str) -> list[Reply]:
 
 
 def ask_local_process(get: LocalGet, uid: str) -> Reply:
-    """Ask the `sandberth scores` process of a local cluster for a Pod's recorded decision."""
     try:
         status, text = get(f"/decisions/{uid}")
         if status != HTTPStatus.NOT_FOUND:

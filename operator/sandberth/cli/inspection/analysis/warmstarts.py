@@ -24,7 +24,6 @@ class Starts:
 
     @property
     def warm(self) -> int:
-        """The number of Sandboxes that would get a warm Pod."""
         return self.by_pool.total()
 
 

@@ -29,7 +29,6 @@ async def write(data: bytes, descriptor: int = STDOUT) -> None:
 
 
 async def write_all(chunks: AsyncGenerator[bytes, None]) -> None:
-    """Write chunks to standard output as they arrive."""
     async with aclosing(chunks):
         async for chunk in chunks:
             await write(chunk)
