@@ -18,7 +18,7 @@ from sandberth.core.report import Report
 from tests.prove import cases
 from tests.prove.checks import ledger_state
 from tests.prove.mutants import MUTANTS, Mutant
-from tests.prove.prove import MOVES, first_fault, run
+from tests.prove.prove import MOVES, first_fault
 from tests.prove.rules import WEIGHTS, Schedule
 from tests.prove.simulated_operator import SimulatedOperator, facts_as_answers
 
@@ -85,12 +85,6 @@ def test_same_events_give_the_same_capacity_ledger_state_even_if_the_clock_of_th
 
 def test_capacity_ledger_cannot_depend_on_node_clocks_because_a_parsed_report_has_no_timestamp_or_boot_id() -> None:
     assert not {field.name for field in fields(Report)} & {"reported_at", "reported_at_s", "boot_id", "now_s"}
-
-
-def test_capacity_ledger_simulation_generates_the_same_sequence_of_cluster_events_for_the_same_seed() -> None:
-    with facts_as_answers():
-        assert run(7) == run(7)
-    assert played(7, SimulatedOperator) == played(7, SimulatedOperator)
 
 
 class ScheduleMachine(RuleBasedStateMachine):

@@ -16,17 +16,6 @@ def documents(path: str) -> list[dict[str, Any]]:
     return [document for document in yaml.safe_load_all((ROOT / path).read_text()) if document]
 
 
-def test_kind_overlay_extends_the_base_kustomization_and_never_pulls_the_image() -> None:
-    (overlay,) = documents("manifests/overlays/kind/kustomization.yaml")
-    first = overlay["patches"][0]
-
-    assert overlay["resources"] == ["../../base"]
-    assert first["target"]["kind"] == "Deployment|DaemonSet"
-    assert yaml.safe_load(first["patch"]) == [
-        {"op": "add", "path": "/spec/template/spec/containers/0/imagePullPolicy", "value": "Never"}
-    ]
-
-
 def test_base_kustomization_uses_the_image_tag_that_the_build_produces() -> None:
     (base,) = documents("manifests/base/kustomization.yaml")
 

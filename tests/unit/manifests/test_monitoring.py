@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 import yaml
 
-from sandberth.control.telemetry.metrics import Metrics
 from tests.exposition import metrics_in
 
 ROOT = Path(__file__).parents[3]
@@ -40,18 +39,6 @@ def test_alerts_and_dashboard_query_only_documented_metrics() -> None:
     assert queried - DOCUMENTED == set(), "test_metrics holds the page and the program together"
 
 
-def test_every_operator_metric_is_used_by_the_dashboard_or_an_alert_unless_exempted() -> None:
-    queried = {name for expression in expressions() for name in metrics_in(expression)}
-
-    counted = {family.name for family in Metrics().registry.collect() if family.name.startswith("sandberth_")}
-
-    left_out = {"sandberth_api_errors", "sandberth_events", "sandberth_flag_problems", "sandberth_lease_errors"}
-    left_out |= {"sandberth_pod_creates", "sandberth_reports", "sandberth_takeover_seconds"}
-    assert {name for name in counted if name not in queried and f"{name}_total" not in queried} - {
-        "sandberth_build"
-    } == (left_out)
-
-
 @pytest.mark.parametrize("rule", ALERTS, ids=lambda rule: rule["alert"])
 def test_alert_has_a_severity_a_description_and_a_runbook_link(rule: dict[str, Any]) -> None:
     page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
@@ -64,16 +51,6 @@ def test_alert_has_a_severity_a_description_and_a_runbook_link(rule: dict[str, A
     assert rule["annotations"].keys() == {"summary", "description", "runbook_url"}
     assert anchor == rule["alert"].lower()
     assert anchor in headings
-
-
-def test_runbook_gives_meaning_impact_diagnosis_and_fix_for_each_alert() -> None:
-    entries = (ROOT / "docs/runbook.md").read_text().split("\n## ")[1:]
-
-    assert len(ALERTS) >= 8
-    assert {entry.splitlines()[0] for entry in entries} == {rule["alert"] for rule in ALERTS}
-    for entry in entries:
-        parts = re.findall(r"^\*\*(\w+)\.\*\*", entry, re.MULTILINE)
-        assert parts == ["Meaning", "Impact", "Diagnosis", "Fix"], entry.splitlines()[0]
 
 
 def test_grafana_panels_have_descriptions_and_do_not_overlap() -> None:

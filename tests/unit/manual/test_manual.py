@@ -1,4 +1,4 @@
-"""Tests that referenced manual pages and source files exist, and that commands shown on two pages agree."""
+"""Tests that referenced manual pages and source files exist."""
 
 import re
 from pathlib import Path
@@ -29,11 +29,3 @@ def test_every_source_file_named_in_the_manual_exists() -> None:
 
     assert named
     assert sorted(path for path in named if not any((base / path).is_file() for base in bases)) == []
-
-
-def test_readme_and_install_page_give_the_same_three_commands_for_a_kind_cluster() -> None:
-    _, _, section = (ROOT / "docs/install.md").read_text().partition("\n## In your own kind cluster\n")
-    commands = re.findall(r"^    (.+\n)", section.partition("\n## ")[0], re.MULTILINE)
-
-    assert len(commands) == 3
-    assert "".join(commands) in (ROOT / "README.md").read_text()

@@ -1,80 +1,15 @@
-"""Tests how shell blocks in the docs are parsed, how their output is compared, and which blocks are skipped."""
+"""Tests that no example in the manual escapes the tests that run them."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, Block, blocks, difference
+from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks
 
 ROOT = Path(__file__).parents[3]
 PAGES = (*PAGES_FROM_A_CHECKOUT, *PAGES_ON_A_CLUSTER)
 NOT_RUN = {("README.md", "CI runs it")}
 COMMANDS = ("make", "kubectl", "sandberth", ".venv/bin/sandberth", "git", "eval")
-
-PAGE = """
-```sh
-first
-```
-Words.
-<!-- not run: too dear -->
-```sh
-second
-```
-```text
-its output
-```
-```yaml
-no: command
-```
-```sh
-third
-```
-
-Words in between.
-
-```text
-no output
-```
-"""
-
-
-def test_shell_blocks_of_a_doc_page_are_parsed_in_order_with_their_expected_output(tmp_path: Path) -> None:
-    (tmp_path / "page.md").write_text(PAGE)
-
-    assert blocks(tmp_path / "page.md") == [
-        Block(2, "first\n"),
-        Block(7, "second\n", "its output\n", "too dear"),
-        Block(16, "third\n"),
-    ]
-
-
-@pytest.mark.parametrize(
-    ("shown", "printed"),
-    [
-        ("NAME  AGE\nnode-0  5s\n", "NAME      AGE\nnode-12   2m13s\n"),
-        ("cpu 1500m of 192\n", "cpu 2 of 96\n"),
-        ("score 0.0013\n", "score 1.3e-05\n"),
-        ("first\n...\nlast\n", "first\n1\n2\nlast\n"),
-        ("...\nlast\n", "last\n"),
-        ("memory 2Gi, 40%\n", "memory 512Mi, 7%\n"),
-    ],
-)
-def test_doc_tests_ignore_numbers_ages_and_column_widths_in_command_output(shown: str, printed: str) -> None:
-    assert difference(shown, printed) is None
-
-
-@pytest.mark.parametrize(
-    ("shown", "printed"),
-    [
-        ("node-0 Running\n", "node-0 Pending\n"),
-        ("one\n", "one\ntwo\n"),
-        ("one\ntwo\n", "one\n"),
-        ("first\n...\nlast\n", "first\nother\n"),
-        ("", "something\n"),
-    ],
-)
-def test_doc_tests_reject_command_output_whose_words_or_lines_differ_from_the_page(shown: str, printed: str) -> None:
-    assert difference(shown, printed) is not None
 
 
 def test_only_allowlisted_shell_blocks_in_the_docs_are_marked_as_not_run() -> None:

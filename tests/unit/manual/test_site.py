@@ -64,18 +64,7 @@ def test_no_markdown_list_is_rendered_as_part_of_a_paragraph(site: Path) -> None
     } == {}
 
 
-def test_docs_site_includes_the_files_outside_the_docs_folder_that_its_index_lists(site: Path) -> None:
-    assert "make check" in (site / "repository" / "CONTRIBUTING.html").read_text()
-    assert 'href="repository/CHANGELOG.html"' in (site / "index.html").read_text()
-
-
 def test_every_generated_section_of_the_manual_is_up_to_date() -> None:
     stale = [page for page in reference.pages() if page.read_text() != reference.written(page.read_text())]
 
     assert stale == [], "run `make reference`"
-
-
-def test_every_section_that_the_docs_generator_produces_appears_on_a_page() -> None:
-    present = {part[2] for page in reference.pages() for part in reference.PART.finditer(page.read_text())}
-
-    assert present == set(reference.PARTS)

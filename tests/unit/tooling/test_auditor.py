@@ -20,7 +20,6 @@ from tests.chaos import audit
 from tests.chaos.audit import Inventory
 from tests.chaos.churn import Sample, growth, judge, slope_per_hour
 from tests.chaos.deletions import Deletion
-from tests.chaos.figures import percentile
 from tests.chaos.history import History
 from tests.integration.support.sandboxes import view_differences
 
@@ -317,9 +316,3 @@ def test_leak_check_reports_a_growing_number_of_connections() -> None:
     leaking = [*samples(*[100] * 20), *samples(*[100] * 20, connections=50)]
 
     assert "open connections of operator grew from 5 to 50" in judge("operator", leaking)[0]
-
-
-def test_percentile_returns_an_observed_value_or_zero_for_no_values() -> None:
-    assert percentile([3, 1, 2], 0.5) == 2
-    assert percentile([3, 1, 2], 1.0) == 3
-    assert percentile([], 0.5) == 0

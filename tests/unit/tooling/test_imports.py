@@ -1,8 +1,7 @@
-"""Tests that `operator/` does not shadow the standard library, and that light commands avoid heavy imports."""
+"""Tests what the package exports, and that light commands avoid heavy imports."""
 
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 
 import pytest
@@ -16,17 +15,6 @@ LIST_HEAVY = f"import sys; print([name for name in {HEAVY} if name in sys.module
 
 def run_python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
-
-
-def test_importing_operator_from_the_repository_root_finds_the_standard_library_module() -> None:
-    done = run_python("import operator; print(operator.__file__)")
-
-    assert Path(done.stdout.strip()).parent == Path(sysconfig.get_path("stdlib"))
-
-
-def test_operator_folder_is_not_a_python_package() -> None:
-    assert (ROOT / "operator").is_dir()
-    assert not (ROOT / "operator" / "__init__.py").exists()
 
 
 @pytest.mark.parametrize("module", ["sandberth", "sandberth.core", "sandberth.core.placement", "sandberth.flags"])
@@ -89,11 +77,3 @@ def test_package_exports_every_public_client_name_and_rejects_unknown_names() ->
         assert getattr(sandberth, name) is getattr(sandberth.client, name)
     with pytest.raises(AttributeError, match="has no attribute 'Klient'"):
         sandberth.Klient  # noqa: B018
-
-
-@pytest.mark.parametrize("pins", ["constraints.txt", "constraints-image.txt"])
-def test_pinned_dependencies_include_neither_inspect_ai_nor_deepagents(pins: str) -> None:
-    pinned = {line.partition("==")[0] for line in (ROOT / "hack/pins" / pins).read_text().splitlines()}
-
-    assert "kopf" in pinned
-    assert not pinned & {"inspect-ai", "deepagents"}

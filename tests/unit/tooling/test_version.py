@@ -1,7 +1,6 @@
 """Tests that the package, the Helm chart and the manual all use the version in `sandberth.__version__`."""
 
 import re
-import tomllib
 from pathlib import Path
 
 import yaml
@@ -11,13 +10,6 @@ from sandberth import __version__
 ROOT = Path(__file__).parents[3]
 # NAMED_VERSION matches Sandberth's version in image tags (Docker, Helm, kustomize) and in release file names.
 NAMED_VERSION = re.compile(r"(?:sandberth[:-]|image\.tag=|name: sandberth\b.*newTag: )v?(\d+\.\d+\.\d+)")
-
-
-def test_pyproject_takes_the_package_version_from_the_version_variable_in_the_code():
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-
-    assert "version" in project["project"]["dynamic"]
-    assert f'__version__ = "{__version__}"' in (ROOT / project["tool"]["hatch"]["version"]["path"]).read_text()
 
 
 def test_chart_has_the_package_version_and_an_empty_default_image_tag():

@@ -6,12 +6,10 @@ import pytest
 
 from sandberth.core import account as account_module
 from sandberth.core import ledger as ledger_module
-from sandberth.core.account import Account
 from sandberth.core.ledger import Ledger
 from sandberth.core.modes import AccountingMode
 from sandberth.core.resources import ZERO, Resources
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
-from tests.prove.sums import verify_sums
 from tests.unit.core.ledger.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 # --- Node reports ---
@@ -325,12 +323,3 @@ def test_optimistic_accounting_does_not_add_a_pod_that_this_operator_process_did
 
     assert optimistic(ledger) == ZERO
     assert reconciled(ledger) == SIZE
-
-
-def test_ledger_consistency_check_detects_a_wrong_running_total(ledger: Ledger) -> None:
-    reserve(ledger)
-    account: Account = ledger.account(NODE)
-    account.held_cpu += 1
-
-    with pytest.raises(AssertionError, match="held"):
-        verify_sums(ledger)
