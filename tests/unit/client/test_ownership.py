@@ -12,9 +12,9 @@ from sandberth import Forbidden, SandboxEnded, SandboxError, SandboxNotFound, Sa
 from sandberth.client.commands import containers
 from sandberth.client.logs import following
 from tests.scripted_server import status
+from tests.unit.client.commands.test_commands import GREETING, ended
 from tests.unit.client.local_node import LocalNode, local_sandbox
-from tests.unit.client.test_commands import GREETING, ended
-from tests.unit.client.test_logfollowing import ONE, TWO
+from tests.unit.client.logs.test_following import ONE, TWO
 from tests.unit.client.test_requests import a_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")

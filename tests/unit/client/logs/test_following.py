@@ -12,7 +12,7 @@ from sandberth.client.locating import Locator
 from sandberth.client.logs import following
 from sandberth.kube.api.errors import Unreachable
 from tests.scripted_server import document, scripted_server, status, stream
-from tests.unit.client.test_logposition import START, stamp
+from tests.unit.client.logs.test_position import START, stamp
 from tests.unit.client.test_requests import a_sandbox
 
 ONE, TWO, THREE = (stamp(START + timedelta(seconds=n)) + b"%d\n" % n for n in (1, 2, 3))
