@@ -24,7 +24,7 @@ from tests.prove.simulated_operator import SimulatedOperator, facts_as_answers
 
 BATCH = 250
 FIRST = 1_000_000 if os.environ.get("CI") else Random().randrange(10**9)
-CLOCKS = {"report_seen_at_s", "usage_counts_until_s", "report_counts_until_s"}
+CLOCKS = {"seen_at_s", "usage_counts_until_s", "counts_until_s"}
 
 
 @pytest.mark.parametrize("batch", range(8))
@@ -62,7 +62,7 @@ def played(seed: int, operator_type: type[SimulatedOperator]) -> Any:
     del whole["attempts"], whole["pods"]
     for account in whole["accounts"].values():
         for name in CLOCKS:
-            del account[name]
+            del account["last_report"][name]
     return whole
 
 
