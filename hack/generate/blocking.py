@@ -31,11 +31,11 @@ _REWRITES = {  # These substitutions adapt type annotations and docstrings to th
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def blocking_client(folder: Path = TARGET.parent) -> str:
+def blocking_client() -> str:
     imports: set[str] = set()  # Import every name of the asynchronous modules. Ruff later removes the unused ones.
     classes = {}
-    for module in ("asynchronous", "sandbox", "process", "files"):
-        for node in ast.parse((folder / f"{module}.py").read_text()).body:
+    for module in ("asynchronous", "sandbox", "commands.process", "files.operations"):
+        for node in ast.parse((TARGET.parent / f"{module.replace('.', '/')}.py").read_text()).body:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 imports.add(ast.unparse(node))
             elif isinstance(node, ast.Assign):
