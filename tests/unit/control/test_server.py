@@ -79,7 +79,7 @@ async def wait_until(condition: Callable[[], bool]) -> None:
 
 
 def connections(server: Server) -> int:
-    return len(server._connections)
+    return len(server._listener.connections)
 
 
 async def test_large_metrics_response_arrives_complete() -> None:
