@@ -13,8 +13,6 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from tests.certificates import Pair, self_signed
 from tests.http_fake import HttpFake, Reply, Request, http_fake
 from tests.kubelet_documents import a_pod_document, a_pod_list, a_summary
@@ -41,15 +39,9 @@ def measure(pods: int, reports: int, interval: str = "200ms") -> dict[str, float
         with http_fake(pair) as kubelet, http_fake(pair) as api:
             list_bytes = kubelet_of(kubelet, pods)
             writes = api_of(api)
-            command = [
-                sys.executable,
-                "-m",
-                "sandberth",
-                *arguments(folder, pair, kubelet, api),
-                "--interval",
-                interval,
-            ]
-            with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
+            command = [sys.executable, "-m", "sandberth", *arguments(pair, kubelet), "--interval", interval]
+            environment = pod_environment(folder, pair, api)
+            with subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL) as process:
                 try:
                     start_seconds = _cpu_seconds(process.pid, api, WARM_UP)
                     end_seconds = _cpu_seconds(process.pid, api, WARM_UP + reports)
@@ -93,17 +85,26 @@ def api_of(fake: HttpFake) -> list[Any]:
     return writes
 
 
-def arguments(folder: Path, pair: Pair, kubelet: HttpFake, api: HttpFake) -> list[str]:
-    """Return the command-line arguments that point the reporter at both fakes."""
-    document = {
-        "current-context": "fake",
-        "contexts": [{"name": "fake", "context": {"cluster": "fake", "user": "fake"}}],
-        "clusters": [{"name": "fake", "cluster": {"server": api.url, "certificate-authority": str(pair.certificate)}}],
-        "users": [{"name": "fake", "user": {"token": "a-token"}}],
+def pod_environment(folder: Path, pair: Pair, api: HttpFake) -> dict[str, str]:
+    """Return an environment in which the reporter finds the fake API server as in a Pod, by its service account."""
+    (folder / "token").write_text("a-token")
+    (folder / "ca.crt").write_bytes(pair.certificate.read_bytes())
+    (folder / "sitecustomize.py").write_text(
+        "import pathlib\nfrom sandberth.kube.api import kubeconfig\n"
+        "kubeconfig.SERVICE_ACCOUNT = pathlib.Path(__file__).parent\n"
+    )
+    return os.environ | {
+        "PYTHONPATH": os.pathsep.join(filter(None, [str(folder), os.environ.get("PYTHONPATH")])),
+        "KUBECONFIG": str(folder / "none"),
+        "KUBERNETES_SERVICE_HOST": "127.0.0.1",
+        "KUBERNETES_SERVICE_PORT": str(api.port),
     }
-    (folder / "kubeconfig").write_text(yaml.safe_dump(document))
+
+
+def arguments(pair: Pair, kubelet: HttpFake) -> list[str]:
+    """Return the command-line arguments that point the reporter at the fake kubelet."""
     return [
-        *("reporter", "--source", "kubelet", "--node-name", "node-1", "--kubeconfig", str(folder / "kubeconfig")),
+        *("reporter", "--source", "kubelet", "--node-name", "node-1"),
         *("--kubelet-address", "127.0.0.1", "--kubelet-port", str(kubelet.port)),
         *("--kubelet-ca", str(pair.certificate), "--kubelet-server-name", "node-1"),
         *("--metrics-host", "127.0.0.1", "--metrics-port", "0"),

@@ -7,7 +7,6 @@ from typing import NoReturn
 
 from sandberth.kube import eventloop
 from sandberth.kube.api.client import Client
-from sandberth.kube.api.credentials import load_in_child
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.reporter.api_source import ApiReporter
 from sandberth.reporter.process import run_until_stopped, set_up_logging
@@ -22,5 +21,5 @@ def run_process(settings: ReporterSettings, *, kubeconfig: Path | None, host: st
 
 
 async def _run(settings: ReporterSettings, kubeconfig: Path | None, host: str, port: int) -> int:
-    async with Client(cluster_access(kubeconfig, load=load_in_child)) as client:
+    async with Client(cluster_access(kubeconfig)) as client:
         return await run_until_stopped(ApiReporter(client, settings), host, port)

@@ -13,7 +13,6 @@ from typing import NoReturn
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.api.credentials import load_in_child
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.kubelet import Kubelet, kubelet_access
@@ -46,7 +45,7 @@ def main() -> NoReturn:
 
 async def _run(settings: KubeletSettings) -> int:
     request_seconds = min(_LONGEST_REQUEST_SECONDS, max(1.0, settings.interval_seconds / _REQUESTS_PER_INTERVAL))
-    access = cluster_access(settings.kubeconfig or None, load=load_in_child)
+    access = cluster_access(settings.kubeconfig or None)
     if access.impersonation:
         raise SandberthError(
             "the kubeconfig impersonates a user, but a kubelet would ignore that and grant the real user's rights; "

@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 
-from tests.bench.reporter_cost import CAPACITY, api_of, arguments, kubelet_of
+from tests.bench.reporter_cost import CAPACITY, api_of, arguments, kubelet_of, pod_environment
 from tests.certificates import Pair, self_signed
 from tests.http_fake import HttpFake, Reply, http_fake
 
@@ -49,15 +50,28 @@ def start(tmp_path: Path, pair: Pair, kubelet: HttpFake, api: HttpFake, log: Pat
     started: list[subprocess.Popen[bytes]] = []
 
     def run(*options: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "sandberth", *arguments(tmp_path, pair, kubelet, api), *options]
+        command = [sys.executable, "-m", "sandberth", *arguments(pair, kubelet), *options]
         with log.open("ab") as file:
-            started.append(subprocess.Popen(command, stdout=file, stderr=file))
+            started.append(
+                subprocess.Popen(command, env=pod_environment(tmp_path, pair, api), stdout=file, stderr=file)
+            )
         return started[-1]
 
     yield run
     for process in started:
         process.kill()
         process.wait(60)
+
+
+def with_kubeconfig(folder: Path, pair: Pair, kubelet: HttpFake, api: HttpFake, **user: str) -> list[str]:
+    document = {
+        "current-context": "fake",
+        "contexts": [{"name": "fake", "context": {"cluster": "fake", "user": "fake"}}],
+        "clusters": [{"name": "fake", "cluster": {"server": api.url, "certificate-authority": str(pair.certificate)}}],
+        "users": [{"name": "fake", "user": {"token": "a-token", **user}}],
+    }
+    (folder / "kubeconfig").write_text(yaml.safe_dump(document))
+    return [*arguments(pair, kubelet), "--kubeconfig", str(folder / "kubeconfig")]
 
 
 def metrics(log: Path) -> str:
@@ -111,9 +125,7 @@ def test_reporter_process_exits_on_sigterm_while_the_kubelet_hangs(start: Start,
 def test_reporter_refuses_impersonation_because_the_kubelet_would_see_the_real_user(
     tmp_path: Path, pair: Pair, kubelet: HttpFake, api: HttpFake
 ) -> None:
-    command = [sys.executable, "-m", "sandberth", *arguments(tmp_path, pair, kubelet, api)]
-    file = tmp_path / "kubeconfig"
-    file.write_text(file.read_text().replace("token: a-token", "token: a-token\n    as: bob"))
+    command = [sys.executable, "-m", "sandberth", *with_kubeconfig(tmp_path, pair, kubelet, api, **{"as": "bob"})]
 
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
 
@@ -149,7 +161,7 @@ def test_reporter_process_stays_under_40_mib_with_a_hundred_pods(
 def test_reporter_options_can_be_set_by_environment_variables(
     pair: Pair, kubelet: HttpFake, api: HttpFake, tmp_path: Path
 ) -> None:
-    options = arguments(tmp_path, pair, kubelet, api)
+    options = with_kubeconfig(tmp_path, pair, kubelet, api)
     pairs = zip(options[1::2], options[2::2], strict=True)
     twins = {name.removeprefix("--").replace("-", "_"): value for name, value in pairs}
     environment = {f"SANDBERTH_{name.upper()}": value for name, value in twins.items()}

@@ -1,8 +1,5 @@
 """Loads one cluster and one user of a kubeconfig with the official client, `kubernetes.config`."""
 
-import json
-import subprocess
-import sys
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -40,22 +37,3 @@ def load(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Cr
         raise ValueError(f"the package kubernetes {__version__} returned no token; install another version of it")
     files = loaded.ssl_ca_cert, loaded.cert_file, loaded.key_file
     return Credentials(loaded.tls_server_name, loaded.verify_ssl, *files, token)
-
-
-def load_in_child(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: str) -> Credentials:
-    """Run `load` in a child process, so that the reporter does not have to import the large `kubernetes` package."""
-    arguments = json.dumps([cluster, user, folder], default=str)
-    done = subprocess.run(
-        [sys.executable, "-P", "-m", __name__], input=arguments, capture_output=True, text=True, check=False
-    )
-    if done.returncode != 0:
-        raise ValueError(done.stderr.strip().rpartition("\n")[2])
-    return Credentials(*json.loads(done.stdout))
-
-
-if __name__ == "__main__":
-    import os
-
-    print(json.dumps(load(*json.load(sys.stdin))), flush=True)
-    # On a normal exit, `kubernetes.config` would delete the certificate files that the parent process still needs.
-    os._exit(0)

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 from urllib.parse import SplitResult, quote, urlsplit
 
 from sandberth.kube.api import credentials
@@ -29,7 +29,6 @@ from sandberth.kube.api.proxies import environment_proxy
 from sandberth.kube.api.tls import client_context, private_folder, reject_passphrase
 from sandberth.kube.documents import text_of
 
-Loader = Callable[[Mapping[str, Any], Mapping[str, Any], str], credentials.Credentials]
 Headers = tuple[tuple[str, str], ...]  # Pairs, because a name may be repeated.
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _REREAD_SECONDS = 10.0
@@ -148,15 +147,13 @@ class ClusterAccess:
         return Login(headers, self.plugin.tls or self.tls, self.plugin.renew_at)
 
 
-def cluster_access(
-    path: str | Path | None = None, *, context: str | None = None, load: Loader = credentials.load
-) -> ClusterAccess:
+def cluster_access(path: str | Path | None = None, *, context: str | None = None) -> ClusterAccess:
     """Return the cluster to use: `path`, else $KUBECONFIG, else ~/.kube/config, else the pod's service account.
 
     Several files in $KUBECONFIG are merged as by kubectl. Raises KubeconfigError, which names what was tried.
     """
     if path is not None:
-        return _access(MergedKubeconfig([Path(path).expanduser()]), context, load)
+        return _access(MergedKubeconfig([Path(path).expanduser()]), context)
     listed = os.environ.get("KUBECONFIG") or "~/.kube/config"
     candidates = [Path(os.path.expanduser(item)) for item in listed.split(os.pathsep) if item]  # noqa: PTH111 - pathlib needs a home folder.
     files = [candidate for candidate in candidates if not _is_absent(candidate)]
@@ -167,7 +164,7 @@ def cluster_access(
         missing = f"so there is no context {context!r}" if context else "and not inside a pod"
         tried = ", ".join(map(str, candidates)) or "$KUBECONFIG"
         raise KubeconfigError(tried, f"no such kubeconfig, {missing}; name one with --kubeconfig or $KUBECONFIG")
-    return _access(merged, context, load)
+    return _access(merged, context)
 
 
 def _is_absent(file: Path) -> bool:
@@ -205,7 +202,7 @@ def _default_namespace() -> str:
     return "default"
 
 
-def _access(merged: MergedKubeconfig, context_name: str | None, load: Loader) -> ClusterAccess:
+def _access(merged: MergedKubeconfig, context_name: str | None) -> ClusterAccess:
     # 1. Find the cluster and the user that the kubeconfig context names.
     context_name = context_name or merged.current_context()
     if not context_name:
@@ -231,7 +228,7 @@ def _access(merged: MergedKubeconfig, context_name: str | None, load: Loader) ->
         return ClusterAccess(server, namespace=namespace, proxy=proxy, impersonation=impersonation)
 
     # 4. Load the TLS certificates and the bearer token that the kubeconfig gives for the cluster and the user.
-    tls, loaded, trusted = _load(cluster, user, {"server": server, **authority}, certificate, load)
+    tls, loaded, trusted = _load(cluster, user, {"server": server, **authority}, certificate)
 
     # 5. Prefer the kubeconfig's `tokenFile` to its `token`. Run a credential plugin only without other credentials.
     tokens: TokenSource = StaticToken(loaded.token)
@@ -348,7 +345,7 @@ def _login_command(user: NamedEntry, cluster: NamedEntry) -> LoginCommand | None
 
 
 def _load(
-    cluster: NamedEntry, user: NamedEntry, server: Mapping[str, str], certificate: Mapping[str, str], load: Loader
+    cluster: NamedEntry, user: NamedEntry, server: Mapping[str, str], certificate: Mapping[str, str]
 ) -> tuple[ssl.SSLContext, credentials.Credentials, bytes | None]:
     """Return the TLS context, the official client's result, whose temporary files are gone, and the CA's content."""
     is_insecure = "insecure-skip-tls-verify" in cluster.fields
@@ -360,7 +357,7 @@ def _load(
     checks = {key: cluster.get(key) for key in ("insecure-skip-tls-verify", "tls-server-name") if cluster.get(key)}
     with _LOADING, private_folder() as folder:
         try:
-            loaded = load({**server, **checks}, {**certificate, **token}, folder)
+            loaded = credentials.load({**server, **checks}, {**certificate, **token}, folder)
         except (OSError, ValueError) as error:
             raise user.error(f"of cluster {cluster.name!r} cannot be loaded: {error}") from error
         try:
