@@ -10,7 +10,7 @@ import pytest
 
 from sandberth.control.leaderelection.leadership import Leadership, NotLeading
 from sandberth.kube.api.client import Client
-from tests.scripted_server import scripted_server
+from tests.scripted_server import scripted_server, stream
 
 WATCHED = """
 import sys, threading, time
@@ -84,7 +84,8 @@ async def test_api_write_is_blocked_if_leadership_expires_while_the_write_waits_
         scripted_server() as server,
         Client(server.access, connections=1, before_write=leadership.check) as client,
     ):
-        held = asyncio.create_task(client.watch_lines("/api/v1/pods").__anext__())
+        server.requests.append(stream(server, then="hang"))
+        held = asyncio.create_task(client.get("/api/v1/pods"))
         await server.until_seen(1)
         write = asyncio.create_task(client.post("/api/v1/pods", {}))
         await asyncio.sleep(0)

@@ -6,6 +6,7 @@ from contextlib import aclosing
 from pathlib import Path
 
 import pytest
+from aiohttp import web
 
 from sandberth import __version__
 from sandberth.kube.api.client import Client
@@ -344,3 +345,61 @@ async def test_concurrent_requests_stay_within_the_connection_limit(server: Scri
     peers = {request.transport.get_extra_info("peername") for request in server.seen if request.transport}
     assert len(server.seen) == 50
     assert len(peers) <= 5
+
+
+async def disconnect(request: web.Request) -> web.Response:
+    assert request.transport is not None
+    request.transport.close()
+    return web.Response()
+
+
+@pytest.mark.parametrize(("method", "tries"), [("GET", 2), ("PUT", 2), ("DELETE", 2), ("POST", 1), ("PATCH", 1)])
+async def test_only_an_idempotent_request_is_repeated_once_if_the_connection_closes_without_a_response(
+    server: ScriptedServer, client: Client, method: str, tries: int
+) -> None:
+    server.answer({}).requests.extend([disconnect] * 3)
+    await client.get(POD)
+
+    with pytest.raises(Unreachable):
+        await client.request(method, POD, body={})
+
+    assert len(server.seen) == 1 + tries
+
+
+async def test_write_is_checked_again_before_it_is_repeated_on_another_connection(server: ScriptedServer) -> None:
+    def allow_only_the_first() -> None:
+        if server.seen:
+            raise LookupError
+
+    server.requests.append(disconnect)
+    async with Client(server.access, before_write=allow_only_the_first) as client:
+        with pytest.raises(LookupError):
+            await client.put(POD, {})
+
+    assert len(server.seen) == 1
+
+
+async def test_open_watch_takes_no_connection_from_requests(server: ScriptedServer) -> None:
+    server.watch(b"{}\n", then="hang").answer({"kind": "Pod"})
+    async with Client(server.access, connections=1) as client, aclosing(client.watch_lines(POD)) as lines:
+        await anext(lines)
+
+        assert await client.get(POD) == {"kind": "Pod"}
+
+
+async def test_closing_the_client_ends_running_and_waiting_requests_without_repeating_them(
+    server: ScriptedServer,
+) -> None:
+    async def hang(_: web.Request) -> web.Response:
+        await server.hang()
+        return web.Response()
+
+    server.requests.append(hang)
+    async with Client(server.access, connections=1) as client:
+        writes = [asyncio.create_task(client.request(method, POD, body={})) for method in ("PUT", "DELETE", "POST")]
+        await server.until_seen(1)
+
+    outcomes = await asyncio.gather(*writes, client.get(POD), return_exceptions=True)
+
+    assert [type(outcome) for outcome in outcomes] == [Unreachable] * 4
+    assert len(server.seen) == 1

@@ -2,19 +2,19 @@
 
 import pytest
 
-from sandberth.kube.api.connections import Connections
+from sandberth.reporter.connection import Connection
 
 
 @pytest.fixture(autouse=True)
-async def close_connections(monkeypatch):
+def close_connections(monkeypatch):
     """Close the reporter's connections after each test. The reporter itself keeps them open until its process ends."""
-    opened = []
+    opened, initialise = [], Connection.__init__
 
-    def open_connections(*arguments, **options):
-        opened.append(Connections(*arguments, **options))
-        return opened[-1]
+    def open_connection(connection, *arguments):
+        initialise(connection, *arguments)
+        opened.append(connection)
 
-    monkeypatch.setattr("sandberth.reporter.connection.Connections", open_connections)
+    monkeypatch.setattr(Connection, "__init__", open_connection)
     yield
     for each in opened:
-        await each.close()
+        each.close()

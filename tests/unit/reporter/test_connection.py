@@ -1,6 +1,7 @@
 """Tests how the reporter's HTTP connection handles responses and faults of a server on loopback."""
 
 import asyncio
+import select
 import socket
 import ssl
 import time
@@ -10,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube.api import connections
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess, StaticToken, TokenFile
 from sandberth.kube.api.paths import MERGE_PATCH
@@ -86,10 +86,29 @@ async def test_reporter_reconnects_after_the_server_closes_the_connection(server
     assert server.connections == 2
 
 
+async def test_reporter_sends_no_write_on_a_connection_that_the_server_has_closed(server: HttpFake) -> None:
+    server.answers["/last"] = Reply(b"bye", close=True)
+    connection = a_connection(server)
+    await connection.request("GET", "/last")
+    await asyncio.to_thread(select.select, [connection._http.sock], [], [], LONG)
+
+    assert await connection.request("PATCH", "/one", {}) == b'{"number": 1}'
+
+
+async def test_reporter_error_for_a_malformed_token_does_not_show_the_token(server: HttpFake) -> None:
+    connection = Connection(ClusterAccess(server.url, tokens=StaticToken("hunter2\nX: y")), LONG)
+
+    with pytest.raises(Unreachable, match="malformed") as caught:
+        await connection.request("GET", "/one")
+
+    assert "hunter2" not in str(caught.value)
+    assert server.seen == []
+
+
 async def test_reporter_reconnects_after_the_connection_was_idle_too_long(
     server: HttpFake, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connections, "_KEEP_ALIVE_SECONDS", 0.0)
+    monkeypatch.setattr(module, "KEEP_ALIVE_SECONDS", 0.0)
     connection = a_connection(server)
 
     for _ in range(2):

@@ -1,9 +1,7 @@
 """Client for one API server and one user: requests, watches and websockets.
 
-The client does not cache, and callers decide about retries. The client itself repeats a request once in two cases:
-after a 401 for an expired login, and if a keep-alive connection closes on a GET, PUT or DELETE (never POST or PATCH).
-
-Short requests use `connections`, which needs less CPU. Streams, websockets and proxied requests use aiohttp.
+The client does not cache, and callers decide about retries. A request is repeated once in two cases: after a 401 for
+an expired login, and by aiohttp if the connection closes on a GET, PUT or DELETE (never POST or PATCH).
 """
 
 import asyncio
@@ -13,6 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Se
 from contextlib import aclosing, asynccontextmanager
 from datetime import datetime
 from email.utils import parsedate_to_datetime
+from functools import partial
 from typing import Any, Self, cast
 from urllib.parse import quote, urlencode
 
@@ -21,9 +20,9 @@ import msgspec
 from aiohttp.connector import Connection
 from yarl import URL
 
-from sandberth.kube.api.connections import COMMON_HEADERS, Connections
 from sandberth.kube.api.errors import ApiError, IdleStream, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
+from sandberth.kube.api.logins import COMMON_HEADERS, KEEP_ALIVE_SECONDS, Logins
 from sandberth.kube.api.paths import JSON, MERGE_PATCH, resource_of
 from sandberth.kube.api.websocket import PingingWebSocket
 
@@ -37,7 +36,14 @@ _CONNECT_SECONDS = 10.0
 _CLOSE_SECONDS = 2.0
 # A kubelet's error message for an exec request that lacks the websocket Upgrade header.
 _NO_UPGRADE = "Upgrade request required"
+_NOT_UPGRADED = "the response was not a websocket upgrade"
+_CLOSED = "the client was closed"
 _FIRST_REDIRECT = 300
+_FIRST_ERROR = 400
+_MAX_HEADER_BYTES = 2**16  # One warning of the API server can exceed aiohttp's default.
+_CONNECTING = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS)
+# An invalid host name or bearer token raises ValueError when the request is built or sent.
+_NO_RESPONSE = (aiohttp.ClientError, OSError, ValueError)
 _VERBS = {"GET": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 
 
@@ -70,7 +76,9 @@ def whole_object(document: Any, method: str, path: str) -> dict[str, Any]:
 
 
 class Client:
-    """An API client with at most `connections` connections (0: unlimited). Use it as an async context manager.
+    """An API client, to be used as an async context manager.
+
+    It opens at most `connections` connections for requests, and as many for streams (0: unlimited).
 
     Methods raise ApiError for an error response. They raise Unreachable without a complete response; a write may then
     have been executed. `before_write` runs after all waiting, just before a write is sent, and can raise to prevent it.
@@ -91,33 +99,26 @@ class Client:
         self._before_write = before_write
         self._limit = connections
         self._timeout_seconds = timeout_seconds
-        # The pool of direct connections to the API server, or None if requests go through a proxy.
-        self._connections: Connections | None = None
         self._session: aiohttp.ClientSession | None = None
+        # Streams have their own connections, so that they can never take all those that requests need.
+        self._stream_session: aiohttp.ClientSession | None = None
         self._streams: set[aiohttp.ClientResponse] = set()
-        self._logging_in = asyncio.Lock()
+        self._logins = Logins(access)
 
     async def __aenter__(self) -> Self:
-        # An asyncio lock belongs to one event loop, and each `async with` on this client may run in a different loop.
-        self._logging_in = asyncio.Lock()
-        self._connections = None if self.access.proxy else Connections(self.access, self._limit)
-        self._session = aiohttp.ClientSession(
-            connector=_Connector(self._before_write, limit=self._limit),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            headers=COMMON_HEADERS,
-            ws_response_class=PingingWebSocket,
+        self._logins = Logins(self.access)  # Each `async with` on this client may run in a different event loop.
+        self._session = _session(
+            _Connector(self._before_write, limit=self._limit, keepalive_timeout=KEEP_ALIVE_SECONDS)
         )
+        self._stream_session = _session(_Connector(None, limit=self._limit))
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._connections is not None:
-            await self._connections.close()
         for response in tuple(self._streams):
             # Close each streamed response, because closing only the aiohttp session would leave its reader waiting
             # forever.
             response.close()
-        if self._session is not None:
-            await self._session.close()
+        await asyncio.gather(_opened(self._session).close(), _opened(self._stream_session).close())
 
     @property
     def is_closed(self) -> bool:
@@ -156,33 +157,30 @@ class Client:
         """Send one request; return the bytes of its response. The server's warnings are appended to `warnings`."""
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
         headers = {"Accept": accept} if body is None else {"Accept": accept, "Content-Type": content_type}
-        content = b"" if body is None else _encoded(body)
-        if self._connections is None:
-            limits = aiohttp.ClientTimeout(total=seconds, sock_connect=_CONNECT_SECONDS)
-            async with self._response(method, path, params, limits=limits, headers=headers, content=content) as proxied:
-                if warnings is not None:
-                    warnings += map(_warning_text, proxied.headers.getall("Warning", ()))
-                return await proxied.read()
-        target = path + _query(params)
-        login = await self.login()
-        is_renewed = False
-        while True:
-            before = None if method == "GET" else self._before_write
+        content = None if body is None else _encoded(body)
+
+        async def exchange(login: Login) -> bytes:
             began = time.monotonic()
             try:
-                async with asyncio.timeout(seconds):
-                    response = await self._connections.exchange(method, target, login, headers, content, before=before)
-            except (OSError, ValueError) as error:
-                # An invalid host name or bearer token raises ValueError when the request is built or sent.
+                async with (
+                    asyncio.timeout(seconds),
+                    await self._start(
+                        self._session, login, method, path, params=params, headers=headers, content=content
+                    ) as response,
+                ):
+                    received = await response.read()
+            except _NO_RESPONSE as error:
                 self._record_response(method, path, params, 0, began)
-                raise Unreachable(method, path, error) from error
+                cause = _cause(error)
+                raise Unreachable(method, path, cause) from cause
             self._record_response(method, path, params, response.status, began)
-            if response.status < _FIRST_REDIRECT:
-                if warnings is not None:
-                    warnings += map(_warning_text, response.warnings)
-                return response.content
-            rejection = ApiError.from_response(response.status, response.content, response.retry_after)
-            login, is_renewed = await self._next_login(rejection, login, is_renewed=is_renewed), True
+            if response.status >= _FIRST_REDIRECT:
+                raise ApiError.from_response(response.status, received, response.headers.get("Retry-After"))
+            if warnings is not None:
+                warnings.extend(map(_warning_text, response.headers.getall("Warning", ())))
+            return received
+
+        return await self._logins.send(exchange)
 
     async def get(self, path: str, params: Params | None = None) -> dict[str, Any]:
         """Return one object. Without a resourceVersion in `params` the read is consistent."""
@@ -259,8 +257,7 @@ class Client:
 
     async def server_time(self, path: str) -> datetime | None:
         """Return the Date header of the response to a GET, in whole seconds. A proxy may have removed it."""
-        limits = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS)
-        async with self._response("GET", path, None, limits=limits, headers={"Accept": JSON}) as response:
+        async with self._streamed(path, None, JSON, None) as response:
             await response.read()
             return parsedate_to_datetime(response.headers["Date"]) if "Date" in response.headers else None
 
@@ -278,8 +275,7 @@ class Client:
         Raises IdleStream after `idle_seconds` without data; None waits forever. `opened` is called once the server has
         accepted the request.
         """
-        limits = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS, sock_read=idle_seconds)
-        async with self._response("GET", path, params, limits=limits, headers={"Accept": accept}) as response:
+        async with self._streamed(path, params, accept, idle_seconds) as response:
             if opened is not None:
                 opened()
             self._streams.add(response)
@@ -295,14 +291,39 @@ class Client:
 
         It sends pings while it is open, and ends with an ERROR message if the peer vanishes; see `PingingWebSocket`.
         """
-        session, url = self._open_session(), URL(f"{self.access.server}{path}{_query(query)}", encoded=True)
-        login = await self.login()
-        socket: aiohttp.ClientWebSocketResponse | None = None
-        is_renewed = False
-        while socket is None:
-            try:
+        socket = await self._logins.send(partial(self._upgrade, path, query, protocols))
+        async with socket:
+            with socket.kept_alive():
+                yield socket
+
+    async def login(self) -> Login:
+        """Return the login for a request. This may run a credential plugin."""
+        return await self._logins.current()
+
+    async def _upgrade(self, path: str, query: Pairs, protocols: Sequence[str], login: Login) -> PingingWebSocket:
+        transport: asyncio.Transport | None = None
+
+        async def inspect(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+            # `ws_connect` shows neither the body of a rejected upgrade nor the transport of an accepted one.
+            nonlocal transport
+            response = await send(request)
+            if response.status >= _FIRST_ERROR:
+                async with asyncio.timeout(self._timeout_seconds), response:
+                    raise ApiError.from_response(
+                        response.status, await response.read(), response.headers.get("Retry-After")
+                    )
+            transport = response.connection.transport if response.connection else None
+            return response
+
+        connector = _opened(self._stream_session).connector
+        if connector is None:
+            raise Unreachable("GET", path, ConnectionAbortedError(_CLOSED))
+        try:
+            async with _session(
+                connector, connector_owner=False, middlewares=[inspect], ws_response_class=PingingWebSocket
+            ) as session:
                 socket = await session.ws_connect(
-                    url,
+                    self._url(path, query),
                     protocols=protocols,
                     headers=login.headers,
                     ssl=login.tls or True,
@@ -311,103 +332,89 @@ class Client:
                     proxy=self.access.proxy,
                     server_hostname=self.access.server_hostname,
                 )
-            except aiohttp.WSServerHandshakeError as error:
-                if error.status == 401 and not is_renewed and (fresh := await self._renewed(login)) != login:
-                    login, is_renewed = fresh, True
-                    continue
-                # Do not chain `error`: it contains the exec URL, whose command may hold secrets.
-                raise await self._upgrade_error(path, query, error.status) from None
-            except (aiohttp.ClientError, OSError) as error:
-                cause = _redacted(error)
-                raise Unreachable("GET", path, cause) from cause
-        assert isinstance(socket, PingingWebSocket)  # noqa: S101 - The session was created with this class.
-        socket.read_end_last()
-        async with socket:
-            with socket.kept_alive():
-                yield socket
-
-    async def _upgrade_error(self, path: str, query: Pairs, status: int) -> ApiError | Unreachable:
-        """Repeat the request without an upgrade, because aiohttp hides the body of a rejected upgrade."""
-        try:
-            await self.send("GET", path + _query(query))
         except ApiError as error:
-            if error.status == status:
-                # The websocket request did have an Upgrade header. If the API server reports it missing, a proxy has
-                # removed it.
-                if _NO_UPGRADE in error.message:
-                    return Unreachable("GET", path, ValueError("a proxy does not forward websockets"))
-                return error
-        except Unreachable as error:
-            return Unreachable("GET", path, error.__cause__ or error)
-        return ApiError(status, "", "the response was not a websocket upgrade")
+            # The request did have an Upgrade header. If the API server reports it missing, a proxy has removed it.
+            if _NO_UPGRADE in error.message:
+                raise Unreachable("GET", path, ValueError("a proxy does not forward websockets")) from None
+            # An error about the kubelet can quote the exec URL, whose command may hold secrets.
+            if "command=" in error.message:
+                raise ApiError(error.status, error.reason, _NOT_UPGRADED) from None
+            raise
+        except aiohttp.WSServerHandshakeError as error:
+            # Do not chain `error`: it contains the exec URL, whose command may hold secrets.
+            raise ApiError(error.status, "", _NOT_UPGRADED) from None
+        except _NO_RESPONSE as error:
+            cause = _cause(error)
+            raise Unreachable("GET", path, cause) from cause
+        assert isinstance(socket, PingingWebSocket)  # noqa: S101 - The session was created with this class.
+        socket.attach(transport)
+        return socket
 
     @asynccontextmanager
-    async def _response(
+    async def _streamed(
+        self, path: str, params: Params | None, accept: str, idle_seconds: float | None
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Yield the open response to a GET, and translate the errors of reading it."""
+        limits = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_SECONDS, sock_read=idle_seconds)
+
+        async def begin(login: Login) -> aiohttp.ClientResponse:
+            began = time.monotonic()
+            try:
+                response = await self._start(
+                    self._stream_session, login, "GET", path, params=params, headers={"Accept": accept}, limits=limits
+                )
+            except _NO_RESPONSE as error:
+                self._record_response("GET", path, params, 0, began)
+                cause = _cause(error)
+                raise Unreachable("GET", path, cause) from cause
+            self._record_response("GET", path, params, response.status, began)
+            if response.status < _FIRST_REDIRECT:
+                return response
+            async with response:
+                raise ApiError.from_response(
+                    response.status, await response.read(), response.headers.get("Retry-After")
+                )
+
+        try:
+            async with await self._logins.send(begin) as response:
+                yield response
+        except (aiohttp.ClientError, OSError) as error:
+            cause = _cause(error)
+            is_idle = isinstance(error, aiohttp.SocketTimeoutError)
+            raise (IdleStream if is_idle else Unreachable)("GET", path, cause) from cause
+
+    async def _start(
         self,
+        session: aiohttp.ClientSession | None,
+        login: Login,
         method: str,
         path: str,
-        params: Params | None,
         *,
-        limits: aiohttp.ClientTimeout,
+        params: Params | None,
         headers: Mapping[str, str],
-        content: bytes = b"",
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request with aiohttp, yield the open response and translate every failure."""
-        session, url = self._open_session(), URL(f"{self.access.server}{path}{_query(params)}", encoded=True)
-        login = await self.login()
-        is_renewed = is_answered = False
-        began = time.monotonic()
-        try:
-            while True:
-                async with session.request(
-                    method,
-                    url,
-                    data=content or None,
-                    headers=(*headers.items(), *login.headers),
-                    ssl=login.tls or True,
-                    timeout=limits,
-                    allow_redirects=False,
-                    proxy=self.access.proxy,
-                    server_hostname=self.access.server_hostname,
-                ) as response:
-                    is_answered = True
-                    self._record_response(method, path, params, response.status, began)
-                    if response.status < _FIRST_REDIRECT:
-                        yield response
-                        return
-                    rejection = ApiError.from_response(
-                        response.status, await response.read(), response.headers.get("Retry-After")
-                    )
-                login, is_renewed = await self._next_login(rejection, login, is_renewed=is_renewed), True
-                began, is_answered = time.monotonic(), False
-        except (aiohttp.ClientError, OSError) as error:
-            if not is_answered:
-                self._record_response(method, path, params, 0, began)
-            cause = _redacted(error)
-            is_idle = is_answered and isinstance(error, aiohttp.SocketTimeoutError)
-            raise (IdleStream if is_idle else Unreachable)(method, path, cause) from cause
+        content: bytes | None = None,
+        limits: aiohttp.ClientTimeout = _CONNECTING,
+    ) -> aiohttp.ClientResponse:
+        """Send a request, and return once the response's headers have arrived."""
+        session = _opened(session)
+        if session.closed:
+            raise ConnectionAbortedError(_CLOSED)
+        return await session.request(
+            method,
+            self._url(path, params),
+            data=content,
+            # The login is no header of the session, because aiohttp also sends those to a proxy, without TLS.
+            headers=(*headers.items(), *login.headers),
+            ssl=login.tls or True,
+            timeout=limits,
+            allow_redirects=False,
+            proxy=self.access.proxy,
+            server_hostname=self.access.server_hostname,
+        )
 
-    def _open_session(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            raise RuntimeError("use the client inside `async with`")
-        return self._session
-
-    async def login(self) -> Login:
-        """Return the login for a request. A credential plugin runs in a thread, once for all waiting requests."""
-        if not self.access.tokens.takes_long():
-            return self.access.login()
-        async with self._logging_in:
-            return await asyncio.to_thread(self.access.login)
-
-    async def _next_login(self, rejection: ApiError, login: Login, *, is_renewed: bool) -> Login:
-        """Return a renewed login for retrying after a 401. Raise `rejection` if a retry would not help."""
-        if rejection.status != 401 or is_renewed or (fresh := await self._renewed(login)) == login:
-            raise rejection
-        return fresh
-
-    async def _renewed(self, rejected: Login) -> Login:
-        async with self._logging_in:
-            return await asyncio.to_thread(self.access.renewed, rejected)
+    def _url(self, path: str, params: Params | Pairs | None) -> URL:
+        query = f"?{urlencode(params, quote_via=quote)}" if params else ""
+        return URL(f"{self.access.server}{path}{query}", encoded=True)
 
     def _record_response(self, method: str, path: str, params: Params | None, status: int, began: float) -> None:
         if self._answered is not None:
@@ -423,19 +430,38 @@ def _warning_text(header: str) -> str:
     return re.sub(r"\\(.)", r"\1", header.partition('"')[2].rpartition('"')[0]) or header
 
 
-def _query(params: Params | Pairs | None) -> str:
-    return f"?{urlencode(params, quote_via=quote)}" if params else ""
+def _session(connector: aiohttp.BaseConnector, **options: Any) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        connector=connector,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        headers=COMMON_HEADERS,
+        max_field_size=_MAX_HEADER_BYTES,
+        **options,
+    )
 
 
-def _redacted(error: Exception) -> Exception:
-    """Return an error that is safe to show. aiohttp's response errors contain the URL and any proxy password."""
+def _opened(session: aiohttp.ClientSession | None) -> aiohttp.ClientSession:
+    if session is None:
+        raise RuntimeError("use the client inside `async with`")
+    return session
+
+
+def _cause(error: Exception) -> Exception:
+    """Return an error that is short and safe to show. aiohttp's response errors hold the URL and any proxy password."""
     if isinstance(error, aiohttp.ClientResponseError):
         return ConnectionError(f"{type(error).__name__} {error.status} {error.message}")
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        return error.certificate_error
+    if isinstance(error, aiohttp.ClientConnectorError) and not isinstance(error, aiohttp.ClientProxyConnectionError):
+        return error.os_error
     return error
 
 
 class _Connector(aiohttp.TCPConnector):
-    """A connector that calls `before_write` once a write has a connection. aiohttp's trace hooks cost too much CPU."""
+    """Calls `before_write` once a write has a connection, also when aiohttp repeats the write on another one.
+
+    A middleware would run before the wait for a connection.
+    """
 
     def __init__(self, before_write: Callable[[], None] | None, **options: Any) -> None:
         super().__init__(**options)
@@ -443,7 +469,15 @@ class _Connector(aiohttp.TCPConnector):
 
     async def connect(self, req: aiohttp.ClientRequest, *details: Any, **named: Any) -> Connection:
         """Return a connection for a request. Errors from `before_write` propagate."""
-        connection = await super().connect(req, *details, **named)
+        if self.closed:
+            raise aiohttp.ClientConnectionError(_CLOSED)
+        try:
+            connection = await super().connect(req, *details, **named)
+        except asyncio.CancelledError:
+            # Closing cancels the wait for a connection, although nobody has cancelled the task that waits.
+            if (task := asyncio.current_task()) is None or task.cancelling():
+                raise
+            raise aiohttp.ClientConnectionError(_CLOSED) from None
         if self._before_write is not None and req.method != "GET":
             try:
                 self._before_write()

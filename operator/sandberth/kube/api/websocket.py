@@ -30,6 +30,7 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        self._transport: asyncio.Transport | None = None
         self._sent_messages = 0
         self._is_all_confirmed = True
         self._is_pong_due = False
@@ -82,14 +83,13 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
 
     async def close(self, *, code: int = WSCloseCode.OK, message: bytes = b"") -> bool:
         """Close the websocket, and then drop the connection, whose TLS shutdown could outlast the event loop."""
-        transport = self._transport()
         try:
             return await super().close(code=code, message=message)
         finally:
-            if transport is not None:
+            if self._transport is not None:
                 # asyncio's `abort` raises AttributeError if the peer has just closed the connection.
                 with suppress(AttributeError):
-                    transport.abort()
+                    self._transport.abort()
 
     def confirm_sent(self) -> None:
         """Note that the peer has shown in another way that it has read all messages, so that a pong is due."""
@@ -99,24 +99,23 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
         """Send no pings while nobody waits for a message, because the peer may close with output still unread."""
         self._pings_only_while_receiving = True
 
-    def read_end_last(self) -> None:
-        """Pause reading from the socket while received TLS data is still waiting to be consumed.
-
-        Otherwise uvloop could reach the end of the stream first, and would then discard that data.
-        """
-        if limit := getattr(self._transport(), "set_read_buffer_limits", None):
+    def attach(self, transport: asyncio.Transport | None) -> None:
+        """Take the connection's transport, in order to abort it later."""
+        self._transport = transport
+        # Pause reading from the socket while received TLS data is still waiting to be consumed. Otherwise uvloop could
+        # reach the end of the stream first, and would then discard that data.
+        if limit := getattr(transport, "set_read_buffer_limits", None):
             limit(high=1, low=0)
 
     def _on_timer(self) -> None:
-        transport = self._transport()
-        if transport is None or self.closed:
+        if self._transport is None or self._transport.is_closing() or self.closed:
             return
         # A ping counts as unanswered only while `receive` is waiting for a message. At other times, nothing reads the
         # socket, so the pong may be in the buffer.
         if self._is_pong_due and self._is_receiving:
             self._silent_pings += 1
         if self._silent_pings >= _SILENT_PINGS:
-            transport.abort()
+            self._transport.abort()
             return
         # Send no ping while messages are arriving. The peer may have closed already, and a ping would then cause a
         # connection reset that discards the unread messages.
@@ -131,7 +130,3 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
         # Ignore a failed ping, because `receive` reports the broken connection.
         with suppress(aiohttp.ClientError, OSError):
             await self.ping(b"%d" % self._sent_messages)
-
-    def _transport(self) -> asyncio.Transport | None:
-        # aiohttp offers no public access to the transport.
-        return None if self._conn is None else self._conn.transport

@@ -2,7 +2,6 @@
 
 import traceback
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 from aiohttp import web
@@ -45,21 +44,17 @@ async def greet(request: web.Request) -> web.StreamResponse:
     return socket
 
 
-@pytest.mark.parametrize("follows", [status(403, "Forbidden", "because"), None])
+@pytest.mark.parametrize("code", [403, 500, None])
 async def test_exec_error_does_not_reveal_environment_values(
-    server: ScriptedServer, sandbox: AsyncSandbox, follows: dict[str, Any] | None
+    server: ScriptedServer, sandbox: AsyncSandbox, code: int | None
 ) -> None:
     secret = "hunter2"
-    server.answer(status(403, "Forbidden", "because"), status=403)
-    if follows is None:
-        server.requests += [
-            broken,
-            broken,
-        ]  # aiohttp retries a request once after a broken connection, so two failures are needed.
+    if code is None:
+        server.requests += [broken, broken]  # aiohttp retries a request once after a broken connection.
     else:
-        server.answer(follows, status=403)
+        server.answer(status(code, "", f'Post "https://node/exec?command=TOKEN%3D{secret}": EOF'), status=code)
 
-    with pytest.raises((Forbidden, Unreachable)) as caught:
+    with pytest.raises((Forbidden, SandboxNotRunning, Unreachable)) as caught:
         await sandbox.exec(["true"], env={"TOKEN": secret})
 
     assert secret not in "".join(traceback.format_exception(caught.value))
@@ -94,10 +89,7 @@ async def test_rejected_exec_raises_an_error_with_the_message_of_the_api_server(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
     for code, reason in ((403, "Forbidden"), (400, "BadRequest")):
-        # A failed websocket upgrade hides the error text, so the client repeats the request as plain HTTP to read it.
-        for _ in range(2):
-            server.answer(status(code, reason, "because"), status=code)
-        server.answer(a_pod())
+        server.answer(status(code, reason, "because"), status=code).answer(a_pod())
 
     with pytest.raises(Forbidden, match="pods/exec in namespace default is not allowed: because"):
         await sandbox.exec(["true"])
@@ -107,7 +99,7 @@ async def test_rejected_exec_raises_an_error_with_the_message_of_the_api_server(
 
 async def test_websocket_is_retried_after_a_429_response(server: ScriptedServer, sandbox: AsyncSandbox) -> None:
     server.answer(status(429, "TooManyRequests"), status=429)
-    server.answer(NO_WEBSOCKET, status=400).answer(a_pod())
+    server.answer(a_pod())
     server.requests.append(greet)
     server.answer(a_pod())
 
@@ -118,7 +110,7 @@ async def test_websocket_is_retried_after_a_429_response(server: ScriptedServer,
 async def test_exec_error_blames_a_proxy_if_the_websocket_upgrade_is_dropped(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
-    server.answer(NO_WEBSOCKET, status=400).answer(NO_WEBSOCKET, status=400)
+    server.answer(NO_WEBSOCKET, status=400)
 
     with pytest.raises(Unreachable, match="a proxy does not forward websockets"):
         await sandbox.exec(["true"])
@@ -128,7 +120,7 @@ async def test_exec_raises_sandbox_not_running_if_the_kubelet_answers_500_for_an
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
     # A real kubelet responds to an exec request with 500 if the container has exited.
-    server.answer(b"", status=500).answer(NO_WEBSOCKET, status=400)
+    server.answer(b"", status=500)
 
     with pytest.raises(SandboxNotRunning):
         await sandbox.exec(["true"])
