@@ -171,6 +171,7 @@ mutants: venv ## apply ten deliberately wrong rules and show which check catches
 
 check: venv ## lint, formatting, types, import contracts
 	$(BIN)/ruff check .
+	$(BIN)/ruff check --preview --select SLF001,PLC2701 --ignore-noqa operator hack docs  # no private name, whatever a noqa says
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports

@@ -6,7 +6,7 @@ import gc
 import io
 import os
 import sys
-from typing import Annotated, Any, cast
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperGroup
@@ -23,9 +23,6 @@ from sandberth.cli.lab import bench, cluster, demo, simulate
 from sandberth.cli.sandboxes import access, lifecycle, listing, run, wait
 from sandberth.cli.sandboxes.program import ProgramCommand
 from sandberth.core.errors import SandberthError
-
-# Typer bundles its own click and does not export the base class of usage errors.
-UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__base__)
 
 
 class _Root(TyperGroup):
@@ -107,13 +104,14 @@ def main() -> None:
     name = completion.program_name(sys.argv[0])
     try:
         code = _app_for(sys.argv[1:])(prog_name=name, complete_var=completion.VARIABLE, standalone_mode=False)
-    except UsageError as error:
-        command = error.ctx.command_path if error.ctx is not None else name
+    except typer.TyperException as error:
+        context = getattr(error, "ctx", None)  # Typer does not export the class of usage errors, which have one.
+        command = name if context is None else context.command_path
         message = error.format_message().rstrip(".")
-        # A command group that is called without a subcommand prints its help and raises a UsageError with no message.
+        # A command group that is called without a subcommand prints its help and raises an error with no message.
         if message:
             typer.echo(f"sandberth: {one_line(message)}. See {command} --help.", err=True)
-        code = 2
+        code = error.exit_code
     except SandberthError as error:
         typer.echo(f"sandberth: {one_line(str(error))}", err=True)
         code = 1

@@ -212,7 +212,6 @@ class Operator:
             self.resync.pools_appeared.clear()
             try:
                 await kopfrunner.run(
-                    self.state.streams,
                     [self.flags.register, *(controller.register for controller in self._controllers)],
                     self._access,
                     self.settings,

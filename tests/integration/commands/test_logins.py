@@ -10,7 +10,6 @@ import subprocess
 import sys
 from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
-from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
@@ -130,7 +129,7 @@ async def test_every_path_to_the_api_server_acts_as_the_impersonated_user(cluste
 
     async with Client(access) as client, AsyncClient(access=access) as python_client:
         users = {name: await Paths(client, python_client).user_of(name) for name in Paths.NAMES}
-    async with session_for(access, access.login(), {}, Mock()) as session, session.get(access.server + PODS) as kopf:
+    async with session_for(access, access.login()) as session, session.get(access.server + PODS) as kopf:
         assert 'User "bob" cannot' in (await kopf.json())["message"]
 
     assert users == dict.fromkeys(Paths.NAMES, "bob")

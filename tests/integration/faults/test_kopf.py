@@ -10,7 +10,7 @@ import pytest
 
 from sandberth.control.cache import kopfrunner
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.kopfsession import session_for
+from sandberth.control.cache.kopfsession import Watches, session_for
 from sandberth.control.cache.streams import Streams
 from sandberth.control.nodes.controller import NodeController
 from sandberth.control.sandboxes.controller import SandboxController
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.integration
 async def running_kopf(access, streams):
     state = State(Settings(), Mock(), Mock(), streams)
     handlers = [SandboxController(state, Mock()).register]
-    task = asyncio.create_task(kopfrunner.run(streams, handlers, access, Settings(), started=Mock(), listed=Mock()))
+    task = asyncio.create_task(kopfrunner.run(handlers, access, Settings(), started=Mock(), listed=Mock()))
     try:
         yield
     finally:
@@ -35,25 +35,15 @@ async def running_kopf(access, streams):
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_kopf_watch_skips_sandbox_events_whose_resource_version_the_operator_has_already_seen(
-    cluster, objects, namespace, no_operator
-):
+async def test_kopf_delivers_listed_added_and_deleted_sandboxes(cluster, objects, namespace, no_operator):
     sandboxes, streams = Sandboxes(objects, namespace), Streams()
-    sandboxes.apply("known")
-    for sandbox in objects.list("Sandbox"):
-        streams.observe_sandbox(sandbox)
     listed = sandboxes.apply("listed")
 
     async with running_kopf(cluster_access(cluster.kubeconfig), streams):
         await asyncio.to_thread(wait_for, lambda: listed in streams.sandboxes)
-        # Send this PATCH request synchronously, so that its response is recorded before kopf can see the watch event.
-        answer = objects.patch("Sandbox", "known", {"status": {"phase": "Pending"}}, namespace, status=True)
-        streams.observe_sandbox(answer)
         added = sandboxes.apply("added")
         sandboxes.delete("listed")
         await asyncio.to_thread(wait_for, lambda: added in streams.sandboxes and listed not in streams.sandboxes)
-
-    assert streams.event_counts["sandboxes"] == 3
 
 
 async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluster):
@@ -68,7 +58,7 @@ async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluste
     before = asyncio.all_tasks()
 
     with pytest.raises(LookupError):
-        await kopfrunner.run(state.streams, handlers, access, Settings(), started=Mock(), listed=fail_at_the_last_list)
+        await kopfrunner.run(handlers, access, Settings(), started=Mock(), listed=fail_at_the_last_list)
 
     assert asyncio.all_tasks() == before
 
@@ -76,7 +66,7 @@ async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluste
 async def test_kopf_checks_the_server_certificate_against_the_server_name_in_the_kubeconfig(cluster):
     access = replace(cluster_access(cluster.kubeconfig), server_hostname="other.test")
 
-    async with session_for(access, access.login(), {}, Mock()) as session:
+    async with session_for(access, access.login()) as session:
         with pytest.raises(aiohttp.ClientConnectorCertificateError, match=r"other\.test"):
             await session.get(f"{access.server}/version")
 
@@ -86,7 +76,22 @@ async def test_kopf_uses_the_proxy_of_the_kubeconfig():
         proxy.answer({"through": "proxy"})
         access = ClusterAccess("http://127.0.0.1:1", proxy=proxy.url)
         async with (
-            session_for(access, access.login(), {}, Mock()) as session,
+            session_for(access, access.login()) as session,
             session.get(f"{access.server}/version") as answer,
         ):
             assert await answer.json() == {"through": "proxy"}
+
+
+async def test_resync_hears_of_a_list_by_kopf_once_and_only_after_its_last_page():
+    listed = []
+    async with (
+        scripted_server() as server,
+        session_for(server.access, server.access.login(), Watches(listed.append)) as session,
+    ):
+        server.answer({}).answer({}).watch().watch()
+        heard = []
+        for query in ("limit=1", "continue=a", "watch=true", "watch=true"):
+            async with session.get(f"{server.url}/api/v1/nodes?{query}"):
+                heard.append(listed.copy())
+
+    assert heard == [[], [], ["nodes"], ["nodes"]]

@@ -308,7 +308,7 @@ class Comparison:
                     pass
 
         async def kopf():
-            async with session_for(access, access.login(), {}, Mock()) as session:
+            async with session_for(access, access.login()) as session:
                 await (await session.get(access.server + path)).read()
 
         ways = {"request": lambda: client.get(path), "stream": stream, "ws": websocket, "kopf": kopf}

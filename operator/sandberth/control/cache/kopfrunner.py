@@ -1,4 +1,4 @@
-"""Runs kopf, set up so that it writes nothing and keeps nothing for an object.
+"""Runs kopf, set up so that it writes nothing.
 
 The controllers use only `on.event` handlers: the others write annotations or finalizers for each object.
 """
@@ -11,15 +11,10 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Any
-from weakref import WeakSet
 
 import kopf
 
-# These private classes are needed to turn off kopf's per-object memory, for which kopf has no setting.
-from kopf._core.reactor.inventory import ResourceMemories, ResourceMemory
-
-from sandberth.control.cache.kopfsession import session_for
-from sandberth.control.cache.streams import Streams
+from sandberth.control.cache.kopfsession import Watches, session_for
 from sandberth.control.settings import Settings
 from sandberth.kube import names
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
@@ -76,13 +71,6 @@ class _NoProgress(kopf.ProgressStorage):
         return essence
 
 
-class _NoMemories(ResourceMemories):
-    """Keeps nothing between two events of an object: kopf would keep it forever after a missed delete."""
-
-    async def recall(self, raw_body: kopf.RawBody, **_: Any) -> ResourceMemory:  # noqa: ARG002
-        return ResourceMemory()
-
-
 def settings_for(settings: Settings) -> kopf.OperatorSettings:
     """Return kopf's settings: no writes, no peering, no scanning, and retries without end."""
     result = kopf.OperatorSettings()
@@ -113,7 +101,6 @@ def settings_for(settings: Settings) -> kopf.OperatorSettings:
 
 
 async def run(
-    streams: Streams,
     handlers: Iterable[Callable[[kopf.OperatorRegistry], None]],
     access: ClusterAccess,
     settings: Settings,
@@ -131,9 +118,7 @@ async def run(
     for register in handlers:
         register(registry)
 
-    # Track the tasks that send requests, so that they can be cancelled: if one watch fails, kopf leaves the others
-    # running.
-    requesters: WeakSet[Any] = WeakSet()
+    watches = Watches(listed)
     login: Login | None = None
 
     @kopf.on.login(registry=registry)
@@ -144,14 +129,13 @@ async def run(
         login = await (asyncio.to_thread(access.renewed, login) if login else asyncio.to_thread(access.login))
         now = time.time()
         until = min(max(login.renew_at, now + _SHORTEST_LOGIN_SECONDS), now + _LONGEST_LOGIN_SECONDS)
-        session = session_for(access, login, streams.stores, listed, lambda: requesters.add(asyncio.current_task()))
+        session = session_for(access, login, watches)
         return kopf.AiohttpSession(
             server=access.server, aiohttp_session=session, expiration=datetime.fromtimestamp(until, UTC)
         )
 
     tasks = await kopf.spawn_tasks(
         registry=registry,
-        memories=_NoMemories(),
         settings=settings_for(settings),
         standalone=True,
         clusterwide=True,
@@ -167,7 +151,7 @@ async def run(
     finally:
         for task in tasks:
             task.cancel()
-        await _cancel_watches(requesters)
+        await _cancel_watches(watches.tasks)  # If one watch fails, kopf leaves the others running.
         await asyncio.wait(tasks)
     for task in done:
         if not task.cancelled():

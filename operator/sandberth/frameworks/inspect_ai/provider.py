@@ -118,11 +118,14 @@ class SandberthEnvironment(SandboxEnvironment):
     ) -> None:
         """Delete a sample's Sandbox. A failure is left to `task_cleanup`, so that the sample keeps its score."""
         for environment in environments.values():
-            own = environment.as_type(cls)
-            try:
-                await own._samples.delete(own._sandbox.name)  # noqa: SLF001
-            except SandberthError as error:
-                LOG.warning("Sandbox %s could not be deleted yet: %s", own._sandbox.name, error)  # noqa: SLF001
+            await environment.as_type(cls).delete()
+
+    async def delete(self) -> None:
+        """Delete the Sandbox, and only log a failure."""
+        try:
+            await self._samples.delete(self._sandbox.name)
+        except SandberthError as error:
+            LOG.warning("Sandbox %s could not be deleted yet: %s", self._sandbox.name, error)
 
     @classmethod
     async def task_cleanup(cls, task_name: str, config: SandboxEnvironmentConfigType | None, cleanup: bool) -> None:  # noqa: ARG003
