@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.sandboxes.decisions import (
+from sandberth.control.sandboxes.transitions import (
     Ending,
     Finish,
     Retry,

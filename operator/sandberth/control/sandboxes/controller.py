@@ -25,17 +25,17 @@ from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers,
 from sandberth.control.cache.streams import NEW, CachedSandbox, lived_seconds
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes import decisions
-from sandberth.control.sandboxes.claims import Claims
-from sandberth.control.sandboxes.creates import Creates
+from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.endedpods import EndedPods
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.memory import Memories
-from sandberth.control.sandboxes.placing import Placer
+from sandberth.control.sandboxes.placing.claims import Claims
+from sandberth.control.sandboxes.placing.creates import Creates
+from sandberth.control.sandboxes.placing.placer import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.results import Results
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
@@ -73,7 +73,7 @@ class SandboxController:
         self._creates = Creates(state, self._binder, writer, waits)
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
         self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
-        self._results = Results(state)
+        self._ended = EndedPods(state)
         state.streams.sandboxes.subscribe(self._handle_sandbox)
         state.streams.pods.subscribe(self._handle_pod)
         state.networks.subscribe(self._handle_network_change)
@@ -174,7 +174,7 @@ class SandboxController:
         # 4. With `shutdownPolicy: Delete`, the Sandbox is deleted at its shutdown time, in any phase.
         #    If that time is still ahead, the Sandbox is requeued for it.
         if sandbox.spec.lifetime.shutdown_policy == "Delete":
-            seconds_left = decisions.seconds_until_shutdown(sandbox, self._state.wall_s())
+            seconds_left = transitions.seconds_until_shutdown(sandbox, self._state.wall_s())
             if seconds_left <= 0:
                 return await self._lifetime.delete_sandbox(work)
             work.requeue(seconds_left)
@@ -185,7 +185,7 @@ class SandboxController:
 
         # 6. If the program has been seen to end, that counts, whatever has become of its Pod. Otherwise a create
         #    without a response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
-        if (ended := self._results.recall(work, pod)) is not None:
+        if (ended := self._ended.recall(work, pod)) is not None:
             self._binder.adopt(work.memory.attempts, ended)
             pod = ended
         elif pod is None and work.memory.attempts.attempt is not None:
@@ -193,7 +193,7 @@ class SandboxController:
 
         # 7. A suspended Sandbox has its Pod deleted, and still expires at its shutdown time. A resumed Sandbox
         #    waits until its old Pod is gone. Only then does `advance_suspension` return False.
-        if decisions.is_suspending(work, pod) and await self._lifetime.advance_suspension(work, pod):
+        if transitions.is_suspending(work, pod) and await self._lifetime.advance_suspension(work, pod):
             return None
 
         # 8. If the status names a warm Pod, that Pod is handed over to the Sandbox. `complete` returns False only
@@ -216,9 +216,11 @@ class SandboxController:
 
         # 11. The Sandbox's Pod is missing. Once the API server confirms that, a Sandbox that had a node and has
         #     `recovery: Never` fails. Any other Sandbox becomes Pending and is placed again (step 12).
-        if decisions.expects_pod(work):
+        if transitions.expects_pod(work):
             if await self._reader.confirm_pod_gone(work):
-                await self._pods.end_attempt(work, decisions.after_missing_pod(sandbox, work.memory.pod.taken_by), None)
+                await self._pods.end_attempt(
+                    work, transitions.after_missing_pod(sandbox, work.memory.pod.taken_by), None
+                )
             return None
 
         # 12. The Sandbox needs a Pod. `place` claims a warm Pod (see step 8), reserves a node, or lets the Sandbox

@@ -16,7 +16,7 @@ from math import inf
 from msgspec.structs import replace
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.decisions import Ending, ending_of
+from sandberth.control.sandboxes.transitions import Ending, ending_of
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.defaults import IDLE_COMMANDS

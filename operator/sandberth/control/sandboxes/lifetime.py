@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes import decisions
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.endedpods import without_sidecars
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.results import without_sidecars
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
@@ -30,7 +30,7 @@ class Lifetime:
     _remover: Remover
     _waits: Waits
 
-    async def finish(self, work: Work, finish: decisions.Finish, pod: PodFacts | None) -> None:
+    async def finish(self, work: Work, finish: transitions.Finish, pod: PodFacts | None) -> None:
         """Write the final status."""
         self._waits.stop_waiting(work)
         await self._writer.write_finished(work, finish, pod)
@@ -42,16 +42,16 @@ class Lifetime:
         age = work.now_s - work.memory.attempts.pod_age.start(pod.uid, work.now_s)
         if work.postpone(work.sandbox.spec.lifetime.start_deadline_seconds - age):
             return False
-        await self.finish(work, decisions.after_start_deadline(work.sandbox, pod), pod)
+        await self.finish(work, transitions.after_start_deadline(work.sandbox, pod), pod)
         return True
 
     async def expire_if_due(self, work: Work, pod: PodFacts | None) -> bool:
         """End a Sandbox at its shutdown time, unless its Pod has ended by itself. Return whether it was ended."""
         if work.sandbox.spec.lifetime.shutdown_policy == "Delete" or (pod is not None and pod.terminal):
             return False
-        if work.postpone(decisions.seconds_until_shutdown(work.sandbox, self._state.wall_s())):
+        if work.postpone(transitions.seconds_until_shutdown(work.sandbox, self._state.wall_s())):
             return False
-        await self.finish(work, decisions.after_shutdown_time(work.sandbox, pod), pod)
+        await self.finish(work, transitions.after_shutdown_time(work.sandbox, pod), pod)
         return True
 
     async def delete_sandbox(self, work: Work) -> None:
@@ -100,7 +100,7 @@ class Lifetime:
         The status ends the attempt before its Pod is deleted, and says Suspended until that Pod is gone, also after a
         resume. So no leader mistakes the program's exit for a result, or starts a second Pod.
         """
-        is_stored = decisions.has_stored_suspension(work, pod)
+        is_stored = transitions.has_stored_suspension(work, pod)
         if await self.expire_if_due(work, None if is_stored else pod):
             return True
         if work.sandbox.spec.suspended:

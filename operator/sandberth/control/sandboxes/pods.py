@@ -5,15 +5,15 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes import decisions
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.decisions import Ending, Finish, Retry
+from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.transitions import Ending, Finish, Retry
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
@@ -45,19 +45,19 @@ class Pods:
             pod = replace(pod, ran=True)  # A kubelet can lose a container's history, as when its node restarts.
         if _may_be_gone(work, pod) and await self._reader.reread_pod(work.uid, pod) is not pod:
             work.requeue()
-        elif decisions.is_outdated(work, pod) or (pod.terminal and _is_over(work, pod)):
+        elif transitions.is_outdated(work, pod) or (pod.terminal and _is_over(work, pod)):
             await self._remover.remove(work, pod)
         elif pod.terminal:
             if (revealed := await self._evictions.reveal(work, pod)) is not None:
                 await self._handle_terminal(work, revealed)
         elif not pod.bound:
             await self._follow_unbound(work, pod)
-        elif decisions.is_given_up(work, pod) and not pod.surely_ran:
+        elif transitions.is_given_up(work, pod) and not pod.surely_ran:
             await self._remover.remove_unstarted(work, pod)
         elif (outcome := await self._failed_starts.judge(work, pod)) is not None:
             await self.end_attempt(work, outcome, pod)
         else:
-            delay = decisions.first_status_delay_seconds(work, pod)
+            delay = transitions.first_status_delay_seconds(work, pod)
             if delay is None or not work.postpone(delay - (work.now_s - attempts.pod_age.start(pod.uid, work.now_s))):
                 await self._update_status(work, pod)
 
@@ -74,12 +74,12 @@ class Pods:
         await self._writer.write_attempt_ended(work, number, outcome.reason, outcome.message)
 
     async def _handle_terminal(self, work: Work, pod: PodFacts) -> None:
-        excluded, ending = work.memory.excluded, decisions.ending_of(pod)
+        excluded, ending = work.memory.excluded, transitions.ending_of(pod)
         if ending in {Ending.NODE_REFUSED, Ending.NEVER_RAN}:
             node = self._state.fleet.by_name(pod.node_name)
             excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=ending is Ending.NEVER_RAN)
         outcome = await self._failed_starts.judge(work, pod) if ending is Ending.START_FAILED else None
-        outcome = outcome or decisions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts)
+        outcome = outcome or transitions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts)
         await self.end_attempt(work, outcome, pod)
 
     async def _update_status(self, work: Work, pod: PodFacts) -> None:
@@ -176,7 +176,7 @@ class Pods:
 
 
 def _is_over(work: Work, pod: PodFacts) -> bool:
-    return work.has_stored_end_of(pod) and not decisions.has_run_after_all(work, pod)
+    return work.has_stored_end_of(pod) and not transitions.has_run_after_all(work, pod)
 
 
 def _may_be_gone(work: Work, pod: PodFacts) -> bool:

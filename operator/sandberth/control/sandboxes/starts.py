@@ -8,8 +8,8 @@ import re
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes import decisions
-from sandberth.control.sandboxes.decisions import MAX_FAILED_STARTS, Finish, Retry
+from sandberth.control.sandboxes import transitions
+from sandberth.control.sandboxes.transitions import MAX_FAILED_STARTS, Finish, Retry
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.core.eligibility import can_ever_fit
@@ -34,14 +34,14 @@ class FailedStarts:
         if pod.ran or pod.deleting:
             return None
         if pod.waiting_reason == "InvalidImageName":
-            return decisions.failure(f"cannot pull its image: {pod.waiting_reason}: {pod.waiting_message}")
+            return transitions.failure(f"cannot pull its image: {pod.waiting_reason}: {pod.waiting_message}")
         excluded = work.memory.excluded
         if pod.start_failure:
             excluded.count_failed_start(pod.uid, self._state.fleet.by_name(pod.node_name), work.now_s)
             if excluded.failed_starts < MAX_FAILED_STARTS and await self._has_another_node(work):
                 return Retry(PlacedReason.NODES_REFUSED, f"unable to start on {pod.node_name}: {pod.start_failure}")
         if pod.terminal:
-            return decisions.after_last_failed_start(pod, excluded.failed_starts)
+            return transitions.after_last_failed_start(pod, excluded.failed_starts)
         return self._judge_missing_image(work, pod)
 
     async def _has_another_node(self, work: Work) -> bool:
@@ -63,7 +63,7 @@ class FailedStarts:
             return None
         if work.postpone(memory.no_such_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s):
             return None
-        return decisions.failure(f"its image does not exist: {memory.registry_answer}")
+        return transitions.failure(f"its image does not exist: {memory.registry_answer}")
 
 
 def failing_nodes(state: State, namespace: str) -> frozenset[str]:

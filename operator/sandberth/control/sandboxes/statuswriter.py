@@ -12,8 +12,8 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.decisions import Finish
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.transitions import Finish
 from sandberth.control.sandboxes.waiting import reference_to
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements

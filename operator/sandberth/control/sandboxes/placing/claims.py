@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes.decisions import seconds_until_shutdown
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.transitions import seconds_until_shutdown
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import check_admission, is_admitted
 from sandberth.control.scheduling.explanation import decision_record, placed_message

@@ -9,8 +9,8 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
-from sandberth.control.sandboxes import decisions
-from sandberth.control.sandboxes.decisions import Ending
+from sandberth.control.sandboxes import transitions
+from sandberth.control.sandboxes.transitions import Ending
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.names import Phase, PlacedReason
 from sandberth.kube.podbuilding.building import CONTAINER
@@ -20,7 +20,7 @@ from sandberth.kube.resources.sandbox import SandboxSpec
 _FINAL_PHASES = (Phase.SUCCEEDED, Phase.FAILED)
 
 
-class Results:
+class EndedPods:
     """Holds the Pod of each unfinished Sandbox as it was when its program ended."""
 
     def __init__(self, state: State) -> None:
@@ -35,9 +35,9 @@ class Results:
         ended = self._by_sandbox.get(work.uid)
         if ended is None or (
             (pod is None or pod.uid == ended.uid)
-            and (not work.has_stored_end_of(ended) or decisions.has_run_after_all(work, ended))
+            and (not work.has_stored_end_of(ended) or transitions.has_run_after_all(work, ended))
             and work.number_of(ended) >= work.stored_attempt
-            and not decisions.is_outdated(work, ended)
+            and not transitions.is_outdated(work, ended)
         ):
             return ended
         del self._by_sandbox[work.uid]
@@ -54,7 +54,7 @@ class Results:
         except ValidationError:
             return
         if ended.terminal and (
-            decisions.ending_of(ended) in {Ending.COMPLETED, Ending.FAILED}
+            transitions.ending_of(ended) in {Ending.COMPLETED, Ending.FAILED}
             or (ended.surely_ran and seen.waits_for == PlacedReason.NODES_REFUSED)
         ):
             self._by_sandbox[seen.uid] = ended

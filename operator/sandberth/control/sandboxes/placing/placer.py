@@ -5,11 +5,11 @@ from functools import partial
 from typing import Any
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.claims import Claims
-from sandberth.control.sandboxes.decisions import run_as
+from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.starts import failing_nodes
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import dry_run

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes.decisions import run_as
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import needs_non_root
