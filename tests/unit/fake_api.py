@@ -168,7 +168,7 @@ class Harness:
         def noted(uid: str, seconds: float) -> None:
             before = queue._timers.get(uid)
             add_after(uid, seconds)
-            if queue._timers.get(uid) is not before:
+            if seconds > 0 and queue._timers.get(uid) is not before:
                 self._pauses[uid] = seconds
 
         queue.add_after = noted

@@ -71,7 +71,7 @@ class NodeChoice(NamedTuple):
     preferred_rejection: Rejection | None = None
     lacks_memory: bool = False  # The chosen node's reported memory use leaves no room for the Sandbox.
     by_image: ImageChoice | None = None
-    # Whether the chosen node had, was pulling or lacked the Sandbox's images before this placement. `place` sets it.
+    # Whether the chosen node had, was pulling or lacked the Sandbox's images before this placement. `reserve` sets it.
     presence: Presence | None = None
 
 
@@ -86,25 +86,57 @@ def place(
     rng: Random,
     now_s: float,
 ) -> NodeChoice:
-    """Choose a node and reserve its capacity. Nothing is awaited, so no other decision can run in between.
+    """Choose a node and reserve its capacity. Nothing is awaited, so no other decision can run in between."""
+    choice = choose_unless_kept(
+        fleet,
+        requirements,
+        excluded=excluded,
+        keep_for_another=keep_for_another,
+        parameters=parameters,
+        rng=rng,
+        now_s=now_s,
+    )
+    if choice.chosen is None:
+        return choice
+    return reserve(fleet, attempt_id, requirements, choice, parameters=parameters, now_s=now_s)
 
-    `keep_for_another` is offered the chosen node. If it keeps the node for a waiting Sandbox, the choice is repeated.
-    """
+
+def reserve(
+    fleet: Fleet,
+    attempt_id: str,
+    requirements: Requirements,
+    choice: NodeChoice,
+    *,
+    parameters: Parameters,
+    now_s: float,
+) -> NodeChoice:
+    """Reserve capacity on the chosen node. Return the choice with the presence of the images."""
+    node = choice.candidates[0].node
+    requests = requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
+    fleet.ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests)
+    if requirements.warm:
+        fleet.ledger.set_warm(attempt_id, warm=True)
+    node.health.count_placement(requirements.namespace, now_s)
+    return choice._replace(presence=fleet.images.expect_pull(node.facts.name, requirements.images, now_s))
+
+
+def choose_unless_kept(
+    fleet: Fleet,
+    requirements: Requirements,
+    *,
+    excluded: frozenset[str],
+    keep_for_another: Callable[[Node], bool],
+    parameters: Parameters,
+    rng: Random,
+    now_s: float,
+) -> NodeChoice:
+    """Choose a node, and offer it to `keep_for_another`. If that keeps it for a waiting Sandbox, choose again."""
     kept: set[str] = set()
     while len(kept) < _MOST_KEPT_NODES:
         choice = choose(fleet, requirements, excluded=excluded, kept=kept, parameters=parameters, rng=rng, now_s=now_s)
-        if choice.chosen is None:
+        if choice.chosen is None or not keep_for_another(choice.chosen.node):
             return choice
-        node = choice.chosen.node
-        if not keep_for_another(node):
-            requests = requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
-            fleet.ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests)
-            if requirements.warm:
-                fleet.ledger.set_warm(attempt_id, warm=True)
-            node.health.count_placement(requirements.namespace, now_s)
-            presence = fleet.images.expect_pull(node.facts.name, requirements.images, now_s)
-            return choice._replace(presence=presence)
-        kept.add(node.facts.uid)
+        kept.add(choice.chosen.node.facts.uid)
     return NodeChoice(None, rejected={Rejection.KEPT: len(kept)})
 
 

@@ -4,7 +4,7 @@ Reasons are part of the API: scripts and alerts match them, so one may be added 
 """
 
 from enum import StrEnum
-from typing import Final
+from typing import Final, Self
 
 GROUP: Final = "sandberth.dev"
 VERSION: Final = "v1alpha1"
@@ -132,20 +132,48 @@ class SandboxCondition(StrEnum):
     READY = "Ready"
 
 
-class PlacedReason(StrEnum):
-    PLACED = "Placed"
-    NO_ELIGIBLE_NODE = "NoEligibleNode"
-    QUOTA_EXCEEDED = "QuotaExceeded"
-    REFUSED_BY_POLICY = "RefusedByPolicy"
-    INVALID_POD = "InvalidPod"
-    POD_NAME_TAKEN = "PodNameTaken"
-    NODES_REFUSED = "NodesRefused"
-    UNSCHEDULABLE = "Unschedulable"
-    POD_LOST = "PodLost"
-    CREATE_UNANSWERED = "CreateUnanswered"
-    INTERNET_NOT_ALLOWED = "InternetNotAllowed"
-    NETWORK_POLICY_MISSING = "NetworkPolicyMissing"
-    SUSPENDED = "Suspended"
+class Reason(StrEnum):
+    """A condition's reason, with the words in which `sandberth explain` gives it."""
+
+    meaning: str
+
+    def __new__(cls, value: str, meaning: str = "") -> Self:
+        member = str.__new__(cls, value)
+        member._value_, member.meaning = value, meaning
+        return member
+
+
+class PlacedReason(Reason):
+    """The reasons of the Placed condition, which say why a Sandbox has or lacks a node."""
+
+    PLACED = "Placed", "it has a node"
+    NO_ELIGIBLE_NODE = "NoEligibleNode", "no node can take it; it is retried after any change that could help"
+    QUOTA_EXCEEDED = (
+        "QuotaExceeded",
+        "a ResourceQuota of the namespace is used up; it is retried when quota is available",
+    )
+    REFUSED_BY_POLICY = "RefusedByPolicy", "the API server rejects its Pod; it is retried with backoff"
+    INVALID_POD = "InvalidPod", "its Pod would not be valid: the spec must be corrected"
+    POD_NAME_TAKEN = "PodNameTaken", "an unrelated Pod has its name; it waits until that Pod is gone"
+    NODES_REFUSED = (
+        "NodesRefused",
+        "the nodes that were tried rejected it or could not start it; others are tried at once",
+    )
+    UNSCHEDULABLE = "Unschedulable", "kube-scheduler could not bind it to the nodes that were tried; others are tried"
+    POD_LOST = "PodLost", "its Pod is gone; a new one is created"
+    CREATE_UNANSWERED = (
+        "CreateUnanswered",
+        "the API server has not responded to the Pod create; the same request is repeated",
+    )
+    INTERNET_NOT_ALLOWED = (
+        "InternetNotAllowed",
+        "it waits until an administrator enables the network Internet in its namespace",
+    )
+    NETWORK_POLICY_MISSING = (
+        "NetworkPolicyMissing",
+        "it waits for the NetworkPolicies that close it, even if a node has room",
+    )
+    SUSPENDED = "Suspended", "it needs no node until it is resumed"
 
 
 # With these reasons a Sandbox has a place in the queue for nodes.
@@ -155,23 +183,30 @@ WAITS_FOR_NODE: Final = frozenset(
 QUEUED: Final = WAITS_FOR_NODE | {PlacedReason.QUOTA_EXCEEDED}
 
 
-class ReadyReason(StrEnum):
-    POD_READY = "PodReady"
-    STARTING = "Starting"
-    IMAGE_PULL_FAILED = "ImagePullFailed"
-    CRASH_LOOP = "CrashLoopBackOff"
-    CONTAINER_ENDED = "ContainerEnded"
-    POD_LOST = "PodLost"
-    NODE_UNREACHABLE = "NodeUnreachable"
-    SUSPENDED = "Suspended"
-    FINISHED = "Finished"
+class ReadyReason(Reason):
+    """The reasons of the Ready condition, which say why a Sandbox is or is not usable."""
+
+    POD_READY = "PodReady", "it can be used"
+    STARTING = "Starting", "it does not run yet, or is not ready yet"
+    IMAGE_PULL_FAILED = "ImagePullFailed", "its image cannot be pulled; the kubelet tries again"
+    CRASH_LOOP = "CrashLoopBackOff", "a container keeps exiting"
+    CONTAINER_ENDED = "ContainerEnded", "a container has exited; others are still running"
+    POD_LOST = "PodLost", "its Pod is gone or being deleted"
+    NODE_UNREACHABLE = (
+        "NodeUnreachable",
+        "its node is not ready; it may still run there, so it stays; see sandberth doctor",
+    )
+    SUSPENDED = "Suspended", "it was suspended; sandberth resume starts it again"
+    FINISHED = "Finished", "it has ended"
 
 
-class FinishedReason(StrEnum):
-    COMPLETED = "Completed"
-    FAILED = "Failed"
-    EXPIRED = "Expired"
-    START_DEADLINE_EXCEEDED = "StartDeadlineExceeded"
+class FinishedReason(Reason):
+    """The reasons of the Finished condition, which say how a Sandbox ended."""
+
+    COMPLETED = "Completed", "its program exited successfully"
+    FAILED = "Failed", "it failed"
+    EXPIRED = "Expired", "its shutdown time was reached"
+    START_DEADLINE_EXCEEDED = "StartDeadlineExceeded", "it did not run before its start deadline"
 
 
 class PoolReason(StrEnum):

@@ -329,14 +329,16 @@ async def test_failed_reconciles_back_off_and_a_success_resets_the_backoff(harne
     refused = ApiError(403, "Forbidden", "no")
     unclear = ApiError(500, "InternalError", "no")
 
-    refusals = [harness.reconciler.waits.retry_reconcile("a", refused) for _ in range(10)]
-    unclears = [harness.reconciler.waits.retry_reconcile("b", unclear) for _ in range(10)]
+    refusals = [harness.reconciler.waits.pause_after_reconcile("a", refused) for _ in range(10)]
+    unclears = [harness.reconciler.waits.pause_after_reconcile("b", unclear) for _ in range(10)]
 
     assert refusals[0] < 2
     assert refusals[-1] > 40
     assert 5 < unclears[-1] < 10
     assert (
-        harness.reconciler.waits.retry_reconcile("b", ApiError(429, "TooManyRequests", "", retry_after_seconds=30))
+        harness.reconciler.waits.pause_after_reconcile(
+            "b", ApiError(429, "TooManyRequests", "", retry_after_seconds=30)
+        )
         >= 30
     )
     await harness.step("a")

@@ -64,21 +64,31 @@ class QuotaQueues:
         groups = (group for group in self._in_order(namespace) if group.rejected_s >= since_s)
         return ((ticket.uid, group.message) for group in groups for ticket in group.tickets)
 
-    def hold_back(self, ticket: Ticket, demand: QuotaDemand) -> str | None:
-        """Queue a Sandbox if others must try first, and return the last rejection of those. Otherwise return None."""
+    def rejection_ahead(self, ticket: Ticket, demand: QuotaDemand) -> str | None:
+        """Return the last rejection of those that must try before this Sandbox, or None if it may try."""
+        first, _ = self._look_ahead(ticket, demand)
+        return None if first is None else first.message
+
+    def hold_back(self, ticket: Ticket, demand: QuotaDemand) -> None:
+        """Queue a Sandbox behind those that must try first, and let them."""
+        first, outdated = self._look_ahead(ticket, demand)
+        if first is None:
+            return
+        for group in outdated:
+            group.is_due = True
+        self.join(ticket, demand, first.message).is_due |= first.demand != demand
+        self._retry_next(ticket.namespace)
+
+    def _look_ahead(self, ticket: Ticket, demand: QuotaDemand) -> tuple[_Group | None, list[_Group]]:
+        """Return the group that a Sandbox must wait for, and those ahead whose rejection is too old to trust."""
         groups, now_s = self._in_order(ticket.namespace), self._now_s()
         position = -self._priority_of(demand.priority_class), ticket
         ahead = [group for group in groups if self._position(group) < position]
-        own = next((group for group in ahead if group.demand == demand), None)
+        own, outdated = next((group for group in ahead if group.demand == demand), None), []
         if (own is not None or ticket.uid in self._members) and not any(group.is_due for group in groups):
-            for group in ahead:
-                group.is_due = now_s - group.rejected_s > _TRUSTED_SECONDS * len(groups)
-        first = own or next((group for group in ahead if group.is_due and group.in_vain_until_s <= now_s), None)
-        if first is None:
-            return None
-        self.join(ticket, demand, first.message).is_due |= own is None
-        self._retry_next(ticket.namespace)
-        return first.message
+            outdated = [group for group in ahead if now_s - group.rejected_s > _TRUSTED_SECONDS * len(groups)]
+        due = outdated or [group for group in ahead if group.is_due]
+        return own or next((group for group in due if group.in_vain_until_s <= now_s), None), outdated
 
     def join(self, ticket: Ticket, demand: QuotaDemand, message: str) -> _Group:
         """Give a Sandbox its place, without a try."""

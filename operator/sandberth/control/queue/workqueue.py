@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import Generic, TypeVar
 
 from sandberth.control.queue.limiter import SLOW_SECONDS, Limiter
@@ -81,9 +82,10 @@ class WorkQueue(Generic[K]):
             self._lanes[name].changed.set()
 
     def add_after(self, key: K, seconds: float) -> None:
-        """Queue the key after `seconds`, unless it is already scheduled earlier."""
+        """Queue the key after `seconds`, unless it is already scheduled earlier. Infinity means never."""
         if seconds <= 0:
             self.add(key)
+        if not 0 < seconds < inf:
             return
         loop = asyncio.get_running_loop()
         moment = loop.time() + seconds

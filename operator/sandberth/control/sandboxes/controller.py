@@ -6,8 +6,9 @@ request is unknown, and the next attempt starts only after the status records it
 
 The next reconcile of a Sandbox is triggered by:
 - a change of the Sandbox, its Pod or its node, or by freed capacity if it waits (the `handle_*` methods);
-- `work.requeue`, which a step calls if another step must follow, at once or at a deadline such as the shutdown time.
-  The operator's own status writes trigger nothing by themselves;
+- the `Result` of the last one, if another step must follow at once or at a deadline. The operator's own status writes
+  trigger nothing by themselves;
+- its shutdown time;
 - an error, after a backoff.
 """
 
@@ -36,9 +37,11 @@ from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.placer import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Result
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.transitions import Retry
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import Attempt, Attempts
@@ -65,12 +68,12 @@ class SandboxController:
         self.queue: WorkQueue[str] = WorkQueue(self.reconcile, self._lane_of)
         self.waits = waits = Waits(state, self.memories, self.queue)
         self._reader = reader = Reader(state)
-        self._writer = writer = StatusWriter(state, reader, self.queue)
-        self._remover = remover = Remover(state, self.memories, reader, self.queue)
+        self._writer = writer = StatusWriter(state, reader)
+        self._remover = remover = Remover(state, self.memories, reader)
         self._binder = Binder(state, waits.retry_without_node)
-        self._claims = Claims(state, reader, writer)
-        self._placer = Placer(state, reader, writer, waits, self._claims)
-        self._creates = Creates(state, self._binder, writer, waits)
+        self._claims = Claims(state, reader, writer, waits)
+        creates = Creates(state, reader, self._binder, writer, waits)
+        self._placer = Placer(state, reader, writer, waits, self._claims, creates)
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
         self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
         self._ended = EndedPods(state)
@@ -140,19 +143,20 @@ class SandboxController:
     async def reconcile(self, uid: str) -> None:
         """Take the next step for this Sandbox, which may be deleted."""
         try:
-            await self._reconcile(uid)
+            result = await self._reconcile(uid)
         except SandberthError as error:
             # The API server is busy or unreachable, or the object changed, so retry.
             seen = self._state.streams.sandboxes.get(uid)
             LOG.info("Sandbox %s: %s; retrying.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
-            self.waits.retry_reconcile(uid, error)
+            result = Result(self.waits.pause_after_reconcile(uid, error))
         except Exception:
             self.waits.forget(uid)
             raise
         else:
             self.waits.forget_errors(uid)
+        self.queue.add_after(uid, result.requeue_after_seconds)
 
-    async def _reconcile(self, uid: str) -> None:  # noqa: C901, PLR0911, PLR0912 - Each step ends in a return.
+    async def _reconcile(self, uid: str) -> Result:  # noqa: C901, PLR0911, PLR0912 - Each step ends in a return.
         # 1. A Sandbox that no longer exists only needs its Pod deleted.
         seen = self._state.streams.sandboxes.get(uid)
         if seen is None:
@@ -171,17 +175,18 @@ class SandboxController:
         if sandbox.deletion_timestamp is not None:
             return await self._terminate(work, pod)
 
-        # 4. With `shutdownPolicy: Delete`, the Sandbox is deleted at its shutdown time, in any phase.
-        #    If that time is still ahead, the Sandbox is requeued for it.
-        if sandbox.spec.lifetime.shutdown_policy == "Delete":
-            seconds_left = transitions.seconds_until_shutdown(sandbox, self._state.wall_s())
-            if seconds_left <= 0:
-                return await self._lifetime.delete_sandbox(work)
-            work.requeue(seconds_left)
+        # 4. With `shutdownPolicy: Delete`, the Sandbox is deleted at its shutdown time, in any phase. The timer for
+        #    that time is set here, so that an error in a later step cannot delay it.
+        seconds_left = transitions.seconds_until_shutdown(sandbox, self._state.wall_s())
+        if seconds_left > 0:
+            self.queue.add_after(uid, seconds_left)
+        elif sandbox.spec.lifetime.shutdown_policy == "Delete":
+            return await self._lifetime.delete_sandbox(work)
 
         # 5. A finished Sandbox has its Pod deleted if that still runs, and is itself deleted after its TTL.
         if phase is not None and phase.is_terminal:
-            return await self._lifetime.clean_up(work, await self._settle_create(uid, work.memory.attempts, pod))
+            pod, result = await self._settle_create(uid, work.memory.attempts, pod)
+            return min(result, await self._lifetime.clean_up(work, pod))
 
         # 6. If the program has been seen to end, that counts, whatever has become of its Pod. Otherwise a create
         #    without a response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
@@ -191,43 +196,42 @@ class SandboxController:
         elif pod is None and work.memory.attempts.attempt is not None:
             return await self._repeat_create(work, work.memory.attempts.attempt)
 
-        # 7. A suspended Sandbox has its Pod deleted, and still expires at its shutdown time. A resumed Sandbox
-        #    waits until its old Pod is gone. Only then does `advance_suspension` return False.
-        if transitions.is_suspending(work, pod) and await self._lifetime.advance_suspension(work, pod):
-            return None
+        # 7. A suspended Sandbox has its Pod deleted, and still expires. A resumed one waits until its old Pod is gone.
+        if (step := await self._lifetime.advance_suspension(work, pod)) is not PROCEED:
+            return step
 
-        # 8. If the status names a warm Pod, that Pod is handed over to the Sandbox. `complete` returns False only
-        #    if the warm Pod is gone or unusable. Step 11 then treats it as lost.
-        if pod is None and seen.claimed_pod and await self._claims.complete(work):
-            return None
+        # 8. If the status names a warm Pod, that Pod is handed over to the Sandbox. If it is gone, step 11 applies.
+        if pod is None and seen.claimed_pod and (step := await self._claims.complete(work)) is not PROCEED:
+            return step
 
         # 9. At its shutdown time a Sandbox becomes Succeeded if its program has started, and otherwise Failed.
-        #    The next reconcile deletes its Pod in step 5. Before that time, `expire_if_due` only sets a timer.
-        if await self._lifetime.expire_if_due(work, pod):
-            return None
+        #    The next reconcile deletes its Pod in step 5.
+        if self._lifetime.has_expired(work, pod):
+            return await self._lifetime.expire(work, pod)
 
         # 10. The Sandbox has a Pod, so its status follows that Pod. An evicted Pod is treated like a missing one
-        #     (step 11), and one that its node cannot start is given up. So is an unschedulable Pod if placing the
-        #     Sandbox again would do better, because a warm Pod has become ready or others were deleted to make room.
+        #     (step 11), and one that its node cannot start is given up.
         if pod is not None:
-            if not await self._placer.abandon_unschedulable(work, pod):
-                await self._pods.follow(work, pod)
-            return await self._claims.remind_kubelet(work, pod)
+            return min(await self._follow(work, pod), await self._claims.remind_kubelet(work, pod))
 
         # 11. The Sandbox's Pod is missing. Once the API server confirms that, a Sandbox that had a node and has
         #     `recovery: Never` fails. Any other Sandbox becomes Pending and is placed again (step 12).
         if transitions.expects_pod(work):
-            if await self._reader.confirm_pod_gone(work):
-                await self._pods.end_attempt(
-                    work, transitions.after_missing_pod(sandbox, work.memory.pod.taken_by), None
-                )
-            return None
+            if not await self._reader.confirm_pod_gone(work):
+                return DONE
+            outcome = transitions.after_missing_pod(sandbox, work.memory.pod.taken_by)
+            return await self._pods.end_attempt(work, outcome, None)
 
-        # 12. The Sandbox needs a Pod. `place` claims a warm Pod (see step 8), reserves a node, or lets the Sandbox
-        #     wait for capacity or NetworkPolicies. It returns True only if a Pod must be created now.
-        if await self._placer.place(work) and (pod := await self._creates.send(work)) is not None:
-            await self._pods.follow(work, pod)
-        return None
+        # 12. The Sandbox needs a Pod. placing/decision.py says whether it takes a warm one, gets a node, or waits.
+        placed = await self._placer.place(work)
+        return placed if isinstance(placed, Result) else await self._pods.follow(work, placed)
+
+    async def _follow(self, work: Work, pod: PodFacts) -> Result:
+        """Follow a Pod, unless it is unschedulable and a pool now offers a better start."""
+        outcome = await self._claims.reconsider(work, pod)
+        if isinstance(outcome, Retry):
+            return await self._writer.write_attempt_ended(work, work.number_of(pod), outcome)
+        return min(outcome, await self._pods.follow(work, pod))
 
     def _begin_work(self, seen: CachedSandbox) -> Work:
         sandbox, memory = seen.parse(), self.memories.ensure(seen.uid)
@@ -236,12 +240,12 @@ class SandboxController:
         if sandbox.status.started_at is not None:
             # An earlier leader may have counted this Sandbox's start in the metrics, so do not count it again.
             memory.pod.has_run = True
-        return Work(seen.uid, seen, sandbox, memory, self._state.now_s(), utc(self._state.wall_s()), self.queue)
+        return Work(seen.uid, seen, sandbox, memory, self._state.now_s(), utc(self._state.wall_s()))
 
-    async def _report_unreadable(self, seen: CachedSandbox, problem: str) -> None:
+    async def _report_unreadable(self, seen: CachedSandbox, problem: str) -> Result:
         LOG.warning("Sandbox %s/%s cannot be read: %s", seen.namespace, seen.name, problem)
         self.waits.forget(seen.uid)  # An unreadable Sandbox must not block the Sandboxes queued behind it.
-        await self._writer.write_unreadable(seen, problem)
+        return await self._writer.write_unreadable(seen, problem)
 
     async def _resolve_pod(self, work: Work) -> PodFacts | None:
         """Return the Sandbox's Pod, or None if it has none. Delete a second Pod if two leaders each gave it one."""
@@ -264,52 +268,62 @@ class SandboxController:
         newest = await self._reader.reread_pod(uid, pod)
         return None if newest is None else self._binder.adopt(attempts, newest)
 
-    async def _repeat_create(self, work: Work, attempt: Attempt) -> None:
+    async def _repeat_create(self, work: Work, attempt: Attempt) -> Result:
         """Repeat a create whose outcome is unknown, respecting Retry-After."""
-        if await self._lifetime.expire_if_due(work, None) or work.postpone(attempt.not_before_s - work.now_s):
-            return
-        pod = await self._creates.send(work)
+        if self._lifetime.has_expired(work, None):
+            return await self._lifetime.expire(work, None)
+        if (seconds_left := attempt.not_before_s - work.now_s) > 0:
+            return Result(seconds_left)
+        created = await self._placer.create(work)
         if work.sandbox.spec.suspended and work.memory.attempts.attempt is None:
-            work.requeue()
-        elif pod is not None and not await self._lifetime.expire_if_due(work, pod):
-            await self._pods.follow(work, pod)
+            return REQUEUE
+        if isinstance(created, Result):
+            return created
+        if self._lifetime.has_expired(work, created):
+            return await self._lifetime.expire(work, created)
+        return await self._pods.follow(work, created)
 
-    async def _terminate(self, work: Work, pod: PodFacts | None) -> None:
+    async def _terminate(self, work: Work, pod: PodFacts | None) -> Result:
         """Delete the Pod of a Sandbox that only a finalizer keeps."""
         self.waits.stop_waiting(work)
         if pod is None and work.memory.attempts.attempt is not None:
-            pod = await self._creates.send(work)
+            if isinstance(created := await self._placer.create(work), Result):
+                return created
+            pod = created
         if pod is None or work.sandbox.is_orphaning:
-            return
-        await self._remover.remove(work, pod)
+            return DONE
+        result = await self._remover.remove(work, pod)
         if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
             await self._writer.write(work, terminating_status(work.status, work.stamp))
+        return result
 
-    async def _settle_create(self, uid: str, attempts: Attempts, pod: PodFacts | None) -> PodFacts | None:
+    async def _settle_create(
+        self, uid: str, attempts: Attempts, pod: PodFacts | None
+    ) -> tuple[PodFacts | None, Result]:
         """Repeat the unanswered create of a Sandbox that needs no Pod any more, to learn what must be cleaned up."""
         try:
             if pod is not None and attempts.attempt is not None:
                 pod = await self._adopt_cached_pod(uid, attempts, pod)
-            return pod if attempts.attempt is None else await self._binder.send(uid, attempts)
+            return pod if attempts.attempt is None else await self._binder.send(uid, attempts), DONE
         except (Rejected, NameTaken):
-            return None
+            return None, DONE
         except Unanswered as error:
-            self.waits.retry_create(uid, attempts.attempt, error.error)
-            return None
+            return None, Result(self.waits.pause_after_create(attempts.attempt, error.error))
 
-    async def _clean_up_deleted(self, uid: str) -> None:
+    async def _clean_up_deleted(self, uid: str) -> Result:
         """Complete any unanswered create request of a deleted Sandbox, and then delete its Pod by UID."""
         memory, pod = self.memories.get(uid), self._state.pod_of(uid)
         if memory is not None:
-            pod = await self._settle_create(uid, memory.attempts, pod)
+            pod, result = await self._settle_create(uid, memory.attempts, pod)
             if memory.attempts.attempt is not None:
-                return
+                return result
         if pod is None:
             self.waits.forget(uid)
             self.memories.pop(uid, None)
         elif memory is not None or await self._reader.confirm_sandbox_gone(uid, pod):
             self.waits.forget(uid)
-            await self._remover.remove_left_behind(uid, pod)
+            return await self._remover.remove_left_behind(uid, pod)
+        return DONE
 
     # --- events that queue a Sandbox ---
 

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories, SandboxMemory
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.resources.pods import PodFacts
 
@@ -19,21 +19,20 @@ class Remover:
     _state: State
     _memories: Memories
     _reader: Reader
-    _queue: WorkQueue[str]
 
-    async def remove(self, work: Work, pod: PodFacts, *, only_if_unchanged: bool = False) -> None:
+    async def remove(self, work: Work, pod: PodFacts, *, only_if_unchanged: bool = False) -> Result:
         """Delete the Pod of a Sandbox, unless the Sandbox has changed since it was seen."""
         if pod.deleting or work.memory.deleted_pod_uid == pod.uid:
-            return
+            return DONE
         if not await self._reader.confirm_current(work):
-            work.requeue()
-        elif only_if_unchanged:
-            await self._delete_as_seen(work.uid, pod)
-        else:
-            await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
-            self._note_sent(work.memory, pod)
+            return REQUEUE
+        if only_if_unchanged:
+            return await self._delete_as_seen(work.uid, pod)
+        await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid)
+        self._note_sent(work.memory, pod)
+        return DONE
 
-    async def remove_unstarted(self, work: Work, pod: PodFacts) -> None:
+    async def remove_unstarted(self, work: Work, pod: PodFacts) -> Result:
         """Delete a Pod that its node could not start, unless it has changed since.
 
         A node that cannot set up a Pod often cannot tear it down either, and the next Pod needs the name. So the object
@@ -41,24 +40,26 @@ class Remover:
         """
         node = self._state.fleet.by_name(pod.node_name)
         if not pod.deleting:
-            await self.remove(work, pod, only_if_unchanged=True)
-        elif pod.lacks_network and pod.start_failure and node is not None and node.facts.ready:
+            return await self.remove(work, pod, only_if_unchanged=True)
+        if pod.lacks_network and pod.start_failure and node is not None and node.facts.ready:
             await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version, at_once=True)
+        return DONE
 
-    async def remove_left_behind(self, uid: str, pod: PodFacts) -> None:
+    async def remove_left_behind(self, uid: str, pod: PodFacts) -> Result:
         """Delete the Pod of a deleted Sandbox, unless it was orphaned (`--cascade=orphan`) since it was seen."""
-        if not pod.deleting and self._memories.ensure(uid).deleted_pod_uid != pod.uid:
-            await self._delete_as_seen(uid, pod)
+        if pod.deleting or self._memories.ensure(uid).deleted_pod_uid == pod.uid:
+            return DONE
+        return await self._delete_as_seen(uid, pod)
 
-    async def _delete_as_seen(self, uid: str, pod: PodFacts) -> None:
+    async def _delete_as_seen(self, uid: str, pod: PodFacts) -> Result:
         """Delete this version of a Pod. If it has changed, the watch event requeues the Sandbox.
 
         In a mass delete about half of the Pods have changed, because the garbage collector deletes them too.
         """
-        if await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
-            self._note_sent(self._memories.ensure(uid), pod)
-        else:
-            self._queue.add_after(uid, _STREAM_IS_LATE_SECONDS)
+        if not await self._state.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version):
+            return Result(_STREAM_IS_LATE_SECONDS)
+        self._note_sent(self._memories.ensure(uid), pod)
+        return DONE
 
     def _note_sent(self, memory: SandboxMemory, pod: PodFacts) -> None:
         memory.deleted_pod_uid = pod.uid

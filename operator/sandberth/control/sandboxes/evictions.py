@@ -16,6 +16,7 @@ from math import inf
 from msgspec.structs import replace
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.result import Result
 from sandberth.control.sandboxes.transitions import Ending, ending_of
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -47,14 +48,14 @@ class Evictions:
         self._listings: dict[str, _Listing] = {}
         self._has_warned = False
 
-    async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | None:
-        """Return a terminal Pod with the cause that its status hides, if any. Return None after a requeue."""
+    async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | Result:
+        """Return a terminal Pod with the cause that its status hides, if any, or when to ask again."""
         if ending_of(pod) is not Ending.COMPLETED:
             return pod
         if pod.limits_disk or _limits_a_volume(work.sandbox.spec):
             messages = await self._list_since(work, pod.namespace, work.memory.pod.ended.start(pod.uid, work.now_s))
-            if messages is None:
-                return None
+            if isinstance(messages, Result):
+                return messages
             if pod.uid in messages:
                 return replace(pod, reason="Evicted", message=messages[pod.uid])
         if work.sandbox.spec.command in IDLE_COMMANDS:
@@ -63,8 +64,8 @@ class Evictions:
             return replace(pod, reason="Terminated", message="its idle command got SIGTERM")
         return pod
 
-    async def _list_since(self, work: Work, namespace: str, ended_s: float) -> Mapping[str, str] | None:
-        """Return the evictions from a list that began after a Pod had ended, or None after a requeue."""
+    async def _list_since(self, work: Work, namespace: str, ended_s: float) -> Mapping[str, str] | Result:
+        """Return the evictions from a list that began after a Pod had ended, or when there may be one."""
         listing = self._listings.get(namespace)
         if listing is None:
             oldest_s = work.now_s - _GIVE_UP_SECONDS
@@ -75,8 +76,7 @@ class Evictions:
         if listing.began_s >= ended_s or work.now_s - ended_s >= _GIVE_UP_SECONDS:
             return listing.messages
         pause = _POLL_SECONDS if listing.next_s == inf else listing.next_s - self._state.now_s()
-        work.requeue(min(pause, ended_s + _GIVE_UP_SECONDS - work.now_s))
-        return None
+        return Result(min(pause, ended_s + _GIVE_UP_SECONDS - work.now_s))
 
     async def _refresh(self, namespace: str, listing: _Listing) -> None:
         began_s, pause, listing.next_s = self._state.now_s(), 0.0, inf

@@ -1,4 +1,4 @@
-"""Stops Sandboxes: start deadline, shutdown time, final status, removal after the TTL, and suspension."""
+"""Stops Sandboxes: shutdown time, final status, removal after the TTL, and suspension."""
 
 from dataclasses import dataclass
 
@@ -8,6 +8,7 @@ from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.endedpods import without_sidecars
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Proceed, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
@@ -30,58 +31,45 @@ class Lifetime:
     _remover: Remover
     _waits: Waits
 
-    async def finish(self, work: Work, finish: transitions.Finish, pod: PodFacts | None) -> None:
-        """Write the final status."""
+    async def finish(self, work: Work, finish: transitions.Finish, pod: PodFacts | None) -> Result:
         self._waits.stop_waiting(work)
-        await self._writer.write_finished(work, finish, pod)
+        return await self._writer.write_finished(work, finish, pod)
 
-    async def fail_if_start_is_late(self, work: Work, pod: PodFacts) -> bool:
-        """End a Sandbox whose Pod did not run within the start deadline. Return whether it was ended."""
-        if pod.phase != "Pending" or pod.deleting or not pod.created_at:
-            return False
-        age = work.now_s - work.memory.attempts.pod_age.start(pod.uid, work.now_s)
-        if work.postpone(work.sandbox.spec.lifetime.start_deadline_seconds - age):
-            return False
-        await self.finish(work, transitions.after_start_deadline(work.sandbox, pod), pod)
-        return True
-
-    async def expire_if_due(self, work: Work, pod: PodFacts | None) -> bool:
-        """End a Sandbox at its shutdown time, unless its Pod has ended by itself. Return whether it was ended."""
+    def has_expired(self, work: Work, pod: PodFacts | None) -> bool:
+        """Return whether the shutdown time ends a Sandbox now. It does not if its Pod has ended by itself."""
         if work.sandbox.spec.lifetime.shutdown_policy == "Delete" or (pod is not None and pod.terminal):
             return False
-        if work.postpone(transitions.seconds_until_shutdown(work.sandbox, self._state.wall_s())):
-            return False
-        await self.finish(work, transitions.after_shutdown_time(work.sandbox, pod), pod)
-        return True
+        return transitions.seconds_until_shutdown(work.sandbox, self._state.wall_s()) <= 0
 
-    async def delete_sandbox(self, work: Work) -> None:
+    async def expire(self, work: Work, pod: PodFacts | None) -> Result:
+        return await self.finish(work, transitions.after_shutdown_time(work.sandbox, pod), pod)
+
+    async def delete_sandbox(self, work: Work) -> Result:
         """Delete the Sandbox only if it is unchanged, so that a concurrent extension of its lifetime is respected."""
         version = work.seen.resource_version
         if work.memory.deleted_version == version:
-            return
-        if await self._state.api.delete_sandbox(work.sandbox.namespace, work.sandbox.name, work.uid, version):
-            work.memory.deleted_version = version
-        else:
+            return DONE
+        if not await self._state.api.delete_sandbox(work.sandbox.namespace, work.sandbox.name, work.uid, version):
             await self._reader.reread(work)
-            work.requeue(_RECHECK_SECONDS)
+            return Result(_RECHECK_SECONDS)
+        work.memory.deleted_version = version
+        return DONE
 
-    async def clean_up(self, work: Work, pod: PodFacts | None) -> None:
+    async def clean_up(self, work: Work, pod: PodFacts | None) -> Result:
         """Delete a finished Sandbox's running Pod, update observedGeneration, and delete the Sandbox after its TTL."""
         self._waits.stop_waiting(work)
         ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, work.now_s - self._start_ttl(work)
-        if pod is not None and not pod.terminal:
-            has_only_sidecars = without_sidecars(work.sandbox.spec, pod).terminal
-            if not (has_only_sidecars and work.postpone(_READ_RESULT_SECONDS - age)):
-                await self._remover.remove(work, pod)
-        if ttl is None or age < ttl:
-            if ttl is not None:
-                work.requeue(ttl - age)
-            if work.status.observed_generation != work.sandbox.generation:
-                await self._writer.write(work, statuses.with_generation(work.status, work.sandbox.generation))
-        elif not await self._reader.confirm_current(work):
-            work.requeue()
+        if pod is None or pod.terminal:
+            result = DONE
+        elif age < _READ_RESULT_SECONDS and without_sidecars(work.sandbox.spec, pod).terminal:
+            result = Result(_READ_RESULT_SECONDS - age)
         else:
-            await self.delete_sandbox(work)
+            result = await self._remover.remove(work, pod)
+        if ttl is not None and age >= ttl:
+            return min(result, await self.delete_sandbox(work)) if await self._reader.confirm_current(work) else REQUEUE
+        if work.status.observed_generation != work.sandbox.generation:
+            await self._writer.write(work, statuses.with_generation(work.status, work.sandbox.generation))
+        return result if ttl is None else min(result, Result(ttl - age))
 
     def _start_ttl(self, work: Work) -> float:
         """Start the TTL once and return its start on the operator's clock. finishedAt may come from a skewed clock.
@@ -94,29 +82,29 @@ class Lifetime:
             work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
         return work.memory.ended_s
 
-    async def advance_suspension(self, work: Work, pod: PodFacts | None) -> bool:
-        """Take the next step of a suspension. Return False if it is over, so that the Sandbox may be placed.
+    async def advance_suspension(self, work: Work, pod: PodFacts | None) -> Result | Proceed:
+        """Take the next step of a suspension. Proceed if there is none, or once it is over.
 
         The status ends the attempt before its Pod is deleted, and says Suspended until that Pod is gone, also after a
         resume. So no leader mistakes the program's exit for a result, or starts a second Pod.
         """
-        is_stored = transitions.has_stored_suspension(work, pod)
-        if await self.expire_if_due(work, None if is_stored else pod):
-            return True
+        if not transitions.is_suspending(work, pod):
+            return PROCEED
+        current = None if transitions.has_stored_suspension(work, pod) else pod
+        if self.has_expired(work, current):
+            return await self.expire(work, current)
         if work.sandbox.spec.suspended:
             await self._store_suspension(work, pod)
         if pod is not None:
-            await self._remover.remove(work, pod)
-            return True
+            return await self._remover.remove(work, pod)
         if work.sandbox.spec.suspended:
             self._discard_warm_pod(work)
-            return True
+            return DONE
         if not await self._reader.confirm_pod_gone(work) or self._discard_warm_pod(work):
-            work.requeue(_RECHECK_SECONDS)
-            return True
+            return Result(_RECHECK_SECONDS)
         # Restart the measurement of start latency, so that it leaves out the time spent suspended.
         work.memory.attempts.first_seen_s = work.now_s
-        return False
+        return PROCEED
 
     async def _store_suspension(self, work: Work, pod: PodFacts | None) -> None:
         self._waits.stop_waiting(work)

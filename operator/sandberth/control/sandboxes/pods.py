@@ -1,6 +1,7 @@
 """Follows a Sandbox's Pod: writes its state to the status, and ends the attempt if the Pod ends or cannot be bound."""
 
 from dataclasses import dataclass
+from math import inf
 
 from msgspec.structs import replace
 
@@ -11,6 +12,7 @@ from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.transitions import Ending, Finish, Retry
@@ -36,60 +38,63 @@ class Pods:
     _evictions: Evictions
     _failed_starts: FailedStarts
 
-    async def follow(self, work: Work, pod: PodFacts) -> None:
+    async def follow(self, work: Work, pod: PodFacts) -> Result:
         """Update the status from an existing Pod."""
         self._waits.stop_waiting(work)
-        attempts = work.memory.attempts
-        attempts.count(work.number_of(pod))
+        work.memory.attempts.count(work.number_of(pod))
         if not pod.ran and work.has_stored_start_of(pod):
             pod = replace(pod, ran=True)  # A kubelet can lose a container's history, as when its node restarts.
         if _may_be_gone(work, pod) and await self._reader.reread_pod(work.uid, pod) is not pod:
-            work.requeue()
-        elif transitions.is_outdated(work, pod) or (pod.terminal and _is_over(work, pod)):
-            await self._remover.remove(work, pod)
-        elif pod.terminal:
-            if (revealed := await self._evictions.reveal(work, pod)) is not None:
-                await self._handle_terminal(work, revealed)
-        elif not pod.bound:
-            await self._follow_unbound(work, pod)
-        elif transitions.is_given_up(work, pod) and not pod.surely_ran:
-            await self._remover.remove_unstarted(work, pod)
-        elif (outcome := await self._failed_starts.judge(work, pod)) is not None:
-            await self.end_attempt(work, outcome, pod)
-        else:
-            delay = transitions.first_status_delay_seconds(work, pod)
-            if delay is None or not work.postpone(delay - (work.now_s - attempts.pod_age.start(pod.uid, work.now_s))):
-                await self._update_status(work, pod)
+            return REQUEUE
+        if transitions.is_outdated(work, pod) or (pod.terminal and _is_over(work, pod)):
+            return await self._remover.remove(work, pod)
+        if pod.terminal:
+            revealed = await self._evictions.reveal(work, pod)
+            return revealed if isinstance(revealed, Result) else await self._follow_terminal(work, revealed)
+        return await self._follow_bound(work, pod) if pod.bound else await self._follow_unbound(work, pod)
 
-    async def end_attempt(self, work: Work, outcome: Finish | Retry, pod: PodFacts | None) -> None:
+    async def end_attempt(self, work: Work, outcome: Finish | Retry, pod: PodFacts | None) -> Result:
         """Write to the status that the Sandbox has finished or will be placed again. `pod` is None if it is gone."""
         if isinstance(outcome, Finish):
-            await self._lifetime.finish(work, outcome, pod)
-            return
+            return await self._lifetime.finish(work, outcome, pod)
         number = work.next_attempt - 1 if pod is None else work.number_of(pod)
         if outcome.reason is PlacedReason.POD_LOST:
             work.memory.backoff.count_loss(number, work.now_s, self._state.rng)
         else:
             work.memory.excluded.last_message = outcome.message
-        await self._writer.write_attempt_ended(work, number, outcome.reason, outcome.message)
+        return await self._writer.write_attempt_ended(work, number, outcome)
 
-    async def _handle_terminal(self, work: Work, pod: PodFacts) -> None:
+    async def _follow_terminal(self, work: Work, pod: PodFacts) -> Result:
         excluded, ending = work.memory.excluded, transitions.ending_of(pod)
         if ending in {Ending.NODE_REFUSED, Ending.NEVER_RAN}:
             node = self._state.fleet.by_name(pod.node_name)
             excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=ending is Ending.NEVER_RAN)
-        outcome = await self._failed_starts.judge(work, pod) if ending is Ending.START_FAILED else None
-        outcome = outcome or transitions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts)
-        await self.end_attempt(work, outcome, pod)
+        outcome = await self._failed_starts.judge(work, pod) if ending is Ending.START_FAILED else DONE
+        if isinstance(outcome, Result):
+            outcome = transitions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts)
+        return await self.end_attempt(work, outcome, pod)
 
-    async def _update_status(self, work: Work, pod: PodFacts) -> None:
+    async def _follow_bound(self, work: Work, pod: PodFacts) -> Result:
+        if transitions.is_given_up(work, pod) and not pod.surely_ran:
+            return await self._remover.remove_unstarted(work, pod)
+        outcome = await self._failed_starts.judge(work, pod)
+        if not isinstance(outcome, Result):
+            return await self.end_attempt(work, outcome, pod)
+        delay = transitions.first_status_delay_seconds(work, pod)
+        if delay is not None and (seconds_left := delay - _age_seconds(work, pod)) > 0:
+            return min(outcome, Result(seconds_left))
+        return min(outcome, await self._update_status(work, pod))
+
+    async def _update_status(self, work: Work, pod: PodFacts) -> Result:
         memory, node_is_gone = work.memory, await self._reader.confirm_node_gone(pod)
         memory.pod.taken_by = f"node {pod.node_name} is gone" if node_is_gone else pod.disruption
         if node_is_gone:
             # A Pod whose Node was deleted is lost, even if its status still says Running.
-            await self._remover.remove(work, pod)
-        elif await self._lifetime.fail_if_start_is_late(work, pod):
-            return
+            result = await self._remover.remove(work, pod)
+        elif (seconds_left := _seconds_to_start_deadline(work, pod)) > 0:
+            result = Result(seconds_left)
+        else:
+            return await self._lifetime.finish(work, transitions.after_start_deadline(work.sandbox, pod), pod)
         node = self._state.fleet.by_name(pod.node_name)
         record, message = work.record_of(pod)
         status = statuses.pod_status(
@@ -107,6 +112,7 @@ class Pods:
         memory.placing.forget_requirements()
         if pod.phase == "Running" and work.status.phase in {None, Phase.PENDING, Phase.STARTING}:
             self._count_start(work, pod)
+        return result
 
     def _count_start(self, work: Work, pod: PodFacts) -> None:
         memory, metrics, now_s = work.memory, self._state.metrics, self._state.now_s()
@@ -118,53 +124,61 @@ class Pods:
             memory.pod.has_run = True
             metrics.count_start(now_s - memory.attempts.first_seen_s, warm=False)
 
-    async def _follow_unbound(self, work: Work, pod: PodFacts) -> None:
-        """Follow a Pod that kube-scheduler has yet to bind, and give up its node if that takes too long."""
-        timer, limit = work.memory.pod.unschedulable, self._state.settings.unschedulable_after_seconds
+    async def _follow_unbound(self, work: Work, pod: PodFacts) -> Result:
+        """Follow a Pod that kube-scheduler has yet to bind."""
         if work.has_stored_end_of(pod):
             # Delete the Pod only if it is unchanged, because kube-scheduler may have just bound it.
-            await self._remover.remove(work, pod, only_if_unchanged=True)
-        elif pod.deleting and not pod.node_name:
+            return await self._remover.remove(work, pod, only_if_unchanged=True)
+        if pod.node_name:
+            return await self._follow_pinned(work, pod)
+        if pod.deleting:
             message = "the Pod is being deleted before kube-scheduler bound it; a new one follows"
-            await self._writer.write_waiting(work, PlacedReason.POD_LOST, message)
-        elif pod.deleting:
-            await self._update_unbound_status(work, pod)
-        elif not pod.node_name:
-            await self._report_no_node(work, pod)
-        elif await self._reader.confirm_node_gone(pod):
-            await self._give_up_node(work, pod, "the node is gone")
-        elif pod.unschedulable is None:
-            timer.stop()
-            await self._update_status(work, pod)
-        elif work.postpone(timer.start(pod.uid, work.now_s) + limit - work.now_s):
-            await self._update_unbound_status(work, pod)
-        else:
-            await self._give_up_node(work, pod, f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}")
+            return await self._writer.write_waiting(work, PlacedReason.POD_LOST, message)
+        return await self._report_no_node(work, pod)
 
-    async def _update_unbound_status(self, work: Work, pod: PodFacts) -> None:
+    async def _follow_pinned(self, work: Work, pod: PodFacts) -> Result:
+        """Give up the node that an unbound Pod is pinned to, if kube-scheduler takes too long."""
+        timer, limit = work.memory.pod.unschedulable, self._state.settings.unschedulable_after_seconds
+        if pod.deleting:
+            return await self._update_unbound_status(work, pod)
+        if await self._reader.confirm_node_gone(pod):
+            return await self._give_up_node(work, pod, "the node is gone")
+        if pod.unschedulable is None:
+            timer.stop()
+            return await self._update_status(work, pod)
+        if (seconds_left := timer.start(pod.uid, work.now_s) + limit - work.now_s) > 0:
+            return min(Result(seconds_left), await self._update_unbound_status(work, pod))
+        return await self._give_up_node(work, pod, f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}")
+
+    async def _update_unbound_status(self, work: Work, pod: PodFacts) -> Result:
         """Report that a Pod is unschedulable only after a delay, because kube-scheduler often binds it soon after."""
         timer, ready = work.memory.pod.unschedulable, work.status.condition(SandboxCondition.READY)
-        is_shown = pod.unschedulable is not None and timer.pod_uid is not None
-        if is_shown and (ready is None or not ready.message.startswith(statuses.SCHEDULER_SAYS)):
+        if pod.unschedulable is None or timer.pod_uid is None:
+            hidden_seconds = inf
+        elif ready is not None and ready.message.startswith(statuses.SCHEDULER_SAYS):
+            hidden_seconds = 0.0
+        else:
             delay = min(_REPORT_UNBOUND_AFTER_SECONDS, self._state.settings.unschedulable_after_seconds / 2)
-            is_shown = not work.postpone(timer.began_s + delay - work.now_s)
-        await self._update_status(work, pod if is_shown else replace(pod, unschedulable=None))
+            hidden_seconds = timer.began_s + delay - work.now_s
+        if hidden_seconds <= 0:
+            return await self._update_status(work, pod)
+        return min(Result(hidden_seconds), await self._update_status(work, replace(pod, unschedulable=None)))
 
-    async def _report_no_node(self, work: Work, pod: PodFacts) -> None:
+    async def _report_no_node(self, work: Work, pod: PodFacts) -> Result:
         """Write to the status why a Pod has no node yet. The write is delayed in case the Pod is bound quickly."""
         attempts, scheduler = work.memory.attempts, self._state.settings.scheduler_name
         attempts.pod_age.stop()  # The start deadline begins only when the Pod is bound to a node.
-        if scheduler and work.postpone(attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s):
-            return
+        if scheduler and (seconds_left := attempts.first_seen_s + _REPORT_UNBOUND_AFTER_SECONDS - work.now_s) > 0:
+            return Result(seconds_left)
         said = f": {pod.unschedulable}" if pod.unschedulable else ""
         message = f"the Pod waits for {f'the scheduler {scheduler}' if scheduler else 'kube-scheduler'} to bind it"
         message += f" to any node{said}"
         if unlisted := self._state.fleet.unlisted(pod.requests):
             message = f"no node lists {', '.join(unlisted)}: check the name, or add a node or driver; {message}"
         size = Requirements(pod.nominal, pod.requests)
-        await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
+        return await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
 
-    async def _give_up_node(self, work: Work, pod: PodFacts, why: str) -> None:
+    async def _give_up_node(self, work: Work, pod: PodFacts, why: str) -> Result:
         """End the attempt and exclude the node on which the Pod could not be bound. Back off after a few such nodes."""
         state, excluded, fingerprint = self._state, work.memory.excluded, work.sandbox.spec.fingerprint
         node, first = state.fleet.by_name(pod.node_name), state.settings.unschedulable_after_seconds / 2
@@ -172,7 +186,18 @@ class Pods:
             pod.uid, node, work.now_s, state.rng, fingerprint=fingerprint, first_pause=first
         ):
             work.memory.backoff.pause_until(excluded.retry_unbindable_at_s, PlacedReason.UNSCHEDULABLE, fingerprint)
-        await self.end_attempt(work, Retry(PlacedReason.UNSCHEDULABLE, f"not bound to {pod.node_name}: {why}"), pod)
+        retry = Retry(PlacedReason.UNSCHEDULABLE, f"not bound to {pod.node_name}: {why}")
+        return await self.end_attempt(work, retry, pod)
+
+
+def _age_seconds(work: Work, pod: PodFacts) -> float:
+    return work.now_s - work.memory.attempts.pod_age.start(pod.uid, work.now_s)
+
+
+def _seconds_to_start_deadline(work: Work, pod: PodFacts) -> float:
+    if pod.phase != "Pending" or pod.deleting or not pod.created_at:
+        return inf
+    return work.sandbox.spec.lifetime.start_deadline_seconds - _age_seconds(work, pod)
 
 
 def _is_over(work: Work, pod: PodFacts) -> bool:

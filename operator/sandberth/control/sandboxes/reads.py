@@ -7,6 +7,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import cached_sandbox
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
+from sandberth.kube.podbuilding.template import has_lost_network_field
 from sandberth.kube.resources.pods import PodFacts, convert_pod
 
 
@@ -15,6 +16,10 @@ class Reader:
 
     def __init__(self, state: State) -> None:
         self._state = state
+
+    def is_unchanged(self, work: Work) -> bool:
+        """Return whether the cache still has the version of the Sandbox with which the reconcile began."""
+        return self._state.streams.sandboxes.get(work.uid) is work.seen
 
     async def confirm_current(self, work: Work) -> bool:
         """Return whether the cached Sandbox is up to date. Reread it once if it was cached before this replica led."""
@@ -33,15 +38,22 @@ class Reader:
         else:
             self._state.streams.observe_sandbox(current)
 
-    async def confirm_fields_complete(self, work: Work) -> bool:
-        """Return whether the cached Sandbox has all its fields, and repair the cache if not.
+    async def confirm_network_known(self, work: Work) -> bool:
+        """Cache all that decides the network of a Sandbox's next Pod. Return False if the Sandbox changed by that.
 
         For about a second after a CRD upgrade, an open watch still drops the fields that the old CRD did not know.
         """
-        current = await self._state.api.get(sandbox_path(work.seen.namespace, work.seen.name))
-        if current is not None and (complete := cached_sandbox(current)).content != work.seen.content:
-            self._state.streams.sandboxes.revise(complete)
-        return self._state.streams.sandboxes.get(work.uid) is work.seen
+        state, namespace = self._state, work.seen.namespace
+        if has_lost_network_field(work.sandbox):
+            current = await state.api.get(sandbox_path(namespace, work.seen.name))
+            if current is not None and (complete := cached_sandbox(current)).content != work.seen.content:
+                state.streams.sandboxes.revise(complete)
+            if not self.is_unchanged(work):
+                return False
+        # A namespace that is not cached yet may demand a stricter network than the Sandbox asks for.
+        if state.networks.namespaces.by_name("", namespace) is None and not state.networks.read_problem():
+            await state.read_namespace(namespace)
+        return True
 
     async def confirm_sandbox_gone(self, uid: str, pod: PodFacts) -> bool:
         """Return whether a Pod's Sandbox, which the cache has never shown, really does not exist."""

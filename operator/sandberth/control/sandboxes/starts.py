@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import transitions
+from sandberth.control.sandboxes.result import DONE, Result
 from sandberth.control.sandboxes.transitions import MAX_FAILED_STARTS, Finish, Retry
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.requirements import Validator
@@ -29,10 +30,10 @@ class FailedStarts:
 
     _state: State
 
-    async def judge(self, work: Work, pod: PodFacts) -> Finish | Retry | None:
-        """Return how a bound Pod's attempt ends because it cannot start, or None if it goes on."""
+    async def judge(self, work: Work, pod: PodFacts) -> Finish | Retry | Result:
+        """Return how a bound Pod's attempt ends because it cannot start, or else when to look again."""
         if pod.ran or pod.deleting:
-            return None
+            return DONE
         if pod.waiting_reason == "InvalidImageName":
             return transitions.failure(f"cannot pull its image: {pod.waiting_reason}: {pod.waiting_message}")
         excluded = work.memory.excluded
@@ -53,16 +54,16 @@ class FailedStarts:
             can_ever_fit(node, requirements, excluded, state.flags.parameters) for node in state.fleet.nodes.values()
         )
 
-    def _judge_missing_image(self, work: Work, pod: PodFacts) -> Finish | None:
+    def _judge_missing_image(self, work: Work, pod: PodFacts) -> Finish | Result:
         memory = work.memory.pod
         # The registry's answer must be remembered, because an older kubelet omits it from ImagePullBackOff.
         if pod.start_failure.startswith(_PULL_FAILURES) and _NO_SUCH_IMAGE.search(pod.start_failure):
             memory.no_such_image.start(pod.uid, work.now_s)
             memory.registry_answer = pod.start_failure
         if not pod.start_failure or memory.no_such_image.pod_uid != pod.uid:
-            return None
-        if work.postpone(memory.no_such_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s):
-            return None
+            return DONE
+        if (seconds_left := memory.no_such_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
+            return Result(seconds_left)
         return transitions.failure(f"its image does not exist: {memory.registry_answer}")
 
 

@@ -10,10 +10,10 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
-from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.transitions import Finish
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.transitions import Finish, Retry
 from sandberth.control.sandboxes.waiting import reference_to
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
@@ -32,7 +32,6 @@ class StatusWriter:
 
     _state: State
     _reader: Reader
-    _queue: WorkQueue[str]
 
     async def write(self, work: Work, status: SandboxStatus) -> None:
         """Write a changed status to the version that was read, so a newer spec is never marked as placed."""
@@ -54,7 +53,7 @@ class StatusWriter:
         *,
         record: Decision | None = None,
         requirements: Requirements | None = None,
-    ) -> None:
+    ) -> Result:
         """Write that a Sandbox has no node: at once for a new reason, rate-limited for a new message."""
         old = work.status.condition(SandboxCondition.PLACED)
         if (
@@ -64,9 +63,9 @@ class StatusWriter:
             and work.status.phase is Phase.PENDING
         ):
             if old.message == statuses.shortened(message):
-                return
-            if work.postpone(work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s):
-                return
+                return DONE
+            if (seconds_left := work.memory.pending_written_s + _PENDING_REWRITE_SECONDS - work.now_s) > 0:
+                return Result(seconds_left)
         status = statuses.waiting_status(
             work.status, reason, message, stamp=work.stamp, record=record, requirements=requirements
         )
@@ -75,17 +74,11 @@ class StatusWriter:
             status = status.model_copy(update={"placement": placement})
         await self.write(work, status)
         work.memory.pending_written_s = work.now_s
+        return DONE
 
-    async def write_still_waiting(self, work: Work) -> None:
-        """Update the observedGeneration of a waiting Sandbox, and keep its reason for waiting."""
-        old = work.status.condition(SandboxCondition.PLACED)
-        if old is not None:
-            await self.write_waiting(work, PlacedReason(old.reason), old.message)
-
-    async def write_attempt_ended(
-        self, work: Work, number: int, reason: PlacedReason, message: str, *, has_run: bool = True
-    ) -> None:
+    async def write_attempt_ended(self, work: Work, number: int, retry: Retry, *, has_run: bool = True) -> Result:
         """Record in the Sandbox's status that an attempt ended, so that even a restarted operator starts the next."""
+        reason, message = retry
         placement = work.status.placement
         if placement is None or placement.attempt < number:
             placement = Decision(attempt=number)
@@ -94,9 +87,9 @@ class StatusWriter:
         self._state.metrics.attempts_ended.labels(reason.value).inc()
         text = f"{message}; it is placed again"
         self._state.events.record(self._state.metrics, self._state.now_s(), reference_to(work.seen), reason.value, text)
-        work.requeue()  # The status now records the end of this attempt, so the Sandbox's next attempt can start.
+        return REQUEUE  # The status now records the end of this attempt, so the Sandbox's next attempt can start.
 
-    async def write_finished(self, work: Work, finish: Finish, pod: PodFacts | None) -> None:
+    async def write_finished(self, work: Work, finish: Finish, pod: PodFacts | None) -> Result:
         """Write a Sandbox's final status. Its Pod may be deleted only after this write."""
         number = 0 if pod is None else work.number_of(pod)
         record, placed = (None, "") if pod is None or not pod.node_name else work.record_of(pod)
@@ -112,13 +105,13 @@ class StatusWriter:
         if final.started_at is not None and final.finished_at is not None:
             lived = (final.finished_at - final.started_at).total_seconds()
             self._state.metrics.lifetime_seconds.labels(finish.reason.value).observe(max(0.0, lived))
-        work.requeue()  # The Pod can be deleted now that the final status is stored.
+        return REQUEUE  # The Pod can be deleted now that the final status is stored.
 
-    async def write_unreadable(self, seen: CachedSandbox, why: str) -> None:
+    async def write_unreadable(self, seen: CachedSandbox, why: str) -> Result:
         """Report in the condition Placed that a Sandbox cannot be parsed. The rest of its status is kept."""
         if not seen.has_whole_status:
             # The cache lacks this Sandbox's status, so writing a status based on the cache would erase the stored one.
-            return
+            return DONE
         document = msgspec.json.decode(seen.content)
         generation, status = document["metadata"].get("generation", 0), document["status"]
         status = status if isinstance(status, dict) else {}
@@ -126,7 +119,7 @@ class StatusWriter:
         conditions = _readable_conditions(status.get("conditions"))
         old = next((item for item in conditions if item.type == SandboxCondition.PLACED), None)
         if old is not None and (old.message, old.observed_generation) == (message, generation):
-            return
+            return DONE
         others = [item.to_api() for item in conditions if item.type != SandboxCondition.PLACED]
         condition = Condition(
             type=SandboxCondition.PLACED,
@@ -140,8 +133,7 @@ class StatusWriter:
         if not status.get("phase"):
             changes["phase"] = Phase.PENDING
         await self._store(seen, changes)
-        # The Sandbox may be parsable now that its invalid conditions are overwritten, so reconcile it again.
-        self._queue.add(seen.uid)
+        return REQUEUE  # The Sandbox may be parsable now that its invalid conditions are overwritten.
 
     async def _store(self, seen: CachedSandbox, changes: Mapping[str, Any]) -> None:
         """Write the whole status with these changes, because a PUT costs the API server less than a PATCH."""

@@ -44,7 +44,7 @@ class Group(NamedTuple):
 
 
 class Waits:
-    """Owns the queues of the Sandboxes that wait for capacity or quota, and schedules the retries of failures."""
+    """Owns the queues of the Sandboxes that wait for capacity or quota, and counts their failures."""
 
     def __init__(self, state: State, memories: Memories, queue: WorkQueue[str]) -> None:
         self._state = state
@@ -147,27 +147,39 @@ class Waits:
         self.for_node.remove(uid)
         self.for_quota.remove(uid)
 
-    def back_off(self, work: Work, reason: PlacedReason, message: str) -> None:
-        """Delay the next attempt of a Sandbox whose Pod was rejected as invalid, or by a quota or policy."""
-        self._pause(work, reason)
+    def wait_for_node(
+        self, work: Work, requirements: Requirements, excluded: frozenset[str], *, is_held_back: bool
+    ) -> float:
+        """Queue a Sandbox that no node can take. Return in how many seconds to retry it at the latest."""
+        self.for_quota.remove(work.uid)
+        self.for_node.add(work.ticket, self.group_of(requirements, excluded), is_held_back=is_held_back)
+        # No other node fits, so those on which kube-scheduler failed to bind the Pod are tried again.
+        exclusions = work.memory.excluded
+        return exclusions.retry_unbindable_at_s - work.now_s if exclusions.limit_unbindable() else inf
+
+    def back_off(self, work: Work, reason: PlacedReason, message: str) -> float:
+        """Pause a Sandbox whose Pod was rejected as invalid, or by a quota or policy. Return for how many seconds."""
+        pause = self._pause(work, reason)
         if reason is PlacedReason.QUOTA_EXCEEDED:
             self.for_quota.add_rejected(work.ticket, quota_demand(work.sandbox.spec), message)
         else:
             self.for_quota.remove(work.uid)
+        return pause
 
-    def hold_back_for_quota(self, work: Work) -> str | None:
-        """Delay a Sandbox if others are ahead of it in the queue for quota, and return why those were rejected."""
+    def quota_rejection_ahead(self, work: Work) -> str | None:
+        """Return why others were rejected that are ahead of a Sandbox in the queue for quota, or None if none are."""
         if not self.for_quota.has_queue(work.sandbox.namespace):
             return None
-        message = self.for_quota.hold_back(work.ticket, quota_demand(work.sandbox.spec))
-        if message is not None:
-            self._pause(work, PlacedReason.QUOTA_EXCEEDED)
-        return message
+        return self.for_quota.rejection_ahead(work.ticket, quota_demand(work.sandbox.spec))
 
-    def _pause(self, work: Work, reason: PlacedReason) -> None:
+    def hold_back_for_quota(self, work: Work) -> float:
+        """Queue a Sandbox behind those, and pause it. Return for how many seconds."""
+        self.for_quota.hold_back(work.ticket, quota_demand(work.sandbox.spec))
+        return self._pause(work, PlacedReason.QUOTA_EXCEEDED)
+
+    def _pause(self, work: Work, reason: PlacedReason) -> float:
         self.for_node.remove(work.uid)
-        fingerprint = work.sandbox.spec.fingerprint
-        work.requeue(work.memory.backoff.count_rejection(reason, fingerprint, work.now_s, self._state.rng))
+        return work.memory.backoff.count_rejection(reason, work.sandbox.spec.fingerprint, work.now_s, self._state.rng)
 
     def end_backoff(self, uid: str, reason: PlacedReason) -> None:
         """Retry a Sandbox now if it is in backoff for `reason`. Callers use this when that obstacle is gone."""
@@ -183,20 +195,19 @@ class Waits:
             memory.backoff.shorten(PlacedReason.QUOTA_EXCEEDED, self._state.now_s() + after_seconds)
         self._queue.add_after(uid, after_seconds)
 
-    def retry_create(self, uid: str, attempt: Attempt | None, error: SandberthError) -> None:
-        """Schedule a retry of a Pod create request that got no response."""
+    def pause_after_create(self, attempt: Attempt | None, error: SandberthError) -> float:
+        """Count a create that got no response, and return in how many seconds to repeat it."""
         self._state.metrics.retries.labels("create", failure_of(error)).inc()
         pause = pause_after(error, 1 if attempt is None else attempt.tries, self._state.rng)
         if attempt is not None and retry_after_seconds(error):
             attempt.not_before_s = self._state.now_s() + pause
-        self._queue.add_after(uid, pause)
+        return pause
 
-    def retry_reconcile(self, uid: str, error: SandberthError) -> float:
-        """Schedule a retry of a failed reconcile, and return the delay in seconds."""
+    def pause_after_reconcile(self, uid: str, error: SandberthError) -> float:
+        """Count a failed reconcile, and return in how many seconds to repeat it."""
         self._state.metrics.retries.labels("sandbox", failure_of(error)).inc()
         count = self._errors[uid] = self._errors.get(uid, 0) + 1
         pause = pause_after(error, count, self._state.rng)
-        self._queue.add_after(uid, pause)
         # A Sandbox whose reconciles keep failing stops waiting for nodes and quota, so that it blocks no others. A
         # write conflict does not trigger this, because keep-alive renewals cause conflicts.
         if count > 1 and failure_of(error) is not Failure.MOVED_ON:

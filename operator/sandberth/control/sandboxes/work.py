@@ -2,11 +2,9 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from math import inf
 
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.unschedulable import Ticket
-from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.kube.names import Network
@@ -27,21 +25,6 @@ class Work:
     memory: SandboxMemory
     now_s: float
     now: datetime
-    _queue: WorkQueue[str]
-    network: Network = Network.OPEN  # The network of the Sandbox's next Pod. `Placer` sets it before it builds the Pod.
-
-    def requeue(self, after_seconds: float = 0.0) -> None:
-        """Queue the Sandbox for another reconcile within `after_seconds`."""
-        if after_seconds <= 0:
-            self._queue.add(self.uid)
-        elif after_seconds < inf:
-            self._queue.add_after(self.uid, after_seconds)
-
-    def postpone(self, seconds_left: float) -> bool:
-        """Requeue the Sandbox after `seconds_left` and return True. If no time is left, only return False."""
-        if seconds_left > 0:
-            self.requeue(seconds_left)
-        return seconds_left > 0
 
     @property
     def status(self) -> SandboxStatus:

@@ -37,19 +37,20 @@ def needs_non_root(sandbox: Sandbox, run_as: RunAs, error: SandberthError) -> bo
     return sandbox.spec.image is not None and run_as is RunAs.ROOT and "violates PodSecurity" in str(error)
 
 
-async def dry_run(state: State, sandbox: Sandbox, build: Callable[[RunAs], dict[str, Any]]) -> DryRun:
+async def dry_run(state: State, sandbox: Sandbox, build: Callable[[RunAs], dict[str, Any] | None]) -> DryRun:
     """Try the Pod that `build` returns, as non-root if root is forbidden. Raises if there is no definite answer."""
     run_as = RunAs(sandbox.spec.run_as or state.settings.run_as)
     is_non_root = False if sandbox.spec.image is not None and run_as is RunAs.ROOT else None
-    while True:
+    while (pod := build(run_as)) is not None:
         try:
-            return DryRun(convert_pod(await state.api.try_pod(build(run_as))), None, is_non_root)
+            return DryRun(convert_pod(await state.api.try_pod(pod)), None, is_non_root)
         except ApiError as error:
             if outcome_of(error) is Outcome.UNKNOWN:
                 raise
             if not needs_non_root(sandbox, run_as, error):
                 return DryRun(None, None if error.already_exists else error, is_non_root)
             run_as, is_non_root = RunAs.NON_ROOT, True
+    return DryRun(None, None, is_non_root)
 
 
 def is_admitted(state: State, hit: Hit) -> bool:

@@ -13,13 +13,17 @@ from dataclasses import dataclass
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Proceed, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import seconds_until_shutdown
+from sandberth.control.sandboxes.transitions import Retry, seconds_until_shutdown
+from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import check_admission, is_admitted
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scheduling.neighbours import repelling_nodes
-from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod
+from sandberth.control.scheduling.quota import quota_victims
+from sandberth.control.scheduling.requirements import Validator
+from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod, has_ready_pod
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.fit import Requirements
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -33,6 +37,7 @@ from sandberth.kube.resources.sandbox import Decision
 
 LOG = logging.getLogger(__name__)
 _RESYNC_AFTER_SECONDS = 0.3
+_WARM_POD_POLL_SECONDS = 2.0
 # A Sandbox gives up a warm Pod if the patch that transfers the Pod to it keeps failing for this long. The Sandbox's
 # status already says Running during that time, and must not mislead clients for long.
 _HAND_OVER_SECONDS = 30.0
@@ -40,41 +45,71 @@ _HAND_OVER_SECONDS = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """Starts and completes claims. All methods raise ApiError and Unreachable."""
+    """Is all that the Sandbox controller knows of warm pools. Its requests raise ApiError and Unreachable."""
 
     _state: State
     _reader: Reader
     _writer: StatusWriter
+    _waits: Waits
 
-    async def start(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> bool:
-        """Claim a warm Pod. Return False if the Sandbox may start cold now, True if it was queued for its next step."""
+    async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
+        """Return the warm Pod that a Sandbox may take, or why there is none. Return None if it looks for none."""
         claim, placement = work.memory.claim, work.status.placement or Decision()
         if (placement.cold_attempt or 0) > placement.attempt:
-            return False
+            return None
         if claim.hit is not None and claim.hit_version == work.seen.resource_version:
             # Keep the warm Pod chosen earlier, because the request that writes this choice to the Sandbox's status got
             # no response and may still succeed.
-            await self._name_in_status(work, claim.hit, requirements)
-            return True
+            return claim.hit
         claim.forget_hit()
         self._state.warm.release(work.uid)
-        found = await self.choose_pod(work, requirements, excluded)
-        if self._state.streams.sandboxes.get(work.uid) is not work.seen:
-            work.requeue()  # The Sandbox changed while the operator waited for the API server.
-            return True
-        if isinstance(found, Hit):
-            await self._name_in_status(work, found, requirements)
-            return True
-        if found is not None:
+        found = await self._choose_pod(work, requirements, excluded)
+        if isinstance(found, Miss) and self._reader.is_unchanged(work):
             self._count_miss(work, found)
-        if found is None or found.reason in {MissReason.DIFFERENT, MissReason.UNSUPPORTED}:
-            return False
-        placement = placement.model_copy(update={"cold_attempt": work.next_attempt})
-        await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
-        work.requeue()
-        return True
+        return found
 
-    async def choose_pod(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
+    async def record_cold_start(self, work: Work) -> None:
+        placement = (work.status.placement or Decision()).model_copy(update={"cold_attempt": work.next_attempt})
+        await self._writer.write(work, work.status.model_copy(update={"placement": placement}))
+
+    def has_warm_pods(self) -> bool:
+        return bool(self._state.warm.pods)
+
+    def could_free_quota(self, work: Work, rejection: str) -> bool:
+        """Return whether deleting warm Pods would help a Sandbox whose Pod got this rejection."""
+        warm_pods = [pod for pod in self._state.warm.pods.values() if pod.namespace == work.sandbox.namespace]
+        return bool(quota_victims([rejection], warm_pods))
+
+    def cleared_node(self, work: Work) -> str | None:
+        """Return the name of the node on which warm Pods gave way to this Sandbox."""
+        cleared = self._state.warm.cleared.get(work.uid)
+        return None if cleared is None else cleared.name
+
+    async def reconsider(self, work: Work, pod: PodFacts) -> Retry | Result:
+        """Give up an unschedulable Pod if a warm Pod or a cleared node is ready. Otherwise say when to look again."""
+        warm = self._state.warm
+        if pod.unschedulable is None or pod.deleting or work.has_stored_end_of(pod) or not warm.pools:
+            return DONE
+        cleared = warm.cleared.get(work.uid)
+        if cleared is not None and cleared.for_pod_uid == pod.uid and warm.pods.keys().isdisjoint(cleared.deleted_uids):
+            change = f"warm Pods gave way on {cleared.name}"
+        elif await self._could_claim(work):
+            change = "a warm Pod became ready"
+        else:
+            return Result(_WARM_POD_POLL_SECONDS)
+        message = f"{change} while kube-scheduler could not bind the new Pod: {pod.unschedulable}"
+        return Retry(PlacedReason.UNSCHEDULABLE, message)
+
+    async def _could_claim(self, work: Work) -> bool:
+        state, sandbox = self._state, work.sandbox
+        if not has_ready_pod(state, sandbox):
+            return False
+        requirements = (await Validator(state).validate(sandbox)).requirements
+        excluded = work.memory.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
+        excluded |= self._waits.kept_for_others(work.uid)
+        return requirements is not None and isinstance(await self._choose_pod(work, requirements, excluded), Hit)
+
+    async def _choose_pod(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Choose a warm Pod that obeys the rules of a cold start, including those that only the API server knows.
 
         Warm Pods that the API server would no longer admit are discarded.
@@ -95,7 +130,8 @@ class Claims:
             found = find_warm_pod(state, sandbox, requirements, excluded)
         return found
 
-    async def _name_in_status(self, work: Work, hit: Hit, requirements: Requirements) -> None:
+    async def claim(self, work: Work, hit: Hit, requirements: Requirements) -> None:
+        """Hold a warm Pod, and name it in the status. `complete` then hands it over."""
         state, sandbox, number, pool = self._state, work.sandbox, work.next_attempt, hit.cached.pool.name
         state.warm.hold(work.uid, hit.pod.uid)
         work.memory.claim.hit, work.memory.claim.hit_version = hit, work.seen.resource_version
@@ -121,7 +157,6 @@ class Claims:
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
         if not work.memory.pod.has_run:
             state.metrics.count_start(state.now_s() - work.memory.attempts.first_seen_s, warm=True)
-        work.requeue()
 
     def _count_miss(self, work: Work, miss: Miss) -> None:
         if work.memory.claim.missed_attempt != work.next_attempt:
@@ -131,46 +166,42 @@ class Claims:
             self._state.warm.notify(miss.cached.pool.uid)
         work.memory.claim.missed_attempt, work.memory.claim.miss_message = work.next_attempt, miss.message
 
-    async def complete(self, work: Work) -> bool:
-        """Hand the Sandbox the warm Pod that its status names. Return False if that Pod is gone or unusable."""
+    async def complete(self, work: Work) -> Result | Proceed:
+        """Hand the Sandbox the warm Pod that its status names. Proceed if that Pod is gone or unusable."""
         work.memory.claim.forget_hit()
         work.memory.placing.forget_requirements()
         if work.memory.deleted_pod_uid == work.seen.claimed_pod and work.memory.claim.rejection:
             # The warm Pod could not be handed over and was deleted, but recording that in the Sandbox's status failed.
             # Repeat the status write.
-            await self._give_up(work, work.memory.claim.rejection)
-            return True
+            return await self._give_up(work, work.memory.claim.rejection)
         pod = self._state.streams.pods.get(work.seen.claimed_pod) or await self._reader.read_claimed_pod(work)
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
             # The lost warm Pod may already have run the Sandbox's command, so `spec.recovery` decides whether the
             # Sandbox gets another Pod.
-            return False
+            return PROCEED
         if pod.owner_uid == work.uid:
-            work.requeue()
-        elif pod.warm is None:
-            await self._give_up(work, f"another Sandbox claimed the warm Pod {pod.name} first")
-        elif pod.deleting or pod.terminal:
-            await self._give_up(work, f"the warm Pod {pod.name} ended before it was claimed")
-        else:
-            await self._hand_over(work, pod)
-        return True
+            return REQUEUE
+        if pod.warm is None:
+            return await self._give_up(work, f"another Sandbox claimed the warm Pod {pod.name} first")
+        if pod.deleting or pod.terminal:
+            return await self._give_up(work, f"the warm Pod {pod.name} ended before it was claimed")
+        return await self._hand_over(work, pod)
 
-    async def _hand_over(self, work: Work, pod: PodFacts) -> None:
+    async def _hand_over(self, work: Work, pod: PodFacts) -> Result:
         state = self._state
         if seconds_until_shutdown(work.sandbox, state.wall_s()) <= 0:
             # Reread the Sandbox, because its shutdown time may have been extended. If it has changed, it is requeued.
             await self._reader.reread(work)
-            if state.streams.sandboxes.get(work.uid) is work.seen:
-                await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
-            return
+            if not self._reader.is_unchanged(work):
+                return DONE
+            return await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
         began_s = work.memory.claim.hand_over.start(pod.uid, work.now_s)
         try:
             claimed = convert_pod(await state.api.patch_pod(pod, claim_patch(work.sandbox, work.stored_attempt, pod)))
         except (ApiError, Unreachable, ProgramError) as error:
             is_final = isinstance(error, ProgramError) or (isinstance(error, ApiError) and error.is_definite_refusal)
             if is_final or work.now_s - began_s > _HAND_OVER_SECONDS:
-                await self._withdraw(work, pod, f"the claim of Pod {pod.name} failed: {error}")
-                return
+                return await self._withdraw(work, pod, f"the claim of Pod {pod.name} failed: {error}")
             await self._reader.read_claimed_pod(work)
             raise
         work.memory.claim.claimed_s = state.now_s()
@@ -180,27 +211,29 @@ class Claims:
             cached.hits += 1
             state.warm.notify(cached.pool.uid)
         state.streams.pods.observe(claimed, in_stream=False)
+        return DONE
 
-    async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> None:
+    async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> Result:
         """Delete the warm Pod if it is unchanged, so that no leader can still claim it, and end the attempt."""
-        if await self._state.api.delete_warm_pod(pod):
-            work.memory.deleted_pod_uid, work.memory.claim.rejection = pod.uid, message
-            await self._give_up(work, message)
-        else:
+        if not await self._state.api.delete_warm_pod(pod):
             await self._reader.read_claimed_pod(work)
-            work.requeue(_RESYNC_AFTER_SECONDS)
+            return Result(_RESYNC_AFTER_SECONDS)
+        work.memory.deleted_pod_uid, work.memory.claim.rejection = pod.uid, message
+        return await self._give_up(work, message)
 
-    async def _give_up(self, work: Work, message: str) -> None:
+    async def _give_up(self, work: Work, message: str) -> Result:
         """End an attempt whose program never started. A new attempt follows, whatever `spec.recovery` says."""
-        await self._writer.write_attempt_ended(work, work.stored_attempt, PlacedReason.POD_LOST, message, has_run=False)
+        retry = Retry(PlacedReason.POD_LOST, message)
+        return await self._writer.write_attempt_ended(work, work.stored_attempt, retry, has_run=False)
 
-    async def remind_kubelet(self, work: Work, pod: PodFacts) -> None:
+    async def remind_kubelet(self, work: Work, pod: PodFacts) -> Result:
         """Patch a claimed Pod again, so that a kubelet which missed the claim does not wait for its next sync."""
         if pod.claimed is None or not pod.claimed.needs_resync or pod.terminal or pod.deleting:
-            return
+            return DONE
         if work.memory.claim.claimed_s is None:
             work.memory.claim.claimed_s = work.now_s
-        if work.postpone(work.memory.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()):
-            return
+        if (seconds_left := work.memory.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()) > 0:
+            return Result(seconds_left)
         changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
         self._state.streams.pods.observe(changed, in_stream=False)
+        return DONE

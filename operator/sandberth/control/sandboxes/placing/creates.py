@@ -1,4 +1,4 @@
-"""Sends the request that creates a Sandbox's Pod, and reports a rejection or a missing response in the status."""
+"""Sends the request that creates a Sandbox's Pod, and reports a missing response in the status."""
 
 import asyncio
 from contextlib import suppress
@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.placing.decision import Wait, rejected
+from sandberth.control.sandboxes.reads import Reader
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
@@ -23,36 +26,32 @@ _REPORT_SILENCE_AFTER_SECONDS = 1.5
 
 @dataclass(frozen=True, slots=True)
 class Creates:
-    """Creates the Pods of Sandboxes."""
-
     _state: State
+    _reader: Reader
     _binder: Binder
     _writer: StatusWriter
     _waits: Waits
 
-    async def send(self, work: Work) -> PodFacts | None:
-        """Send the request to create the Pod. Return the Pod if it was created and the Sandbox is unchanged."""
+    async def send(self, work: Work) -> PodFacts | Wait | Result:
+        """Return the Pod if it was created and the Sandbox is unchanged, and a Wait if it was rejected."""
         try:
             pod = await self._send_once(work)
-        except Rejected as rejected:
-            if needs_non_root(work.sandbox, run_as(work, self._state.settings.run_as), rejected.error):
+        except Rejected as answer:
+            if needs_non_root(work.sandbox, run_as(work, self._state.settings.run_as), answer.error):
                 work.memory.placing.root_is_forbidden = True
-                work.requeue()
-            else:
-                await self._reject(work, rejection_reason(rejected.error), rejected.error.message)
+                return REQUEUE
+            return rejected(rejection_reason(answer.error), answer.error.message, work.memory.placing.requirements)
         except NameTaken as taken:
-            await self._reject(work, PlacedReason.POD_NAME_TAKEN, str(taken))
+            return rejected(PlacedReason.POD_NAME_TAKEN, str(taken), work.memory.placing.requirements)
         except Unanswered as error:
             attempt = work.memory.attempts.attempt
-            self._waits.retry_create(work.uid, attempt, error.error)
-            if attempt is not None and attempt.is_overdue(self._state.now_s()):
-                await self._report_unanswered(work, f"the create is not answered, the same one is sent again: {error}")
-        else:
-            work.memory.backoff.forget_rejections()
-            if pod is not None and self._state.streams.sandboxes.get(work.uid) is work.seen:
-                return pod
-            work.requeue()
-        return None
+            result = Result(self._waits.pause_after_create(attempt, error.error))
+            if attempt is None or not attempt.is_overdue(self._state.now_s()):
+                return result
+            message = f"the create is not answered, the same one is sent again: {error}"
+            return min(result, await self._report_unanswered(work, message))
+        work.memory.backoff.forget_rejections()
+        return pod if pod is not None and self._reader.is_unchanged(work) else REQUEUE
 
     async def _send_once(self, work: Work) -> PodFacts | None:
         """Send the request to create the Pod, and report in the status if the response is slow."""
@@ -72,15 +71,12 @@ class Creates:
         finally:
             sending.cancel()
 
-    async def _reject(self, work: Work, reason: PlacedReason, message: str) -> None:
-        self._waits.back_off(work, reason, message)
-        await self._writer.write_waiting(work, reason, message, requirements=work.memory.placing.requirements)
-
-    async def _report_unanswered(self, work: Work, message: str) -> None:
-        newest = self._state.streams.sandboxes.get(work.uid)
-        if newest is work.seen and work.sandbox.deletion_timestamp is None:
-            await self._writer.write_waiting(work, PlacedReason.CREATE_UNANSWERED, message)
-            self._adopt_own_write(work)
+    async def _report_unanswered(self, work: Work, message: str) -> Result:
+        if not self._reader.is_unchanged(work) or work.sandbox.deletion_timestamp is not None:
+            return DONE
+        result = await self._writer.write_waiting(work, PlacedReason.CREATE_UNANSWERED, message)
+        self._adopt_own_write(work)
+        return result
 
     def _adopt_own_write(self, work: Work) -> None:
         """Update `work` with the status written during a slow Pod create, unless the Sandbox was edited or deleted."""
