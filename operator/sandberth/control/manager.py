@@ -57,8 +57,6 @@ _RELEASE_SECONDS = 1.0
 
 
 class Controller(Protocol):
-    """The methods that the operator calls on each of its controllers."""
-
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Add the controller's kopf handlers, which run on every replica."""
 
@@ -296,7 +294,6 @@ class Operator:
         return None
 
     def render_metrics(self) -> bytes:
-        """Return all metrics in the Prometheus text format."""
         state = self.state
         if not self._is_active:
             # Only the leader updates each node's estimated load (the optimistic accounting), as it creates and deletes

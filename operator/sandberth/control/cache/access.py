@@ -27,7 +27,6 @@ class Access:
         return bool(self._rejected)
 
     def record_success(self, what: str) -> None:
-        """Record a successful read of a resource."""
         self._failing.pop(what, None)
         self._rejected.pop(what, None)
 

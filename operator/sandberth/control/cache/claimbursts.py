@@ -18,7 +18,6 @@ class ClaimBursts:
     _last_s: float = -inf
 
     def add_claim(self, now_s: float) -> None:
-        """Record that a Sandbox has claimed a warm Pod."""
         if not self.is_claiming(now_s):
             self._first_s = now_s
         self._last_s = now_s

@@ -69,6 +69,5 @@ class State:
         return self.fleet.ledger
 
     def pod_of(self, uid: str) -> PodFacts | None:
-        """Return the Pod of a Sandbox, None if the cache shows none."""
         pods = (self.streams.pods.get(pod_uid) for pod_uid in self.pods_of.get(uid, ()))
         return next((pod for pod in pods if pod is not None), None)

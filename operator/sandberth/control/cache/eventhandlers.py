@@ -88,7 +88,6 @@ class EventHandlers:
         self._subscribers.append(subscriber)
 
     def notify_flags_change(self) -> None:
-        """Notify the subscribers that the flags changed."""
         for subscriber in self._subscribers:
             subscriber.handle_flags_change()
 
@@ -105,7 +104,6 @@ class EventHandlers:
     # --- Nodes and NodeCapacities ---
 
     def apply_node(self, old: NodeObject | None, new: NodeObject | None) -> None:
-        """Apply a Node change to the fleet."""
         fleet = self._state.fleet
         if new is None:
             if old is not None:

@@ -48,8 +48,6 @@ class FlagSource:
         self._update_metric(state.flags)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
-        """Add the kopf handler for the ConfigMap."""
-
         @kopf.on.event("", "v1", "configmaps", registry=registry)
         async def handle_flags_event(event: kopf.RawEvent, **_: Any) -> None:
             if event["type"] == "DELETED":

@@ -37,8 +37,6 @@ class NetworkObstacle:
 
 
 class Networks:
-    """Holds the namespaces, the policies and the errors of writing them."""
-
     def __init__(self, settings: Callable[[], Settings], now_s: Callable[[], float]) -> None:
         self._settings = settings
         self._now_s = now_s

@@ -27,7 +27,6 @@ class PhaseCounts:
         self._unreported: dict[str, dict[str, float]] = {}
 
     def apply(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        """Apply a Sandbox change to the counts."""
         old_phase, old_reason = ("", "") if old is None else (old.phase, old.waits_for)
         new_phase, new_reason = ("", "") if new is None else (new.phase, new.waits_for)
         if old_phase != new_phase:

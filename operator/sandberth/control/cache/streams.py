@@ -160,7 +160,6 @@ class Streams:
         self.sandboxes.subscribe(self._forget_deleted_sandbox)
 
     def observe_sandbox(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Apply one version of a Sandbox to the cache."""
         key = mapping_key(body)
         if deleted:
             self.sandboxes.end(key)
@@ -179,7 +178,6 @@ class Streams:
             self.unverified.discard(old.uid)
 
     def observe_node(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Apply one version of a Node to the cache."""
         try:
             node = convert_node(body)
         except msgspec.ValidationError as error:
@@ -189,7 +187,6 @@ class Streams:
         self.nodes.observe(node, deleted=deleted, in_stream=False)
 
     def observe_capacity(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Apply one version of a NodeCapacity to the cache."""
         if not deleted and self.capacities.has_seen(mapping_key(body)):
             return
         try:
@@ -201,7 +198,6 @@ class Streams:
         self.capacities.observe(capacity, deleted=deleted, in_stream=False)
 
     def observe_pool(self, body: Mapping[str, Any], *, deleted: bool = False) -> None:
-        """Apply one version of a SandboxPool to the cache."""
         self.pools.observe(read_pool(body), deleted=deleted, in_stream=False)
 
     def _log_problem(self, kind: str, body: Mapping[str, Any], problem: str, *, deleted: bool) -> None:

@@ -184,7 +184,6 @@ class WarmPods:
 
 
 def is_ready(pod: PodFacts) -> bool:
-    """Return whether a warm Pod can be used."""
     return pod.ready and pod.phase == "Running" and not pod.deleting and pod.disruption is None
 
 

@@ -89,7 +89,6 @@ class PoolController:
             self._handle_pod(None, pod)
 
     def close(self) -> None:
-        """Close the SandboxPool work queue, so that no more reconciles start."""
         self.queue.close()
         self._ownerless.close()
 

@@ -159,7 +159,6 @@ class Preemption:
                 self._state.metrics.pool_preempted.inc()
 
     def is_deleting(self, uid: str) -> bool:
-        """Return whether a warm Pod is being preempted."""
         return uid in self._victims or uid in self._deleted
 
     async def _read(self, waiting: _Unschedulable) -> None:

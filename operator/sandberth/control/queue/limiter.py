@@ -58,7 +58,6 @@ class Limiter:
         return min([self._shared.value, *map(self._limit_of, self._running)])
 
     def has_room(self) -> bool:
-        """Return whether a shared slot is free."""
         if self.in_flight < int(self._shared.value):
             return True
         hanging = sum(running.count for running in self._running.values() if self._hangs(running))

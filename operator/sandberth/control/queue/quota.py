@@ -56,7 +56,6 @@ class QuotaQueues:
         return len(self._members)
 
     def has_queue(self, namespace: str) -> bool:
-        """Return whether any Sandbox of a namespace waits for quota."""
         return namespace in self._groups
 
     def messages(self, namespace: str, since_s: float) -> Iterator[tuple[str, str]]:

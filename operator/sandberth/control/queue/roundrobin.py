@@ -18,7 +18,6 @@ class RoundRobinQueue(Generic[K]):
         return sum(map(len, self._parts.values()))
 
     def push(self, key: K, tenant: str) -> None:
-        """Append a key to its tenant's queue."""
         self._parts.setdefault(tenant, deque()).append(key)
 
     def next_tenant(self, is_ready: Callable[[str], bool]) -> str | None:

@@ -69,7 +69,6 @@ class Waiting(Generic[G]):
         return uid in self._members
 
     def size_of(self, group: G) -> int:
-        """Return how many Sandboxes wait with these requirements."""
         return sum(map(len, self._groups[group].values()))
 
     def position(self, ticket: Ticket, group: G) -> tuple[Any, ...]:

@@ -83,7 +83,6 @@ class SandboxController:
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
-        """Add the kopf handler for Sandboxes."""
         streams = self._state.streams
 
         @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXES, registry=registry)
@@ -100,7 +99,6 @@ class SandboxController:
             self.queue.add(uid)
 
     def close(self) -> None:
-        """Close the work queue, so that no more Sandboxes are queued for a reconcile."""
         self.queue.close()
 
     async def run(self) -> None:
@@ -403,20 +401,16 @@ class SandboxController:
             self.waits.retry_without_node()
 
     def handle_node_change(self, change: NodeChange) -> None:
-        """Queue the Sandboxes that a node's new status affects."""
         if change.is_new or change.readiness_changed:
             self._enqueue_pods_on(change.node.facts.name)
         self._wake_waiting()
 
     def handle_node_deletion(self, node: NodeObject) -> None:
-        """Queue the Sandboxes that ran on a deleted node."""
         self._enqueue_pods_on(node.metadata.name)
 
     def handle_capacity_change(self, change: CapacityChange) -> None:
-        """Try waiting Sandboxes under a node's new settings."""
         if change.settings_changed:
             self._wake_waiting()
 
     def handle_flags_change(self) -> None:
-        """Try waiting Sandboxes under the new flags."""
         self._wake_waiting()

@@ -14,14 +14,12 @@ from sandberth.core.fit import Requirements
 
 @dataclass(slots=True)
 class PlacingMemory:
-    """Holds the values that placement has derived from a Sandbox's spec."""
-
     requirements: Requirements | None = None
     checked_generation: int = 0
     # The Sandbox's generation and spec hash at the time when its last Pod was built.
     made_from: tuple[int, int] | None = None
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
-    waits_since_s: float | None = None  # The time at which the Sandbox began to wait for a node.
+    waits_since_s: float | None = None
 
     def requirements_for(self, generation: int) -> Requirements | None:
         """Return the cached node requirements, or None if they were computed for another generation of the Sandbox."""
@@ -34,8 +32,6 @@ class PlacingMemory:
 
 @dataclass(slots=True)
 class ClaimMemory:
-    """Holds the progress of a Sandbox's claim of a warm Pod."""
-
     # The warm Pod chosen for the Sandbox. The choice holds while the Sandbox's resourceVersion equals `hit_version`.
     hit: Hit | None = None
     hit_version: int = 0
@@ -47,14 +43,11 @@ class ClaimMemory:
     miss_message: str = ""
 
     def forget_hit(self) -> None:
-        """Forget which warm Pod was chosen for the Sandbox."""
         self.hit = None
 
 
 @dataclass(slots=True)
 class PodMemory:
-    """Holds what the operator has observed of the Sandbox's Pods."""
-
     has_run: bool = False
     # Why the cluster is removing the Sandbox's Pod, such as an eviction or a deleted node, if known.
     taken_by: str | None = None
@@ -66,8 +59,6 @@ class PodMemory:
 
 @dataclass(slots=True)
 class SandboxMemory:
-    """Holds all in-memory state of one Sandbox."""
-
     attempts: Attempts
     backoff: Backoff = field(default_factory=Backoff)
     excluded: ExcludedNodes = field(default_factory=ExcludedNodes)
@@ -97,7 +88,6 @@ class Memories(dict[str, SandboxMemory]):
         self._now_s = now_s
 
     def ensure(self, uid: str) -> SandboxMemory:
-        """Return the in-memory state of a Sandbox, creating it if needed."""
         if uid not in self:
             self[uid] = SandboxMemory(Attempts(self._now_s()))
         return self[uid]

@@ -27,8 +27,6 @@ _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 
 @dataclass(frozen=True, slots=True)
 class Pods:
-    """Reconciles Sandboxes that have a Pod, or had one."""
-
     _state: State
     _reader: Reader
     _writer: StatusWriter
@@ -125,7 +123,6 @@ class Pods:
             metrics.count_start(now_s - memory.attempts.first_seen_s, warm=False)
 
     async def _follow_unbound(self, work: Work, pod: PodFacts) -> Result:
-        """Follow a Pod that kube-scheduler has yet to bind."""
         if work.has_stored_end_of(pod):
             # Delete the Pod only if it is unchanged, because kube-scheduler may have just bound it.
             return await self._remover.remove(work, pod, only_if_unchanged=True)

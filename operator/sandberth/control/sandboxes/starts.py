@@ -26,8 +26,6 @@ _NO_SUCH_IMAGE_SECONDS = 20.0
 
 @dataclass(frozen=True, slots=True)
 class FailedStarts:
-    """Judges Pods that have not run."""
-
     _state: State
 
     async def judge(self, work: Work, pod: PodFacts) -> Finish | Retry | Result:

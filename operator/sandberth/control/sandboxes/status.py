@@ -121,7 +121,6 @@ def suspended_status(status: SandboxStatus, pod: PodFacts | None, *, attempt: in
 
 
 def terminating_status(status: SandboxStatus, stamp: Stamp) -> SandboxStatus:
-    """Return the status of a Sandbox that is being deleted."""
     status = status.model_copy(update={"phase": Phase.TERMINATING})
     reason, message = ReadyReason.POD_LOST, "the Sandbox is being deleted, and its Pod with it"
     return with_condition(status, SandboxCondition.READY, False, reason, message, stamp=stamp)

@@ -145,7 +145,6 @@ class StatusWriter:
 
 
 def _readable_conditions(found: object) -> list[Condition]:
-    """Return the valid entries of a status's `conditions`."""
     conditions = []
     for item in found if isinstance(found, list) else ():
         with suppress(ValidationError):

@@ -39,8 +39,6 @@ class Retry(NamedTuple):
 
 
 class Ending(Enum):
-    """Says how a Pod ended."""
-
     COMPLETED = auto()
     FAILED = auto()  # The Sandbox's program itself failed, so the Sandbox gets no new Pod.
     LOST = auto()  # The Pod was evicted, or its node shut down or restarted.
@@ -123,7 +121,6 @@ def after_start_deadline(sandbox: Sandbox, pod: PodFacts) -> Finish:
 
 
 def failure(message: str) -> Finish:
-    """Return the final status Failed."""
     return Finish(Phase.FAILED, FinishedReason.FAILED, message)
 
 

@@ -57,7 +57,6 @@ class Waits:
         self.for_quota = QuotaQueues(self._retry_within_quota, self.priorities.value, state.now_s)
 
     def group_of(self, requirements: Requirements, excluded: frozenset[str]) -> Group:
-        """Return the group in which a Sandbox waits for a node."""
         is_named = any(requirements.namespace in health.namespaces for health in self._state.fleet.starts.failing())
         return Group(requirements, excluded, requirements.namespace if is_named else "")
 
@@ -133,7 +132,6 @@ class Waits:
         return self.for_quota.messages(namespace, since_s)
 
     def retry_without_node(self) -> None:
-        """Try the Sandboxes without a node again."""
         self.for_node.wake_soon()
 
     def stop_waiting(self, work: Work) -> None:
@@ -220,7 +218,6 @@ class Waits:
 
 
 def reference_to(seen: CachedSandbox) -> About:
-    """Return the object reference for Events about a Sandbox."""
     return About(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
 
 
@@ -237,7 +234,6 @@ def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
 
 
 def _wait_message(seen: CachedSandbox) -> str:
-    """Return the Event message for a wait, from the condition Placed."""
     try:
         placed = seen.parse().status.condition(SandboxCondition.PLACED)
     except ValidationError:

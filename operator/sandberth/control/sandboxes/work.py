@@ -50,7 +50,6 @@ class Work:
 
     @property
     def next_attempt(self) -> int:
-        """The number of the next attempt."""
         return 1 + max(self.memory.attempts.last_number, self.stored_attempt)
 
     def has_stored_start_of(self, pod: PodFacts) -> bool:

@@ -43,11 +43,9 @@ class Record:
 
     @classmethod
     def encode(cls, number: int, decision: Decision, message: str) -> Self:
-        """Encode the placement decision of one attempt as JSON."""
         return cls(number, decision.model_dump_json(by_alias=True, exclude_none=True).encode(), message)
 
     def decision(self) -> Decision:
-        """Decode the placement decision."""
         return Decision.model_validate_json(self.content)
 
 

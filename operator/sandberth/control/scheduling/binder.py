@@ -41,8 +41,6 @@ class Unanswered(SandberthError):  # noqa: N818 - The name describes an expected
 
 
 class Binder:
-    """Sends the request to create a Pod for a Sandbox or a pool."""
-
     def __init__(self, state: State, on_release: Callable[[], None]) -> None:
         self._state = state
         self._on_release = on_release

@@ -37,8 +37,6 @@ class Verdict:
 
 
 class Validator:
-    """Checks a spec, and reads the other objects that it refers to."""
-
     def __init__(self, state: State) -> None:
         self._state = state
 
