@@ -33,7 +33,7 @@ from sandberth.control.nodes.controller import NodeController
 from sandberth.control.nodes.metrics import exposition
 from sandberth.control.pools.controller import PoolController
 from sandberth.control.sandboxes.controller import SandboxController
-from sandberth.control.sandboxes.waiting import report_long_waits
+from sandberth.control.sandboxes.events import report_long_waits
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.control.telemetry.server import Server

@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.nodes.events import report_zombies
-from sandberth.control.sandboxes.waiting import REPORT_AFTER_SECONDS, report_long_waits
+from sandberth.control.sandboxes.events import REPORT_AFTER_SECONDS, report_long_waits
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.fleet import Node

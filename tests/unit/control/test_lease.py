@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Step, Timing, Wait, Write
+from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Sleep, Step, Timing, Write
 
 TIMING = Timing(15.0)
 
@@ -45,8 +45,8 @@ def test_election_candidate_acquires_a_missing_or_released_lease_immediately(rec
 def test_election_candidate_reads_a_held_lease_every_second() -> None:
     candidate = a_candidate()
 
-    assert step_after_reading(candidate, a_record(), 50.0) == Wait(1.0)
-    assert candidate.advance(50.5) == Wait(0.5)
+    assert step_after_reading(candidate, a_record(), 50.0) == Sleep(1.0)
+    assert candidate.advance(50.5) == Sleep(0.5)
     assert candidate.advance(51.0) == Read()
 
 
@@ -56,7 +56,7 @@ def test_lease_expires_only_after_it_was_seen_unchanged_for_its_full_duration() 
 
     last = step_after_reading(candidate, a_record(), 64.75)
 
-    assert last == Wait(0.25)
+    assert last == Sleep(0.25)
     assert step_after_reading(candidate, a_record(), 65.0) == Write(a_record())
 
 
@@ -65,7 +65,7 @@ def test_standby_restarts_its_wait_for_the_lease_to_expire_whenever_the_lease_ch
     step_after_reading(candidate, a_record(1), 50.0)
     step_after_reading(candidate, a_record(2), 64.0)
 
-    assert isinstance(step_after_reading(candidate, a_record(2), 78.9), Wait)
+    assert isinstance(step_after_reading(candidate, a_record(2), 78.9), Sleep)
     assert step_after_reading(candidate, a_record(2), 79.0) == Write(a_record(2))
 
 
@@ -73,7 +73,7 @@ def test_election_candidate_uses_the_lease_duration_that_the_holder_wrote() -> N
     candidate = a_candidate()
     step_after_reading(candidate, a_record(duration=60.0), 50.0)
 
-    assert isinstance(step_after_reading(candidate, a_record(duration=60.0), 109.0), Wait)
+    assert isinstance(step_after_reading(candidate, a_record(duration=60.0), 109.0), Sleep)
     assert isinstance(step_after_reading(candidate, a_record(duration=60.0), 110.0), Write)
 
 
@@ -81,8 +81,8 @@ def test_standby_waits_a_full_lease_duration_if_the_lease_of_the_leader_is_delet
     candidate = a_candidate()
     step_after_reading(candidate, a_record(), 50.0)
 
-    assert isinstance(step_after_reading(candidate, None, 55.0), Wait)
-    assert isinstance(step_after_reading(candidate, None, 69.0), Wait)
+    assert isinstance(step_after_reading(candidate, None, 55.0), Sleep)
+    assert isinstance(step_after_reading(candidate, None, 69.0), Sleep)
     assert step_after_reading(candidate, None, 70.0) == Write(None)
 
 
@@ -92,7 +92,7 @@ def test_standby_that_was_paused_for_long_rereads_the_lease_before_trying_to_tak
 
     assert candidate.advance(5000.0) == Read()
     candidate.record_read(a_record(2), 5000.0)
-    assert candidate.advance(5000.0) == Wait(1.0)
+    assert candidate.advance(5000.0) == Sleep(1.0)
 
 
 def test_election_candidate_that_loses_the_race_for_the_lease_waits() -> None:
@@ -101,8 +101,8 @@ def test_election_candidate_that_loses_the_race_for_the_lease_waits() -> None:
 
     candidate.record_failure(50.1)
 
-    assert isinstance(candidate.advance(50.1), Wait)
-    assert step_after_reading(candidate, a_record(2, "faster"), 50.6) == Wait(1.0)
+    assert isinstance(candidate.advance(50.1), Sleep)
+    assert step_after_reading(candidate, a_record(2, "faster"), 50.6) == Sleep(1.0)
     assert not candidate.leads
 
 
@@ -130,7 +130,7 @@ def test_leaders_deadline_for_renewing_the_lease_comes_before_the_lease_expires(
 def test_leader_renews_the_lease_with_the_resource_version_of_its_last_write() -> None:
     leader = a_leader(at_s=100.0)
 
-    assert leader.advance(100.0) == Wait(2.5)
+    assert leader.advance(100.0) == Sleep(2.5)
     assert leader.advance(102.5) == Write(a_record(1, "me"))
 
 
@@ -148,7 +148,7 @@ def test_leader_retries_renewal_until_its_deadline_and_then_exits() -> None:
 
     now_s = 100.0
     while not isinstance(step := leader.advance(now_s), Leave):
-        if isinstance(step, Wait):
+        if isinstance(step, Sleep):
             now_s += step.seconds
         else:
             tries += 1
@@ -163,7 +163,7 @@ def test_leader_never_sleeps_past_its_lease_renewal_deadline() -> None:
     leader = a_leader(at_s=100.0)
     leader.record_failure(111.75)
 
-    assert leader.advance(111.75) == Wait(0.25)
+    assert leader.advance(111.75) == Sleep(0.25)
     assert isinstance(leader.advance(112.0), Leave)
 
 

@@ -563,7 +563,7 @@ async def test_pod_start_problem_is_written_to_the_sandbox_status_without_delay(
     assert harness.api.verbs().count("status") == 1
 
 
-async def test_separate_worker_groups_reconcile_sandboxes_that_are_new_or_starting_or_running_or_deleted(
+async def test_separate_lanes_reconcile_sandboxes_that_are_new_or_starting_or_running_or_deleted(
     harness: Harness,
 ) -> None:
     uid, lanes = harness.apply(), []

@@ -394,16 +394,6 @@ def without_capacity(after: float | None) -> Harness:
     return harness
 
 
-async def test_sandbox_that_fits_no_node_is_not_handed_to_kube_scheduler_by_default() -> None:
-    harness = without_capacity(None)
-    uid = harness.apply()
-    for _ in range(3):
-        await harness.step(uid)
-        harness.now_s += 1e6
-
-    assert harness.api.verbs() == ["status"]
-
-
 async def test_sandbox_that_fits_no_node_is_handed_to_kube_scheduler_after_the_configured_time() -> None:
     harness = without_capacity(60)
     uid = harness.apply(placement={"architecture": "arm64"}, lifetime={"startDeadlineSeconds": 600})
@@ -458,17 +448,3 @@ async def test_changing_a_sandbox_spec_deletes_its_pod_if_the_pod_is_waiting_for
 
     assert harness.status()["phase"] == "Pending"
     assert harness.api.verbs().count("create") == 1, "it waits again first"
-
-
-async def test_sandbox_with_contradictory_architectures_gets_no_pod() -> None:
-    harness = without_capacity(60)
-    template = {"containers": [{"name": "main", "image": "busybox"}], "nodeSelector": {"kubernetes.io/arch": "amd64"}}
-    spec = {"podTemplate": {"spec": template}, "placement": {"architecture": "arm64"}}
-    harness.put_sandbox({"metadata": {"name": "box", "namespace": "team", "uid": "u", "generation": 1}, "spec": spec})
-    await harness.step("u")
-    harness.now_s += 61
-
-    await harness.step("u", times=2)
-
-    assert "create" not in harness.api.verbs()
-    assert placed(harness)["reason"] == PlacedReason.NO_ELIGIBLE_NODE

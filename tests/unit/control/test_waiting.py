@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from sandberth.control.queue import unschedulable
-from sandberth.control.queue.unschedulable import Ticket, Waiting
+from sandberth.control.queue.unschedulable import NodeQueue, Ticket
 
 
 def ticket(uid, namespace="team"):
@@ -19,12 +19,12 @@ def retried() -> list[str]:
 
 
 @pytest.fixture
-def waiting(retried: list[str]) -> Waiting:
-    return Waiting(retried.append)
+def waiting(retried: list[str]) -> NodeQueue:
+    return NodeQueue(retried.append)
 
 
 def test_operator_retries_only_the_first_of_several_waiting_sandboxes_with_equal_requirements(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
         waiting.add(ticket(uid), group)
@@ -35,7 +35,7 @@ def test_operator_retries_only_the_first_of_several_waiting_sandboxes_with_equal
 
 
 def test_next_waiting_sandbox_with_the_same_requirements_is_retried_when_the_first_is_placed(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     for uid, group in (("a", "small"), ("b", "small"), ("c", "large")):
         waiting.add(ticket(uid), group)
@@ -48,7 +48,7 @@ def test_next_waiting_sandbox_with_the_same_requirements_is_retried_when_the_fir
 
 
 def test_placing_a_waiting_sandbox_triggers_a_retry_of_the_oldest_one_with_the_same_requirements(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     for uid in "abc":
         waiting.add(ticket(uid), "small")
@@ -59,7 +59,7 @@ def test_placing_a_waiting_sandbox_triggers_a_retry_of_the_oldest_one_with_the_s
 
 
 def test_waiting_sandbox_keeps_its_position_if_it_is_added_to_its_queue_again(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     waiting.add(ticket("a"), "small")
     waiting.add(ticket("b"), "small")
@@ -71,7 +71,7 @@ def test_waiting_sandbox_keeps_its_position_if_it_is_added_to_its_queue_again(
 
 
 def test_waiting_sandbox_whose_requirements_change_queues_behind_older_ones_in_its_new_queue(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     waiting.add(ticket("a"), "large")
     waiting.add(ticket("b"), "small")
@@ -84,7 +84,7 @@ def test_waiting_sandbox_whose_requirements_change_queues_behind_older_ones_in_i
 
 
 def test_second_sandbox_in_a_waiting_queue_is_retried_when_the_first_is_removed(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     waiting.add(ticket("a"), "small")
     waiting.add(ticket("b"), "small")
@@ -96,7 +96,7 @@ def test_second_sandbox_in_a_waiting_queue_is_retried_when_the_first_is_removed(
 
 
 def test_no_sandbox_is_retried_when_one_leaves_from_the_back_of_a_waiting_queue(
-    waiting: Waiting, retried: list[str]
+    waiting: NodeQueue, retried: list[str]
 ) -> None:
     waiting.add(ticket("a"), "small")
     waiting.add(ticket("b"), "small")
@@ -107,7 +107,7 @@ def test_no_sandbox_is_retried_when_one_leaves_from_the_back_of_a_waiting_queue(
     assert retried == []
 
 
-def test_removing_all_waiting_sandboxes_leaves_no_empty_queues_behind(waiting: Waiting) -> None:
+def test_removing_all_waiting_sandboxes_leaves_no_empty_queues_behind(waiting: NodeQueue) -> None:
     for number in range(100):
         waiting.add(ticket(str(number)), number % 7)
     for number in range(100):
@@ -120,7 +120,7 @@ def test_removing_all_waiting_sandboxes_leaves_no_empty_queues_behind(waiting: W
 
 async def test_next_retry_of_waiting_sandboxes_is_delayed_after_a_batch_of_thousands_of_retries() -> None:
     retried: asyncio.Queue[str] = asyncio.Queue()
-    waiting = Waiting(retried.put_nowait)
+    waiting = NodeQueue(retried.put_nowait)
     for number in range(6_000):
         waiting.add(ticket(str(number)), number)
 
@@ -137,7 +137,7 @@ async def test_next_retry_of_waiting_sandboxes_is_delayed_after_a_batch_of_thous
 
 async def test_waiting_sandbox_is_retried_only_once_after_many_simultaneous_capacity_changes() -> None:
     retried: asyncio.Queue[str] = asyncio.Queue()
-    waiting = Waiting(retried.put_nowait)
+    waiting = NodeQueue(retried.put_nowait)
     waiting.add(ticket("a"), "small")
 
     for _ in range(100):
@@ -151,7 +151,7 @@ async def test_waiting_sandbox_is_retried_only_once_after_many_simultaneous_capa
 
 
 def test_waiting_sandboxes_are_retried_in_order_of_priority_and_then_of_age(retried):
-    waiting = Waiting(retried.append, precedence=lambda _, group: -len(group))
+    waiting = NodeQueue(retried.append, precedence=lambda _, group: -len(group))
     for uid, group in (("first", "a"), ("second", "b"), ("urgent", "cc")):
         waiting.add(ticket(uid), group)
 
@@ -166,7 +166,7 @@ async def test_sandbox_blocked_by_room_reserved_for_another_is_retried_on_a_time
 ):
     monkeypatch.setattr(unschedulable, "_RECHECK_SECONDS", 0.0 if cause == "time passes" else 3600.0)
     retried = asyncio.Queue()
-    waiting = Waiting(retried.put_nowait)
+    waiting = NodeQueue(retried.put_nowait)
     waiting.add(ticket("a-blocked"), "small")
     waiting.add(ticket("big"), "large")
 

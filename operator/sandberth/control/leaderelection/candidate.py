@@ -53,7 +53,7 @@ class Record:
 
 
 @dataclass(frozen=True, slots=True)
-class Wait:
+class Sleep:
     seconds: float
 
 
@@ -76,7 +76,7 @@ class Leave:
     reason: str
 
 
-Step = Wait | Read | Write | Leave
+Step = Sleep | Read | Write | Leave
 
 
 class LeaseCandidate:
@@ -97,7 +97,7 @@ class LeaseCandidate:
         if self.leads:
             return self._next_of_leader(now_s)
         if now_s < self._next_try_s:
-            return Wait(self._next_try_s - now_s)
+            return Sleep(self._next_try_s - now_s)
         if not self._is_current:
             return Read()
         # Each read of the Lease is used for one decision only, so the next decision reads it again.
@@ -105,7 +105,7 @@ class LeaseCandidate:
         if self._is_free(now_s):
             return Write(self._record)
         self._next_try_s = min(now_s + self.timing.poll_seconds, self._expiry_s)
-        return Wait(self._next_try_s - now_s)
+        return Sleep(self._next_try_s - now_s)
 
     def record_read(self, record: Record | None, now_s: float) -> None:
         """Record the response to a read; None if there is no Lease."""
@@ -133,7 +133,7 @@ class LeaseCandidate:
         if now_s >= self.valid_until_s:
             return Leave("the Lease could not be renewed in time")
         if now_s < self._next_try_s:
-            return Wait(min(self._next_try_s, self.valid_until_s) - now_s)
+            return Sleep(min(self._next_try_s, self.valid_until_s) - now_s)
         if not self._is_current:
             return Read()
         if self._record is not None and self._record.holder != self.identity:

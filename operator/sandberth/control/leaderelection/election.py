@@ -12,7 +12,7 @@ from math import ceil
 from typing import Any
 from uuid import uuid4
 
-from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Timing, Wait, Write
+from sandberth.control.leaderelection.candidate import LeaseCandidate, Leave, Read, Record, Sleep, Timing, Write
 from sandberth.control.leaderelection.leadership import Leadership, clock
 from sandberth.control.leaderelection.watchdog import leave_at_once, watch
 from sandberth.control.telemetry.metrics import Metrics
@@ -82,7 +82,7 @@ class Election:
             step = self.candidate.advance(self._now_s())
             try:
                 match step:
-                    case Wait(seconds):
+                    case Sleep(seconds):
                         await self._sleep(seconds)
                     case Read():
                         await self._read()

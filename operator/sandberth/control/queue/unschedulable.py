@@ -33,7 +33,7 @@ class Ticket(NamedTuple):
     namespace: str
 
 
-class Waiting(Generic[G]):
+class NodeQueue(Generic[G]):
     """Holds the Sandboxes that wait for a node.
 
     `enqueue` retries one, by its UID. `precedence` returns what orders them before turns and age do; lowest first.

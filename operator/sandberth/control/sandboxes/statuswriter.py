@@ -11,10 +11,10 @@ from pydantic import ValidationError
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.events import reference_to
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.transitions import Finish, Retry
-from sandberth.control.sandboxes.waiting import reference_to
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
 from sandberth.kube.api.errors import ApiError

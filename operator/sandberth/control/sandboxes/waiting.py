@@ -1,17 +1,13 @@
-"""Decides when a Sandbox is tried again: when capacity or quota is freed, or after a backoff. Reports long waits."""
+"""Decides when a Sandbox is tried again: when capacity or quota is freed, or after a backoff."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from math import inf
 from typing import NamedTuple
 
-from pydantic import ValidationError
-
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.streams import CachedSandbox
 from sandberth.control.queue.quota import QuotaQueues
-from sandberth.control.queue.unschedulable import Ticket, Waiting
+from sandberth.control.queue.unschedulable import NodeQueue, Ticket
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.work import Work
@@ -19,19 +15,16 @@ from sandberth.control.scheduling.attempt import Attempt
 from sandberth.control.scheduling.priorities import Priorities
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
-from sandberth.control.telemetry.events import About
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.keeping import KeptRoom, Waiter
 from sandberth.core.preemption import Demand
-from sandberth.kube import names
 from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import PodSpecError
 
-REPORT_AFTER_SECONDS = 30.0  # A Sandbox gets an Event only after waiting this long, because shorter waits are normal.
 _WARM_POD = Ticket(inf, 0, "", "")
 
 
@@ -53,7 +46,7 @@ class Waits:
         self._errors: dict[str, int] = {}  # Counts each Sandbox's failed reconciles in a row.
         self._kept = KeptRoom(state.fleet)
         self.priorities = Priorities(state)
-        self.for_node: Waiting[Group] = Waiting(queue.add, self._precedence, state.now_s)
+        self.for_node: NodeQueue[Group] = NodeQueue(queue.add, self._precedence, state.now_s)
         self.for_quota = QuotaQueues(self._retry_within_quota, self.priorities.value, state.now_s)
 
     def group_of(self, requirements: Requirements, excluded: frozenset[str]) -> Group:
@@ -215,28 +208,3 @@ class Waits:
     def forget_errors(self, uid: str) -> None:
         """Reset the backoff for a Sandbox's failed reconciles."""
         self._errors.pop(uid, None)
-
-
-def reference_to(seen: CachedSandbox) -> About:
-    return About(names.API_VERSION, names.SANDBOX_KIND, seen.namespace, seen.name, seen.uid)
-
-
-def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
-    """Record Events for Sandboxes that have long waited for one reason. Rate-limited Events are retried."""
-    now_s = state.now_s()
-    for uid, reason in phase_counts.overdue(REPORT_AFTER_SECONDS):
-        seen = state.streams.sandboxes.get(uid)
-        if seen is not None and not state.events.allows(reference_to(seen), reason, now_s):
-            continue
-        phase_counts.mark_reported(uid, reason)
-        if seen is not None:
-            state.events.record(state.metrics, now_s, reference_to(seen), reason, _wait_message(seen))
-
-
-def _wait_message(seen: CachedSandbox) -> str:
-    try:
-        placed = seen.parse().status.condition(SandboxCondition.PLACED)
-    except ValidationError:
-        placed = None
-    message = "" if placed is None else placed.message
-    return f"has waited for more than {REPORT_AFTER_SECONDS:.0f} s: {message}"

@@ -40,7 +40,7 @@ _SHORTAGES = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
+class ClusterInputs:
     """The inputs that are the same for all Sandboxes."""
 
     fleet: Fleet
@@ -51,7 +51,7 @@ class Cluster:
 
 
 @dataclass(slots=True)
-class Inputs:
+class SandboxInputs:
     """What is known about one Sandbox, in the order in which `decide` needs it. The defaults stand in nobody's way."""
 
     attempt: int = 1
@@ -136,7 +136,7 @@ class Wait:
 Action = Claim | RecordColdStart | Create | Delegate | Wait
 
 
-def decide(sandbox: Sandbox, inputs: Inputs, cluster: Cluster) -> Action:  # noqa: C901, PLR0911, PLR0912 - Each rule returns.
+def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> Action:  # noqa: C901, PLR0911, PLR0912 - Each rule returns.
     """Return the action of the first rule that applies."""
     # 1. After a rejected or lost Pod, the Sandbox pauses.
     if inputs.backoff_seconds > 0:
@@ -200,7 +200,7 @@ def rejected(reason: PlacedReason, message: str, requirements: Requirements | No
     return Wait(reason, message, Until.NEW_BACKOFF, requirements=requirements)
 
 
-def unplaced_pod(sandbox: Sandbox, inputs: Inputs, cluster: Cluster) -> dict[str, Any] | None:
+def unplaced_pod(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> dict[str, Any] | None:
     """Return the Sandbox's Pod without a node, or None if its node selectors contradict each other."""
     if inputs.requirements is None:
         return None
@@ -217,7 +217,7 @@ def unplaced_pod(sandbox: Sandbox, inputs: Inputs, cluster: Cluster) -> dict[str
         return None
 
 
-def _delegate(pod: dict[str, Any], choice: NodeChoice | None, cluster: Cluster) -> Delegate:
+def _delegate(pod: dict[str, Any], choice: NodeChoice | None, cluster: ClusterInputs) -> Delegate:
     if cluster.settings.scheduler_name:
         pod["spec"]["schedulerName"] = cluster.settings.scheduler_name
     return Delegate(pod, choice)
@@ -230,7 +230,9 @@ def _as_before(sandbox: Sandbox, until: Until, retry_seconds: float = inf) -> Wa
     return Wait(reason, message, until, retry_seconds)
 
 
-def _suits_our_scheduler(sandbox: Sandbox, requirements: Requirements, inputs: Inputs, cluster: Cluster) -> bool:
+def _suits_our_scheduler(
+    sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
+) -> bool:
     """Return whether a Sandbox needs kube-scheduler, and no rule applies that only the operator enforces."""
     if not cluster.settings.scheduler_name or not scheduler_features(sandbox.spec):
         return False
@@ -248,7 +250,7 @@ def _suits_our_scheduler(sandbox: Sandbox, requirements: Requirements, inputs: I
     )
 
 
-def _choose(requirements: Requirements, inputs: Inputs, cluster: Cluster) -> NodeChoice:
+def _choose(requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> NodeChoice:
     return choose_unless_kept(
         cluster.fleet,
         requirements,
@@ -261,7 +263,7 @@ def _choose(requirements: Requirements, inputs: Inputs, cluster: Cluster) -> Nod
 
 
 def _pod_on(
-    node: Node, sandbox: Sandbox, requirements: Requirements, inputs: Inputs, cluster: Cluster
+    node: Node, sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> dict[str, Any]:
     return build_pod(
         sandbox,
@@ -275,7 +277,7 @@ def _pod_on(
     )
 
 
-def _patience_seconds(requirements: Requirements, cluster: Cluster) -> float:
+def _patience_seconds(requirements: Requirements, cluster: ClusterInputs) -> float:
     """Return how long to wait for a node. Only kube-scheduler can help with a resource that no node lists."""
     if cluster.fleet.unlisted(requirements.requests):
         return 0.0
@@ -284,7 +286,7 @@ def _patience_seconds(requirements: Requirements, cluster: Cluster) -> float:
 
 
 def _why_no_node(
-    choice: NodeChoice, requirements: Requirements, inputs: Inputs, cluster: Cluster
+    choice: NodeChoice, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> tuple[PlacedReason, str]:
     message = no_node_message(choice, len(cluster.fleet.nodes), requirements)
     if inputs.excluded and inputs.last_node_failure:

@@ -12,11 +12,11 @@ from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.decision import (
     Claim,
-    Cluster,
+    ClusterInputs,
     Create,
     Delegate,
-    Inputs,
     RecordColdStart,
+    SandboxInputs,
     Until,
     Wait,
     decide,
@@ -97,10 +97,10 @@ class Placer:
 
     # --- gathering ---
 
-    async def _gather(self, work: Work) -> Inputs | None:  # noqa: PLR0911 - Each read may end it.
+    async def _gather(self, work: Work) -> SandboxInputs | None:  # noqa: PLR0911 - Each read may end it.
         """Return None if the Sandbox has changed meanwhile. Stop early if it must wait anyway, to save requests."""
         state, sandbox, memory = self._state, work.sandbox, work.memory
-        inputs = Inputs(work.next_attempt, run_as(work, state.settings.run_as), work.seen.waits_for)
+        inputs = SandboxInputs(work.next_attempt, run_as(work, state.settings.run_as), work.seen.waits_for)
         inputs.backoff_seconds = memory.backoff.seconds_left(work.now_s, sandbox.spec)
         if inputs.backoff_seconds > 0:
             is_rejected = memory.backoff.is_rejected(work.now_s, sandbox.spec)
@@ -134,7 +134,7 @@ class Placer:
         self._gather_for_cold_start(work, inputs, inputs.requirements)
         return inputs
 
-    def _gather_for_cold_start(self, work: Work, inputs: Inputs, requirements: Requirements) -> None:
+    def _gather_for_cold_start(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
         waits, memory = self._waits, work.memory
         if (cleared := self._claims.cleared_node(work)) is not None:
             inputs.requirements = requirements = replace(requirements, preferred_node=cleared)
@@ -150,9 +150,9 @@ class Placer:
         if memory.placing.requirements_for(work.sandbox.generation) is None:
             inputs.recheck_seconds = min(inputs.recheck_seconds, _RECHECK_SECONDS)
 
-    def _cluster(self) -> Cluster:
+    def _cluster(self) -> ClusterInputs:
         state = self._state
-        return Cluster(state.fleet, state.flags.parameters, state.settings, state.rng, state.now_s())
+        return ClusterInputs(state.fleet, state.flags.parameters, state.settings, state.rng, state.now_s())
 
     async def _validate(self, work: Work) -> tuple[Requirements | None, str]:
         """Return the requirements of the last valid spec, and what is wrong with the current one."""
@@ -164,7 +164,7 @@ class Placer:
             memory.requirements, memory.checked_generation = verdict.requirements, work.sandbox.generation
         return verdict.requirements or memory.requirements, verdict.message
 
-    async def _ask_failing_webhook(self, work: Work, inputs: Inputs) -> str:
+    async def _ask_failing_webhook(self, work: Work, inputs: SandboxInputs) -> str:
         """While a namespace's webhook fails, ask with a dry run, which needs no node. Return the failure if it lasts.
 
         Only one Sandbox asks at a time. The others take the last answer, so that they need not queue up behind it.
@@ -180,7 +180,7 @@ class Placer:
             self._asking.remove(namespace)
         return error.message if error is not None and error.webhook_failed else ""
 
-    async def _dry_run(self, work: Work, inputs: Inputs) -> ApiError | None:
+    async def _dry_run(self, work: Work, inputs: SandboxInputs) -> ApiError | None:
         def build(user: RunAs) -> dict[str, Any] | None:
             return unplaced_pod(work.sandbox, replace(inputs, run_as=user), self._cluster())
 
@@ -210,7 +210,7 @@ class Placer:
             self._state.metrics.placement_seconds.observe(seconds)
             self._state.metrics.count_decision(self._state.flags.parameters.mode, choice)
 
-    async def _unless_rejected(self, work: Work, inputs: Inputs, wait: Wait) -> Wait:
+    async def _unless_rejected(self, work: Work, inputs: SandboxInputs, wait: Wait) -> Wait:
         """Warm Pods give way to a Sandbox in the queue for nodes, so try its Pod with a dry run before it joins."""
         if wait.until is not Until.ROOM or work.uid in self._waits.for_node or not self._claims.has_warm_pods():
             return wait

@@ -1,0 +1,221 @@
+"""Tests what a Sandbox that needs a Pod gets: a warm Pod, a node, or a reason to wait."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from math import inf
+from random import Random
+
+import pytest
+
+from sandberth.control.cache.networks import NetworkObstacle
+from sandberth.control.sandboxes.placing.decision import (
+    Claim,
+    ClusterInputs,
+    Create,
+    Delegate,
+    RecordColdStart,
+    SandboxInputs,
+    Until,
+    Wait,
+    decide,
+)
+from sandberth.control.sandboxes.status import Stamp, waiting_status
+from sandberth.control.scheduling.requirements import requirements_of
+from sandberth.control.scheduling.warmstart import Hit, Miss
+from sandberth.control.settings import Settings
+from sandberth.core.node import Taint
+from sandberth.core.parameters import Parameters
+from sandberth.kube.names import MissReason, Network, PlacedReason
+from sandberth.kube.resources.sandbox import Sandbox
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold
+
+OS = "kubernetes.io/os"
+HIT = Hit(cached=None, pod=None, decision=None, node=None, digest="", network=Network.OPEN)
+SPREAD = [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}]
+NO_POLICY = NetworkObstacle(PlacedReason.NETWORK_POLICY_MISSING, "they cannot be written", 5.0)
+
+
+def a_sandbox(limits=None, *, placement=None, **pod):
+    container = {"name": "main", "image": "busybox", "resources": {"limits": limits or {"cpu": "1", "memory": "1Gi"}}}
+    spec = {"podTemplate": {"spec": {"containers": [container], **pod}}, "placement": placement or {}}
+    return Sandbox.from_object({"metadata": {"name": "box", "namespace": "team", "uid": "uid-box"}, "spec": spec})
+
+
+def waiting(reason):
+    sandbox = a_sandbox()
+    status = waiting_status(sandbox.status, reason, "as before", stamp=Stamp(1, datetime(2030, 1, 1, tzinfo=UTC)))
+    return sandbox.model_copy(update={"status": status})
+
+
+def a_full_fleet():
+    fleet = a_fleet()
+    hold(fleet, "node-a", pod_uid="large", nominal=a_size(memory_bytes=32 * GIB))
+    return fleet
+
+
+def action(sandbox=None, fleet=None, settings=None, *, seed=0, **inputs):
+    sandbox = sandbox or a_sandbox()
+    cluster = ClusterInputs(fleet or a_fleet(), Parameters(), settings or Settings(), Random(seed), NOW_S)
+    return decide(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec), **inputs), cluster)
+
+
+def test_sandbox_gets_a_pod_on_the_node_with_the_least_load_and_nothing_is_reserved_yet():
+    fleet = a_fleet(a_node("small", allocatable=an_allocatable(2_000)), a_node("large"))
+
+    create = action(fleet=fleet, attempt=4)
+
+    assert create.pod["spec"]["nodeName"] == create.node.facts.name == "large"
+    assert "uid-box.4" in create.pod["metadata"]["labels"].values()
+    assert not create.node.account.allocations
+
+
+# Each rule is given together with all later ones, and must win over them.
+RULES = [
+    ({"backoff_seconds": 3.0}, None, Until.CURRENT_BACKOFF),
+    ({"network_obstacle": NO_POLICY}, PlacedReason.NETWORK_POLICY_MISSING, Until.TIMER),
+    ({"spec_problem": "spec.image: wrong"}, PlacedReason.INVALID_POD, Until.NEW_BACKOFF),
+    ({"webhook_failure": "failed calling webhook"}, PlacedReason.REFUSED_BY_POLICY, Until.NEW_BACKOFF),
+    ({"quota_rejection": "exceeded quota: q"}, PlacedReason.QUOTA_EXCEEDED, Until.QUOTA),
+    ({"excluded": frozenset({"uid-of-node-a"})}, PlacedReason.NODES_REFUSED, Until.ROOM),
+]
+
+
+@pytest.mark.parametrize("first", range(len(RULES)))
+def test_first_obstacle_names_the_reason_and_what_ends_the_wait(first):
+    wait = action(**{name: value for inputs, _, _ in RULES[first:] for name, value in inputs.items()})
+
+    assert (wait.reason, wait.until) == RULES[first][1:]
+
+
+@pytest.mark.parametrize(("inputs", "reason", "until"), RULES)
+def test_warm_pod_helps_only_against_a_lack_of_quota_or_nodes(inputs, reason, until):
+    assert isinstance(action(warm_pod=HIT, **inputs), Claim if until in {Until.QUOTA, Until.ROOM} else Wait)
+
+
+@pytest.mark.parametrize(
+    ("reason", "expected"),
+    [
+        (MissReason.NO_READY_POD, RecordColdStart),
+        (MissReason.CLAIM_REJECTED, RecordColdStart),
+        (MissReason.DIFFERENT, Create),
+        (MissReason.UNSUPPORTED, Create),
+    ],
+)
+def test_cold_start_is_recorded_first_only_if_another_leader_could_claim_a_warm_pod(reason, expected):
+    assert isinstance(action(warm_pod=Miss(None, reason, "")), expected)
+
+
+def test_brief_network_obstacle_sets_a_timer_and_writes_no_status():
+    wait = action(network_obstacle=replace(NO_POLICY, is_brief=True))
+
+    assert (wait.reason, wait.retry_seconds) == (None, 5.0)
+
+
+@pytest.mark.parametrize(
+    ("reason", "inputs", "until"),
+    [
+        (PlacedReason.INVALID_POD, {"backoff_seconds": 3.0, "backoff_reason": "InvalidPod"}, Until.CURRENT_BACKOFF),
+        (PlacedReason.QUOTA_EXCEEDED, {"quota_rejection": "exceeded quota: q"}, Until.QUOTA),
+        (PlacedReason.NO_ELIGIBLE_NODE, {"is_behind_its_like": True}, Until.ITS_TURN),
+    ],
+)
+def test_sandbox_that_still_waits_for_the_same_reason_keeps_its_message(reason, inputs, until):
+    wait = action(waiting(reason), waits_for=reason, **inputs)
+
+    assert (wait.reason, wait.message, wait.until) == (reason, "as before", until)
+
+
+def test_sandbox_behind_its_like_is_tried_as_long_as_its_status_gives_no_reason():
+    assert action(fleet=a_full_fleet(), is_behind_its_like=True).until is Until.ROOM
+
+
+def test_node_that_is_kept_for_an_earlier_sandbox_is_passed_over():
+    fleet = a_fleet(a_node("kept"), a_node("other", allocatable=an_allocatable(2_000)))
+
+    assert action(fleet=fleet, keep_for_another=lambda node: node.facts.name == "kept").node.facts.name == "other"
+    assert "free room is kept" in action(fleet=fleet, keep_for_another=lambda _: True).message
+
+
+@pytest.mark.parametrize(("after", "waited", "retry"), [(None, 1e6, inf), (60.0, 45.0, 15.0)])
+def test_sandbox_without_room_waits_until_scheduler_after_if_that_is_set(after, waited, retry):
+    wait = action(fleet=a_full_fleet(), settings=Settings(scheduler_after_seconds=after), waited_seconds=waited)
+
+    assert (wait.reason, wait.retry_seconds) == (PlacedReason.NO_ELIGIBLE_NODE, retry)
+    assert ("--scheduler-after" in wait.message) == (after is None)
+
+
+def test_sandbox_goes_to_kube_scheduler_after_scheduler_after_unless_a_node_has_room_by_then():
+    settings = Settings(scheduler_after_seconds=60.0)
+
+    assert "nodeName" not in action(fleet=a_full_fleet(), settings=settings, waited_seconds=60.0).pod["spec"]
+    assert isinstance(action(settings=settings, waited_seconds=60.0), Create)
+
+
+def test_resource_that_no_node_lists_goes_to_kube_scheduler_at_once():
+    assert isinstance(action(a_sandbox({"example.com/gpu": 1})), Delegate)
+
+
+def test_sandbox_with_contradictory_architectures_keeps_waiting_without_a_timer():
+    sandbox = a_sandbox(placement={"architecture": "arm64"}, nodeSelector={"kubernetes.io/arch": "amd64"})
+
+    wait = action(sandbox, settings=Settings(scheduler_after_seconds=60.0), waited_seconds=61.0)
+
+    assert (wait.reason, wait.retry_seconds) == (PlacedReason.NO_ELIGIBLE_NODE, inf)
+
+
+def test_our_scheduler_gets_only_pods_that_need_it_and_have_no_rule_that_it_cannot_enforce():
+    ours, spread = Settings(scheduler_name="sandberth"), a_sandbox(topologySpreadConstraints=SPREAD)
+    pinned = a_sandbox(placement={"preferredNode": "node-a"}, topologySpreadConstraints=SPREAD)
+
+    assert action(spread, settings=ours).pod["spec"]["schedulerName"] == "sandberth"
+    assert isinstance(action(spread), Create)
+    assert isinstance(action(settings=ours), Create)
+    assert isinstance(action(pinned, settings=ours), Create)
+    assert isinstance(action(spread, settings=ours, excluded=frozenset({"another"})), Create)
+
+
+def test_sandbox_that_kube_scheduler_could_not_bind_says_so_and_looks_again_when_the_exclusion_ends():
+    wait = action(
+        excluded=frozenset({"uid-of-node-a"}),
+        was_unschedulable=True,
+        last_node_failure="not bound to node-a",
+        recheck_seconds=15.0,
+    )
+
+    assert (wait.reason, wait.retry_seconds) == (PlacedReason.UNSCHEDULABLE, 15.0)
+    assert "the last was not bound to node-a" in wait.message
+
+
+@pytest.mark.parametrize(
+    ("pod", "node"),
+    [({}, "linux"), ({"os": {"name": "windows"}}, "windows"), ({"nodeSelector": {OS: "windows"}}, "windows")],
+)
+def test_sandbox_is_placed_only_on_nodes_with_its_operating_system(pod, node):
+    choice = action(
+        a_sandbox(**pod), a_fleet(*(a_node(name, labels={OS: name}) for name in ("linux", "windows")))
+    ).choice
+
+    assert [each.node.facts.name for each in choice.candidates] == [node]
+
+
+def test_node_with_a_prefer_no_schedule_taint_is_used_last_unless_the_taint_is_tolerated():
+    taints = (Taint("DeletionCandidateOfClusterAutoscaler", "1", "PreferNoSchedule"),)
+    fleet = a_fleet(*(a_node(f"marked-{number}", taints=taints) for number in range(9)), a_node("plain"))
+    tolerant = a_sandbox(tolerations=[{"operator": "Exists"}])
+
+    assert {action(fleet=fleet, seed=seed).node.facts.name for seed in range(9)} == {"plain"}
+    assert action(fleet=fleet, excluded=frozenset({"uid-of-plain"})).node.facts.name.startswith("marked")
+    assert len({action(tolerant, fleet, seed=seed).node.facts.name for seed in range(9)}) > 1
+
+
+@pytest.mark.parametrize(
+    ("sandbox", "words"),
+    [
+        (a_sandbox(os={"name": "windows"}), "the operating system windows"),
+        (a_sandbox({"example.com/gpu": 2}), "2 free example.com/gpu"),
+    ],
+)
+def test_message_of_a_waiting_sandbox_names_what_the_nodes_lack(sandbox, words):
+    assert (
+        words in action(sandbox, a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))).message
+    )

@@ -1,0 +1,45 @@
+"""Tests that a Sandbox's conditions name the taint, field or container that a user must look at."""
+
+import pytest
+
+from sandberth.core.node import Taint
+from tests.builders import a_fleet, a_node
+from tests.unit.fake_api import Harness
+
+
+async def placed(harness, name="box", **pod):
+    template = {"spec": {"containers": [{"name": "main", "image": "busybox"}], **pod}}
+    await harness.step(harness.apply(name, image=None, podTemplate=template))
+    return harness.status(name).get("nodeName"), harness.status(name)["conditions"][0]["message"]
+
+
+async def test_placed_message_names_a_prefer_no_schedule_taint_unless_it_is_tolerated():
+    harness = Harness(a_fleet(a_node(taints=(Taint("DeletionCandidateOfClusterAutoscaler", "1", "PreferNoSchedule"),))))
+
+    assert "PreferNoSchedule, and no node without one" in (await placed(harness))[1]
+    assert "PreferNoSchedule" not in (await placed(harness, "tolerant", tolerations=[{"operator": "Exists"}]))[1]
+
+
+@pytest.mark.parametrize(
+    ("pod", "words"),
+    [
+        ({"nodeSelector": {"a": "b", "example.org/agents": True}}, "[example.org/agents]`; put the value in quotes"),
+        ({"containers": [{"name": "a", "image": "b", "resources": {"limits": {"memory": ["1Gi"]}}}]}, "limits[memory]"),
+    ],
+)
+async def test_message_of_a_pending_sandbox_names_the_invalid_field(pod, words):
+    node, message = await placed(Harness(), **pod)
+
+    assert node is None
+    assert words in message
+
+
+async def test_failure_message_names_the_container_that_failed():
+    harness = Harness()
+    await placed(harness)
+    ends = [{"name": name, "state": {"terminated": {"exitCode": code}}} for name, code in (("main", 0), ("upload", 3))]
+
+    harness.set_pod_status(phase="Failed", containerStatuses=ends)
+    await harness.step("uid-box")
+
+    assert harness.status()["conditions"][1]["message"] == "container upload ended with exit code 3"
