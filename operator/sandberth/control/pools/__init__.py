@@ -1,1 +1,1 @@
-"""Keeps the Pods of SandboxPools ready. `sandboxes/claims.py` hands them to Sandboxes."""
+"""Keeps the Pods of SandboxPools ready. `sandboxes/placing/claims.py` hands them to Sandboxes."""

@@ -117,7 +117,7 @@ class Until(Enum):
     NEW_BACKOFF = auto()  # Its Pod is or would be rejected, so it pauses, and longer each time.
     CURRENT_BACKOFF = auto()
     QUOTA = auto()  # It joins the queue for quota.
-    ROOM = auto()  # It joins the queue for nodes.
+    ROOM = auto()  # It joins the queue for nodes. The wait must have requirements, and a reason of WAITS_FOR_NODE.
     ITS_TURN = auto()  # It stays where it is in the queue for nodes.
 
 
@@ -128,7 +128,7 @@ class Wait:
     reason: PlacedReason | None
     message: str = ""
     until: Until = Until.TIMER
-    retry_seconds: float = inf
+    retry_seconds: float = 10.0
     requirements: Requirements | None = None
     choice: NodeChoice | None = None
 
@@ -169,7 +169,7 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
         if inputs.waits_for == PlacedReason.QUOTA_EXCEEDED:
             return _as_before(sandbox, Until.QUOTA)
         message = f"other Sandboxes are ahead of it: {''.join(inputs.quota_rejection.partition('exceeded quota')[1:])}"
-        return Wait(PlacedReason.QUOTA_EXCEEDED, message, Until.QUOTA, requirements=requirements)
+        return Wait(PlacedReason.QUOTA_EXCEEDED, message, Until.QUOTA, inf, requirements)
 
     # 6. A Pod that needs kube-scheduler anyway goes to the one that places by load, if that is installed.
     if _suits_our_scheduler(sandbox, requirements, inputs, cluster) and (pod := unplaced_pod(sandbox, inputs, cluster)):
@@ -197,7 +197,7 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
 
 def rejected(reason: PlacedReason, message: str, requirements: Requirements | None) -> Wait:
     """Return the wait of a Sandbox whose Pod the API server has rejected, or would reject."""
-    return Wait(reason, message, Until.NEW_BACKOFF, requirements=requirements)
+    return Wait(reason, message, Until.NEW_BACKOFF, inf, requirements)
 
 
 def unplaced_pod(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> dict[str, Any] | None:

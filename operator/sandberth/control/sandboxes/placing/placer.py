@@ -44,6 +44,7 @@ from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.podbuilding.template import ignored_preferences, scheduler_features
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Decision
 
 LOG = logging.getLogger(__name__)
 # A waiting Sandbox rereads its volumes and RuntimeClass this often, because the operator does not watch them.
@@ -224,27 +225,32 @@ class Placer:
         """Put a Sandbox into the right queue, and write why it waits."""
         waits, record, pause = self._waits, None, inf
         match wait:
-            case Wait(until=Until.TIMER):
-                waits.forget(work.uid)
             case Wait(until=Until.CURRENT_BACKOFF):
                 waits.for_node.remove(work.uid)
             case Wait(until=Until.NEW_BACKOFF, reason=PlacedReason() as reason):
                 pause = waits.back_off(work, reason, wait.message)
             case Wait(until=Until.QUOTA):
                 pause = waits.hold_back_for_quota(work)
-            case Wait(until=Until.ROOM, requirements=Requirements() as requirements, choice=NodeChoice() as choice):
-                record = decision_record(choice, work.stored_attempt, self._state.flags.parameters, work.now)
-                if work.uid not in waits.for_node:  # Log only the first decision, because retries would flood the log.
-                    self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, wait.message)
-                pause = waits.wait_for_node(
-                    work, requirements, excluded, is_held_back=Rejection.KEPT in choice.rejected
-                )
+            case Wait(until=Until.ROOM, requirements=Requirements() as requirements, choice=choice):
+                record = None if choice is None else self._record_no_node(work, choice, wait.message)
+                is_held_back = choice is not None and Rejection.KEPT in choice.rejected
+                pause = waits.wait_for_node(work, requirements, excluded, is_held_back=is_held_back)
+            case Wait(until=Until.ITS_TURN):
+                pass
+            case _:
+                waits.forget(work.uid)
         written = DONE
         if wait.reason is not None:
             written = await self._writer.write_waiting(
                 work, wait.reason, wait.message, record=record, requirements=wait.requirements
             )
         return min(Result(wait.retry_seconds), Result(pause), written)
+
+    def _record_no_node(self, work: Work, choice: NodeChoice, message: str) -> Decision:
+        record = decision_record(choice, work.stored_attempt, self._state.flags.parameters, work.now)
+        if work.uid not in self._waits.for_node:  # Log only the first decision, because retries would flood the log.
+            self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
+        return record
 
 
 def _open_attempt(work: Work, node_name: str, pod: dict[str, Any], record: Record | None) -> None:
