@@ -33,11 +33,11 @@ from sandberth.kube.api.paths import capacity_path, node_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.pods import PodFacts, decode_pod
 from sandberth.lab.bench import namespaces
-from sandberth.lab.bench.background import simulate_background
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.parameters import SANDBOX_TARGET, SCORED_POD_TARGET
 from sandberth.lab.bench.target import PODS, SANDBOXES
-from sandberth.lab.bench.tasks import in_background
+from sandberth.lab.burst.background import simulate_background
+from sandberth.lab.burst.tasks import in_background
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display, display_for_stderr
 from sandberth.lab.cluster.interrupts import undisturbed

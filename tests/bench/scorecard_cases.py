@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from sandberth.core.evenness import coefficient_of_variation
 from sandberth.core.fit import divided_cpu
-from sandberth.lab.bench.background import background_millicores
+from sandberth.lab.burst.background import background_millicores
 
 GIB = 2**30
 NODES = tuple(f"node-{number}" for number in range(20))

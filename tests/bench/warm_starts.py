@@ -32,12 +32,12 @@ from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.namespaces import empty, prepare, remove
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.pools import Pool
-from sandberth.lab.bench.sending import delete_object
-from sandberth.lab.bench.statistics import percentile
 from sandberth.lab.bench.target import SANDBOXES, Body, Target, with_sandbox_pool
-from sandberth.lab.bench.watching import Watches
+from sandberth.lab.burst.sending import delete_object
+from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.kind.cluster import KindCluster
+from sandberth.lab.statistics import percentile
 from tests.chaos.waiting import until
 from tests.kind.driver import GREETING, IMAGE, ClusterDriver
 

@@ -19,14 +19,14 @@ from typer.testing import CliRunner
 
 from sandberth.cli.root import app
 from sandberth.lab.bench import results
-from sandberth.lab.bench.nodeload import Census
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.session import Surroundings
-from sandberth.lab.bench.statistics import rounded
 from sandberth.lab.bench.summary import Reading, Readings, summarize
+from sandberth.lab.burst.nodeload import Census
 from sandberth.lab.cluster.processes import Process
 from sandberth.lab.cluster.running import RunningPrograms
 from sandberth.lab.cluster.state import ClusterOptions, ClusterState
+from sandberth.lab.statistics import rounded
 from tests.unit.bench_builders import a_record, a_run
 
 TYPES = {

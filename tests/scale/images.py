@@ -12,8 +12,8 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import node_path
-from sandberth.lab.bench.localcluster import ClusterPlan, start_cluster
 from sandberth.lab.bench.processes import resident_bytes
+from sandberth.lab.burst.localcluster import ClusterPlan, start_cluster
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.running import programs_of_cluster

@@ -21,8 +21,8 @@ from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import path_of, pod_path, sandbox_path
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.pods import PodFacts, decode_pod
-from sandberth.lab.bench.localcluster import ClusterPlan, start_cluster
 from sandberth.lab.bench.processes import cpu_seconds, resident_bytes
+from sandberth.lab.burst.localcluster import ClusterPlan, start_cluster
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.local import LocalCluster

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any
 
-from sandberth.lab.bench.milestones import Milestones
-from sandberth.lab.bench.recorder import SeenPod
 from sandberth.lab.bench.summary import Run
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.recorder import SeenPod
 
 
 def a_record(name: str = "a", begin: float = 0.0, **changes: Any) -> Milestones:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from sandberth.kube import names
-from sandberth.lab.bench.milestones import STAGES
+from sandberth.lab.burst.milestones import STAGES
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.conftest import NODES
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for

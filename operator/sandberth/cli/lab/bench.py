@@ -27,7 +27,7 @@ from sandberth.lab.bench.parameters import (
     Arrivals,
     Parameters,
 )
-from sandberth.lab.bench.readiness import parse_readiness
+from sandberth.lab.burst.readiness import parse_readiness
 from sandberth.lab.sim.distributions import parse_times
 
 if TYPE_CHECKING:
@@ -256,8 +256,8 @@ def run_bench(
             raise SandberthError("bench runs on Linux only; on Windows, use WSL")
         if bed:
             require_cluster_sources()
-        from sandberth.lab.bench.localcluster import ClusterPlan  # noqa: PLC0415
         from sandberth.lab.bench.measuring import measure  # noqa: PLC0415
+        from sandberth.lab.burst.localcluster import ClusterPlan  # noqa: PLC0415
         from sandberth.lab.cluster.display import display_for_stderr  # noqa: PLC0415
 
         make_folder(output_dir)

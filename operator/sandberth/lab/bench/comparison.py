@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sandberth.lab.bench.statistics import medians
+from sandberth.lab.statistics import medians
 
 _LABELS = ("target", "kind", "repeat")
 

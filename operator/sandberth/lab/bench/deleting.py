@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Iterable
 from random import Random
 
-from sandberth.lab.bench.milestones import Milestones
-from sandberth.lab.bench.sending import Sender
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.sending import Sender
 from sandberth.lab.sim.distributions import MICROSECONDS, Distribution
 
 

@@ -11,8 +11,8 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.lab.bench import processes
 from sandberth.lab.bench.apirequests import Requests, gauge, request_counts
-from sandberth.lab.bench.statistics import percentile
 from sandberth.lab.bench.summary import Reading
+from sandberth.lab.statistics import percentile
 
 API_SERVER = "kube-apiserver"
 _POLL_SECONDS = 0.05

@@ -14,10 +14,10 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.listing import list_all
 from sandberth.kube.api.paths import namespace_path, path_of
-from sandberth.lab.bench.decoding import LABEL, LABEL_VALUE
 from sandberth.lab.bench.errors import BenchError
-from sandberth.lab.bench.sending import delete_object
 from sandberth.lab.bench.target import PODS, Resource, Target
+from sandberth.lab.burst.decoding import LABEL, LABEL_VALUE
+from sandberth.lab.burst.sending import delete_object
 
 GONE_SECONDS = 120.0
 _TIMEOUT_SECONDS = 30.0

@@ -12,7 +12,7 @@ from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.namespaces import empty
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.target import Body, Target, size_field
-from sandberth.lab.bench.watching import Watches
+from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import Display
 
 _POLL_SECONDS = 0.5

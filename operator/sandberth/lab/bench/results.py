@@ -10,8 +10,8 @@ from sandberth import __version__
 from sandberth.lab.bench.comparison import by_kind
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.session import Surroundings
-from sandberth.lab.bench.statistics import rounded
 from sandberth.lab.bench.summary import Run
+from sandberth.lab.statistics import rounded
 
 
 def results(

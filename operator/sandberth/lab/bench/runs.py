@@ -14,17 +14,17 @@ from sandberth.lab.bench.arrivals import due_seconds
 from sandberth.lab.bench.deleting import Deleter
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.meters import Meters
-from sandberth.lab.bench.milestones import Milestones
 from sandberth.lab.bench.namespaces import GONE_SECONDS
-from sandberth.lab.bench.nodeload import Census
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.pools import Pool
-from sandberth.lab.bench.recorder import Recorder
-from sandberth.lab.bench.sending import Sender
 from sandberth.lab.bench.summary import Reading, Readings, Run, failures, summarize
 from sandberth.lab.bench.target import SANDBOXES, Target
-from sandberth.lab.bench.tasks import in_background
-from sandberth.lab.bench.watching import Watches
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.nodeload import Census
+from sandberth.lab.burst.recorder import Recorder
+from sandberth.lab.burst.sending import Sender
+from sandberth.lab.burst.tasks import in_background
+from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import Display
 from sandberth.lab.sim.distributions import parse_times
 

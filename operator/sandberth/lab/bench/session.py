@@ -15,17 +15,17 @@ from sandberth.kube.api.installedflags import read_installed_flags
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.api.paths import configmap_path
 from sandberth.kube.names import FLAGS_CONFIGMAP, NAMESPACE
-from sandberth.lab.bench.census import take_census
 from sandberth.lab.bench.comparison import interleaved
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.meters import scrape_error
 from sandberth.lab.bench.namespaces import empty, prepare, remove
-from sandberth.lab.bench.nodeload import Census
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.runs import RunContext, run_load, run_singles, warm_up
 from sandberth.lab.bench.summary import Run
 from sandberth.lab.bench.target import Target, check_accepted, find_targets
-from sandberth.lab.bench.watching import Watches
+from sandberth.lab.burst.census import take_census
+from sandberth.lab.burst.nodeload import Census
+from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import Display
 
 Show = Callable[[Run], None]

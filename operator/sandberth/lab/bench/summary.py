@@ -6,9 +6,9 @@ from typing import Any
 
 from sandberth.core.wording import counted
 from sandberth.lab.bench.apirequests import Requests, claim_writes, per_object
-from sandberth.lab.bench.milestones import Milestones
-from sandberth.lab.bench.nodeload import Census, node_figures
-from sandberth.lab.bench.statistics import rate, spread
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.nodeload import Census, node_figures
+from sandberth.lab.statistics import rate, spread
 
 # Maps the name of each latency to the two timestamps in `Milestones` that mark its start and its end.
 LATENCIES = {

@@ -10,10 +10,10 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import path_of
 from sandberth.kube.documents import read_documents, text_of
-from sandberth.lab.bench.decoding import LABEL, LABEL_VALUE
 from sandberth.lab.bench.errors import BenchError, TemplateError
 from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Parameters
-from sandberth.lab.bench.readiness import Readiness, parse_readiness
+from sandberth.lab.burst.decoding import LABEL, LABEL_VALUE
+from sandberth.lab.burst.readiness import Readiness, parse_readiness
 
 Body = dict[str, Any]
 

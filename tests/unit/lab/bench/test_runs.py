@@ -7,10 +7,10 @@ import pytest
 from sandberth.lab.bench import runs
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.parameters import Parameters
-from sandberth.lab.bench.recorder import Recorder
 from sandberth.lab.bench.runs import RunContext, warm_up
-from sandberth.lab.bench.sending import Sender
 from sandberth.lab.bench.target import SANDBOXES, Target
+from sandberth.lab.burst.recorder import Recorder
+from sandberth.lab.burst.sending import Sender
 from sandberth.lab.cluster.display import QuietDisplay
 from tests.unit.bench_builders import a_pod
 

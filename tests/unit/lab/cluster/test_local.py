@@ -8,7 +8,7 @@ from typing import NoReturn
 import pytest
 import yaml
 
-from sandberth.lab.bench.localcluster import ClusterPlan, start_cluster
+from sandberth.lab.burst.localcluster import ClusterPlan, start_cluster
 from sandberth.lab.cluster import local
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.errors import ClusterError

@@ -15,9 +15,9 @@ import pytest
 
 from sandberth.cli.common.outcome import interruptible
 from sandberth.lab.bench import measuring
-from sandberth.lab.bench.localcluster import ClusterPlan
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.session import Surroundings
+from sandberth.lab.burst.localcluster import ClusterPlan
 from sandberth.lab.cluster import local, processes, running, services
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.local import LocalCluster

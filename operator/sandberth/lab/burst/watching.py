@@ -8,11 +8,11 @@ from typing import Any, Self
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.store import Store
-from sandberth.lab.bench.decoding import decode_object, decode_pod
 from sandberth.lab.bench.errors import BenchError
-from sandberth.lab.bench.recorder import Recorder, SeenObject, SeenPod
 from sandberth.lab.bench.target import PODS, Target
-from sandberth.lab.bench.tasks import in_background
+from sandberth.lab.burst.decoding import decode_object, decode_pod
+from sandberth.lab.burst.recorder import Recorder, SeenObject, SeenPod
+from sandberth.lab.burst.tasks import in_background
 
 _SYNC_SECONDS = 30.0
 

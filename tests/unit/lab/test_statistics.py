@@ -2,7 +2,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.lab.bench.statistics import medians, percentile, rate, rounded, spread
+from sandberth.lab.statistics import medians, percentile, rate, rounded, spread
 
 
 @pytest.mark.parametrize(("fraction", "value"), [(0.0, 1), (0.01, 1), (0.5, 50), (0.9, 90), (0.99, 99), (1.0, 100)])

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sandberth.core.evenness import coefficient_of_variation
-from sandberth.lab.bench.milestones import Milestones
+from sandberth.lab.burst.milestones import Milestones
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,8 +4,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from sandberth.lab.bench.decoding import created_uid, decode_object, decode_pod
-from sandberth.lab.bench.recorder import SeenObject, SeenPod
+from sandberth.lab.burst.decoding import created_uid, decode_object, decode_pod
+from sandberth.lab.burst.recorder import SeenObject, SeenPod
 
 METADATA: dict[str, Any] = {"uid": "u", "name": "n", "namespace": "here", "resourceVersion": "7", "managedFields": [{}]}
 

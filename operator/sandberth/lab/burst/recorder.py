@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from sandberth.lab.bench.milestones import Milestones
-from sandberth.lab.bench.readiness import Readiness
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.readiness import Readiness
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import msgspec
 
 from sandberth.core.quantity import QuantityError, cpu_millicores
 from sandberth.kube import names
-from sandberth.lab.bench.recorder import SeenObject, SeenPod
+from sandberth.lab.burst.recorder import SeenObject, SeenPod
 
 LABEL = "app.kubernetes.io/managed-by"
 LABEL_VALUE = "sandberth-bench"

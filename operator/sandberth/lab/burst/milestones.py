@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from sandberth.lab.bench.statistics import rounded
+from sandberth.lab.statistics import rounded
 
 STAGES = ("submitted", "created", "pod_created", "placed", "running", "ready", "deleted", "gone")
 

@@ -2,7 +2,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.lab.bench.readiness import Readiness, parse_readiness
+from sandberth.lab.burst.readiness import Readiness, parse_readiness
 
 
 def conditions(kind: str, status: str) -> dict[str, Any]:

@@ -10,11 +10,11 @@ import pytest
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.loginplugin import LoginError
-from sandberth.lab.bench import sending
-from sandberth.lab.bench.readiness import Readiness
-from sandberth.lab.bench.recorder import Recorder
-from sandberth.lab.bench.sending import Sender, delete_object
 from sandberth.lab.bench.target import SANDBOXES, Target
+from sandberth.lab.burst import sending
+from sandberth.lab.burst.readiness import Readiness
+from sandberth.lab.burst.recorder import Recorder
+from sandberth.lab.burst.sending import Sender, delete_object
 
 Answer = Exception | None
 TARGET = Target("sandbox", "sandbox", SANDBOXES, lambda cpu: {"spec": {"cpu": cpu}}, Readiness())

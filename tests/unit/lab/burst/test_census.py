@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
-from sandberth.lab.bench.census import take_census
+from sandberth.lab.burst.census import take_census
 
 
 class FakeClient:

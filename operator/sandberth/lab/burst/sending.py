@@ -10,10 +10,10 @@ from sandberth.core.quantity import cpu_millicores
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import backoff_seconds, retry_after_seconds
-from sandberth.lab.bench.decoding import created_uid
-from sandberth.lab.bench.milestones import Milestones
-from sandberth.lab.bench.recorder import Recorder
 from sandberth.lab.bench.target import Resource, Target
+from sandberth.lab.burst.decoding import created_uid
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.recorder import Recorder
 
 _TRIES = 5
 _PAUSE_SECONDS = 0.2

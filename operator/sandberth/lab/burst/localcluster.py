@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from sandberth.lab.bench.background import background_millicores, simulate_background
+from sandberth.lab.burst.background import background_millicores, simulate_background
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display
 from sandberth.lab.cluster.kubectl import run_kubectl

@@ -2,9 +2,9 @@ from typing import Any
 
 import pytest
 
-from sandberth.lab.bench.milestones import Milestones
-from sandberth.lab.bench.readiness import Readiness
-from sandberth.lab.bench.recorder import Recorder, SeenObject
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.readiness import Readiness
+from sandberth.lab.burst.recorder import Recorder, SeenObject
 from tests.unit.bench_builders import a_pod
 
 READY = {"conditions": [{"type": "Ready", "status": "True"}]}

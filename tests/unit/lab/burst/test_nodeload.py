@@ -1,6 +1,6 @@
 import pytest
 
-from sandberth.lab.bench.nodeload import Census, node_figures
+from sandberth.lab.burst.nodeload import Census, node_figures
 from tests.unit.bench_builders import a_record
 
 EVEN = [a_record("a", node="node-1"), a_record("b", node="node-2")]
