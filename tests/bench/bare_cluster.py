@@ -1,6 +1,5 @@
 """A local cluster without the Sandberth operator, for measuring API requests in isolation."""
 
-import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -8,6 +7,7 @@ from typing import Any
 import yaml
 
 from sandberth.lab.cluster.display import display_for_stderr
+from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
 
 
@@ -20,10 +20,8 @@ def bare_cluster(
         name, nodes=nodes, scheduler=scheduler, audit=False, new=True, progress=display_for_stderr()
     )
     try:
-        kubectl = [str(cluster.kubectl), "--kubeconfig", str(cluster.kubeconfig)]
-        subprocess.run([*kubectl, "create", "-f", "-"], input=yaml.safe_dump_all(crds), text=True, check=True)
-        names = [crd["metadata"]["name"] for crd in crds]
-        subprocess.run([*kubectl, "wait", "--for=condition=Established", "crd", *names], check=True)
+        run_kubectl(cluster, "create", "-f", "-", text=yaml.safe_dump_all(crds))
+        run_kubectl(cluster, "wait", "--for=condition=Established", "crd", *(crd["metadata"]["name"] for crd in crds))
         yield cluster
     finally:
         cluster.down()

@@ -23,6 +23,8 @@ from sandberth.kube.api.kubeconfig import cluster_access
 from sandberth.kube.api.paths import path_of
 from sandberth.kube.names import SANDBOX_KIND
 from sandberth.lab.bench.processes import cpu_seconds
+from sandberth.lab.burst.namespaces import create_namespace
+from sandberth.lab.burst.tasks import for_each
 from sandberth.lab.cluster.local import LocalCluster
 from tests.bench.bare_cluster import bare_cluster
 
@@ -153,13 +155,7 @@ class Meter:
 
     async def ms_each(self, request: Callable[[int], Awaitable[None]], many: int) -> float:
         began, before = time.monotonic(), self.read()
-        numbers = iter(range(many))
-
-        async def some() -> None:
-            for number in numbers:
-                await request(number)
-
-        await asyncio.gather(*(some() for _ in range(AT_ONCE)))
+        await for_each(range(many), request, AT_ONCE)
         return (self.read() - before - self._idle_ms_a_second * (time.monotonic() - began)) / many
 
 
@@ -173,7 +169,7 @@ async def measure(cluster: LocalCluster, rounds: int, many: int) -> dict[str, li
     """Return the milliseconds and kB per request of every round, by kind of request."""
     meter = Meter(cluster.pids[SERVER])
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        await client.post(path_of("", "v1", "namespaces"), {"metadata": {"name": NAMESPACE}})
+        await create_namespace(client, NAMESPACE)
         kinds = {
             "status, PUT, one field": Kind(client, "one.sandberth.test", whole=True),
             "status, PATCH, one field": Kind(client, "one.sandberth.test", whole=False),

@@ -12,35 +12,36 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import count
 from pathlib import Path
 from typing import Any
 
-from sandberth.cli.common.outcome import interruptible
 from sandberth.cli.inspection.analysis.scorerecords import ask_local_process
 from sandberth.core.errors import SandberthError
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
-from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.kube.api.listing import list_objects
-from sandberth.kube.api.paths import capacity_path, node_path
-from sandberth.kube.api.store import Store
+from sandberth.kube.api.listing import list_all
+from sandberth.kube.api.paths import node_path
 from sandberth.kube.resources.pods import PodFacts, decode_pod
-from sandberth.lab.bench import namespaces
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.parameters import SANDBOX_TARGET, SCORED_POD_TARGET
-from sandberth.lab.bench.target import PODS, SANDBOXES
+from sandberth.lab.burst import resources
 from sandberth.lab.burst.background import simulate_background
-from sandberth.lab.burst.tasks import in_background
+from sandberth.lab.burst.burst import Burst, open_burst
+from sandberth.lab.burst.localcluster import ClusterPlan, refresh_reports, restart_reporter, start_cluster
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.namespaces import create_namespace
+from sandberth.lab.burst.readiness import Readiness
+from sandberth.lab.burst.recorder import SeenPod
+from sandberth.lab.burst.resources import PODS, SANDBOXES, Body
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display, display_for_stderr
-from sandberth.lab.cluster.interrupts import undisturbed
+from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.cluster.local import LocalCluster
 from tests.bench import scorecard_cases as cases
 from tests.bench.scorecard_cases import CASES, NODES, Start, Workload
@@ -48,7 +49,6 @@ from tests.bench.scorecard_table import CONTENDERS, Results, table, verdicts
 
 NAMESPACE = "placement"
 TIMEOUT_SECONDS = 180.0
-POLL_SECONDS = 0.1
 # The operator and the schedulers that it is compared with need time to see changed Nodes and node reports.
 SETTLE_SECONDS = 1.0
 # The benchmark pauses its deletion and replacement of Pods while MOST_UNSTARTED new Pods are waiting to start.
@@ -59,25 +59,14 @@ MOST_UNSTARTED = 10
 def manifest(contender: str, name: str, start: Start) -> dict[str, Any]:
     """Return a Sandbox, or a plain Pod with the requests and limits that the Sandbox's Pod would have."""
     size = {"cpu": format_cpu(start.cpu_millicores), "memory": format_bytes(start.memory_bytes)}
-    spec: dict[str, Any]
     if contender == SANDBOX_TARGET:
-        spec = {"image": start.image, "resources": size}
-        return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": {"name": name}, "spec": spec}
-    resources = {"requests": size | {"cpu": format_cpu(start.requested_millicores)}, "limits": size}
-    containers = [{"name": "main", "image": start.image, "resources": resources}]
+        return resources.sandbox(name, {"image": start.image, "resources": size})
+    sizes = {"requests": size | {"cpu": format_cpu(start.requested_millicores)}, "limits": size}
+    containers = [{"name": "main", "image": start.image, "resources": sizes}]
     spec = {"containers": containers, "restartPolicy": "Never", "automountServiceAccountToken": False}
     if contender == SCORED_POD_TARGET:
         spec["schedulerName"] = names.SCHEDULER_NAME
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
-
-
-async def until(predicate: Callable[[], bool], what: str) -> None:
-    """Wait until the predicate holds. Raises BenchError, which says `what` was awaited."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not predicate():
-        if time.monotonic() > deadline:
-            raise BenchError(f"waited {TIMEOUT_SECONDS:.0f} s in vain until {what}")
-        await asyncio.sleep(POLL_SECONDS)
+    return resources.pod(name, spec)
 
 
 class Run:
@@ -86,26 +75,22 @@ class Run:
     def __init__(self, cluster: LocalCluster, client: Client, case: str, contender: str) -> None:
         self._cluster, self._client, self._case, self._contender = cluster, client, case, contender
         self._resource = SANDBOXES if contender == SANDBOX_TARGET else PODS
-        self._names = (f"{case}-{contender}-{number}" for number in count())
-        self._pods: Store[PodFacts] = Store()
+        self._starts: dict[str, Start] = {}
 
     async def measure(self, workload: Workload) -> dict[str, Any]:
         """Return the figures of a workload, and leave the nodes empty."""
-        informer = Informer(self._client, PODS.path(NAMESPACE), self._pods, decode_pod)
-        async with in_background(informer.run()):
-            await self._prepare_nodes(workload)
-            pods = await self._start_all(workload.starts)
+        await self._prepare_nodes(workload)
+        async with open_burst(self._client, NAMESPACE, self._resource, self._manifest, Readiness()) as burst:
+            pods = await self._start_all(burst, workload.starts)
             if self._case == "big":
-                figures = await self._wait_for_big([pod.name for pod in pods], workload.starts[0])
+                figures = await self._wait_for_big(burst, workload.starts[0])
             else:
                 nodes = [pod.node_name for pod in pods]
                 figures = {**cases.placement_figures(workload, nodes), "starts": len(pods), "counts": Counter(nodes)}
                 if self._contender == SCORED_POD_TARGET:
                     figures["not_scored"] = await asyncio.to_thread(self._count_not_scored, pods)
-            path, at_once = self._resource.path(NAMESPACE), {"gracePeriodSeconds": 0}
-            await self._client.send("DELETE", path, params=at_once, timeout_seconds=TIMEOUT_SECONDS)
-            await informer.catch_up()
-            await until(lambda: not self._pods, "all Pods are gone")
+            if await burst.delete_all(TIMEOUT_SECONDS):
+                raise BenchError(f"waited {TIMEOUT_SECONDS:.0f} s in vain until all Pods are gone")
         return figures
 
     async def _prepare_nodes(self, workload: Workload) -> None:
@@ -113,33 +98,23 @@ class Run:
         for node in NODES:
             images = [{"names": [image], "sizeBytes": cases.IMAGE_BYTES} for image in workload.listed.get(node, ())]
             await self._client.patch(f"{node_path(node)}/status", {"status": {"images": images}})
-        former = await self._reports()
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while any(report == former[node] or report.get("pods") for node, report in (await self._reports()).items()):
-            if time.monotonic() > deadline:
-                raise BenchError(f"waited {TIMEOUT_SECONDS:.0f} s in vain until all nodes are reported as empty")
-            services.report_now(self._cluster)
-            await asyncio.sleep(SETTLE_SECONDS)
+        await asyncio.to_thread(refresh_reports, self._cluster, without="pods")
         await asyncio.sleep(SETTLE_SECONDS)
 
-    async def _reports(self) -> dict[str, dict[str, Any]]:
-        capacities = await list_objects(self._client, capacity_path())
-        return {each["metadata"]["name"]: each["status"]["report"] for each in capacities}
+    def _manifest(self, name: str) -> Body:
+        return manifest(self._contender, name, self._starts[name])
 
-    async def _create(self, start: Start) -> str:
-        name = next(self._names)
-        await self._client.post(self._resource.path(NAMESPACE), manifest(self._contender, name, start))
-        return name
+    async def _create(self, burst: Burst, start: Start) -> Milestones:
+        name = f"{self._case}-{self._contender}-{len(self._starts)}"
+        self._starts[name] = start
+        return await burst.create(burst.add(name))
 
-    def _running(self, name: str) -> PodFacts | None:
-        pod = self._pods.by_name(NAMESPACE, name)
-        return pod if pod is not None and pod.phase == "Running" else None
-
-    async def _start_all(self, starts: Sequence[Start]) -> list[PodFacts]:
+    async def _start_all(self, burst: Burst, starts: Sequence[Start]) -> list[PodFacts]:
         """Create the objects one after another, so that their order is fixed, and return their running Pods."""
-        created = [await self._create(start) for start in starts]
-        await until(lambda: all(map(self._running, created)), f"all {len(created)} Pods run")
-        pods = list(filter(None, map(self._running, created)))
+        records = [await self._create(burst, start) for start in starts]
+        await burst.require(burst.is_settled, TIMEOUT_SECONDS, f"all {len(records)} Pods run")
+        by_name = {pod.name: pod for pod in map(decode_pod, await list_all(self._client, PODS.path(NAMESPACE)))}
+        pods = [by_name[record.name] for record in records]
         for start, pod in zip(starts, pods, strict=True):
             if pod.requests.size != (expected := Resources(start.requested_millicores, start.memory_bytes)):
                 raise BenchError(f"Pod {pod.name} requests {pod.requests.size}, but all contenders need {expected}")
@@ -152,25 +127,28 @@ class Run:
         chosen = (reply.record and reply.record.decision.node for reply in replies)
         return sum(node != pod.node_name for node, pod in zip(chosen, pods, strict=True))
 
-    async def _wait_for_big(self, oldest_first: list[str], usual: Start) -> dict[str, Any]:
+    async def _wait_for_big(self, burst: Burst, usual: Start) -> dict[str, Any]:
         """Create one big object on full nodes, and replace those of the usual size until the big one starts."""
         changes: list[tuple[str, int]] = []
 
-        def record(old: PodFacts | None, new: PodFacts | None) -> None:
-            before, after = (pod.node_name if pod is not None and pod.bound else "" for pod in (old, new))
+        def record(old: SeenPod | None, new: SeenPod | None) -> None:
+            before, after = (pod.node if pod is not None else "" for pod in (old, new))
             if before != after:
                 changes.append((after, 1) if after else (before, -1))
 
-        self._pods.subscribe(record)
+        burst.watches.pods.store.subscribe(record)
+        oldest_first = burst.records
         factor = cases.BIG_TO_USUAL
-        big = await self._create(Start(usual.image, factor * usual.memory_bytes, factor * usual.cpu_millicores))
+        big = await self._create(burst, Start(usual.image, factor * usual.memory_bytes, factor * usual.cpu_millicores))
         began, replacements = time.monotonic(), 0
-        while (seconds := time.monotonic() - began) < cases.LONGEST_WAIT_SECONDS and not self._running(big):
-            running = [name for name in oldest_first if self._running(name)]
+        while (seconds := time.monotonic() - began) < cases.LONGEST_WAIT_SECONDS and big.running is None:
+            running = [each for each in oldest_first if each.running is not None]
             if len(oldest_first) - len(running) < MOST_UNSTARTED:
-                await self._client.delete(self._resource.path(NAMESPACE, running[0]))
+                await burst.sender.delete(running[0])
+                if running[0].deleted is None:
+                    raise BenchError(f"{running[0].name} cannot be deleted")
                 oldest_first.remove(running[0])
-                oldest_first.append(await self._create(usual))
+                oldest_first.append(await self._create(burst, usual))
                 replacements += 1
             await asyncio.sleep(began + seconds + 1 / cases.REPLACEMENTS_PER_SECOND - time.monotonic())
         passed_over = cases.bindings_while_free(changes)
@@ -183,44 +161,14 @@ class Run:
 
 
 @contextmanager
-def placement_cluster(seed: int, display: Display) -> Iterator[LocalCluster]:
-    """Yield a new cluster with the operator and both schedulers, and remove it afterwards. Raises ClusterError."""
-    cluster = LocalCluster.up(
-        "placement",
-        nodes=len(NODES),
-        node_cpu=str(cases.NODE_CPUS),
-        node_memory=format_bytes(cases.NODE_MEMORY_BYTES),
-        scheduler=True,
-        audit=False,
-        new=True,
-        progress=display,
-    )
-    completed = False
-    try:
-        with display.step("starting Sandberth and its scheduler"):
-            services.install(cluster)
-            services.start_operator(cluster, "--seed", str(seed))
-            services.start_reporter(cluster)
-            services.wait_until_reported(cluster)
-            services.start_scheduler(cluster)
-        yield cluster
-        completed = True
-    finally:
-        with undisturbed(), display.step("taking the cluster down"):
-            cluster.down(keep_logs=not completed)
-
-
-@contextmanager
 def hidden_load_reported(cluster: LocalCluster, millicores: Mapping[str, int]) -> Iterator[None]:
     """Make the nodes report this CPU use during the `with` block. Without it, they report their Pods' requests."""
     if millicores:
         simulate_background(cluster, millicores)
-        services.stop(cluster, services.REPORTER)
-        services.start_reporter(cluster, usage="metrics")
+        restart_reporter(cluster, "metrics")
     yield
     if millicores:
-        services.stop(cluster, services.REPORTER)
-        services.start_reporter(cluster)
+        restart_reporter(cluster, "requests")
 
 
 async def measure_case(
@@ -229,21 +177,23 @@ async def measure_case(
     """Return the figures of one case, by contender."""
     figures = {}
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        await namespaces.prepare(client, NAMESPACE, (), clean=False)
+        await create_namespace(client, NAMESPACE)
         for contender, workload in workloads.items():
             with display.step(f"{case}, {CONTENDERS[contender]}"):
                 figures[contender] = await Run(cluster, client, case, contender).measure(workload)
     return figures
 
 
-def measure(selected: Sequence[str], seed: int) -> Results:
+def measure(selected: Sequence[str], seed: int, cleanup: ExitStack) -> Results:
     """Run the selected cases on a new cluster."""
     display, results = display_for_stderr(), {}
-    with interruptible(), placement_cluster(seed, display) as cluster:
-        for case in selected:
-            workloads = {contender: cases.workload_of(case, contender, seed) for contender in CONTENDERS}
-            with hidden_load_reported(cluster, workloads[SANDBOX_TARGET].hidden_millicores):
-                results[case] = asyncio.run(measure_case(cluster, case, workloads, display))
+    memory = format_bytes(cases.NODE_MEMORY_BYTES)
+    plan = ClusterPlan("placement", len(NODES), str(cases.NODE_CPUS), node_memory=memory, seed=seed, scores=True)
+    cluster = start_cluster(plan, display, cleanup)
+    for case in selected:
+        workloads = {contender: cases.workload_of(case, contender, seed) for contender in CONTENDERS}
+        with hidden_load_reported(cluster, workloads[SANDBOX_TARGET].hidden_millicores):
+            results[case] = run_cancellable(partial(measure_case, cluster, case, workloads, display))
     return results
 
 
@@ -269,7 +219,8 @@ def main() -> int:
     machine = {"cpus": os.cpu_count(), "load_average": os.getloadavg()[0]}
     try:
         given.output.parent.mkdir(parents=True, exist_ok=True)
-        results = measure([case for case in CASES if case in (given.case or CASES)], given.seed)
+        selected = [case for case in CASES if case in (given.case or CASES)]
+        results = run_with_cleanup(partial(measure, selected, given.seed))
     except (SandberthError, OSError) as error:
         print(f"bench-placement: {error}", file=sys.stderr)
         return 2

@@ -14,10 +14,11 @@ import math
 import os
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -27,18 +28,19 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.kube.api.paths import pod_path
+from sandberth.kube.api.paths import namespace_path, pod_path
 from sandberth.lab.bench.errors import BenchError
-from sandberth.lab.bench.namespaces import empty, prepare, remove
+from sandberth.lab.bench.namespaces import empty, prepare
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.pools import Pool
-from sandberth.lab.bench.target import SANDBOXES, Body, Target, with_sandbox_pool
-from sandberth.lab.burst.sending import delete_object
+from sandberth.lab.bench.target import Target, with_sandbox_pool
+from sandberth.lab.burst.burst import Burst
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.resources import SANDBOXES, Body
 from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.statistics import percentile
-from tests.chaos.waiting import until
 from tests.kind.driver import GREETING, IMAGE, ClusterDriver
 
 PARTS = ("singles", "burst", "steady")
@@ -71,7 +73,7 @@ def first_output_at(log: str) -> float | None:
 
 def seconds_at(starts: Sequence[Start], fraction: float) -> float:
     """Return a percentile of the start-up times. A program without output counts as infinitely slow."""
-    return percentile(sorted(math.inf if each.seconds is None else each.seconds for each in starts), fraction)
+    return percentile((math.inf if each.seconds is None else each.seconds for each in starts), fraction)
 
 
 def summary(starts: Sequence[Start]) -> str:
@@ -102,10 +104,10 @@ def a_target(command: Sequence[str], node: str = "") -> Target:
 class Starts:
     """Starts Sandboxes in one namespace. It waits on watches, so it sends few requests while programs start."""
 
-    def __init__(self, client: Client, watches: Watches, namespace: str, deadline_seconds: float) -> None:
-        self._client = client
+    def __init__(self, watches: Watches, deadline_seconds: float) -> None:
+        self._client = watches.client
         self._watches = watches
-        self._namespace = namespace
+        self._namespace = watches.namespace
         self._seconds = deadline_seconds
         self._numbers = count(1)
 
@@ -116,13 +118,18 @@ class Starts:
             for _ in range(rounds):
                 await pool.until_full()
                 await asyncio.sleep(_QUIET_SECONDS)
-                starts += await self._burst(target, size)
+                async with self._burst(target).active() as burst:
+                    starts += await self._start_at_once(burst, size)
         return starts
 
     async def steady(self, target: Target, *, pool: int, claims: int, rate: float, backlog: int) -> list[Start]:
         """Start short-lived Sandboxes at a fixed rate. Stop early if `backlog` of them are unfinished."""
         tasks: list[asyncio.Task[Start]] = []
-        async with self._pool(target, pool).filled(QuietDisplay()), asyncio.TaskGroup() as group:
+        async with (
+            self._pool(target, pool).filled(QuietDisplay()),
+            self._burst(target).active() as burst,
+            asyncio.TaskGroup() as group,
+        ):
             began = time.monotonic() + _QUIET_SECONDS
             for number in range(claims):
                 await asyncio.sleep(max(0, began + number / rate - time.monotonic()))
@@ -132,46 +139,43 @@ class Starts:
                     break
                 if done and number % 100 == 0:
                     print(f"  so far: {summary(done)}", flush=True)
-                tasks.append(group.create_task(self._run_to_end(target)))
+                tasks.append(group.create_task(self._run_to_end(burst)))
         return [task.result() for task in tasks]
 
     def _pool(self, target: Target, size: int) -> Pool:
         asked = Parameters(namespace=self._namespace, cpu=(_CPU,), pool=size, deadline_seconds=self._seconds)
         return Pool(self._client, target, asked, self._watches)
 
-    async def _burst(self, target: Target, size: int) -> list[Start]:
-        starts = await asyncio.gather(*(self._create(target) for _ in range(size)))
-        await self._until(lambda: all(self._is_in(each, "Running", "Failed") for each in starts))
+    def _burst(self, target: Target) -> Burst:
+        manifest = partial(target.body, self._namespace, cpu=_CPU)
+        has_pool = bool(target.pool)
+        return Burst(
+            self._watches, SANDBOXES, manifest, has_pool=has_pool, keep_going=True, deletes_at_once=_DELETES_AT_ONCE
+        )
+
+    async def _start_at_once(self, burst: Burst, size: int) -> list[Start]:
+        records = [burst.add(f"box-{next(self._numbers)}") for _ in range(size)]
+        await burst.create_all(records, at_once=size)
+        await burst.until(lambda: all(self._is_in(each, "Running", "Failed") for each in records), self._seconds)
         # Wait before reading the logs, because after a warm start a Sandbox is Running before its program starts.
         await asyncio.sleep(_QUIET_SECONDS)
-        for start in starts:
-            await self._read_log(start)
-        pods = {self._status(each).get("podName") for each in starts}
-        for start in starts:
-            await delete_object(self._client, SANDBOXES, self._namespace, start.name)
-        if not await self._until(lambda: not any(pod.name in pods for pod in self._watches.pods.store)):
+        starts = [await self._read_log(burst, record) for record in records]
+        if await burst.delete_all(self._seconds):
             raise BenchError(f"Pods are left {self._seconds:g} s after their Sandboxes were deleted; raise --deadline")
         return starts
 
-    async def _run_to_end(self, target: Target) -> Start:
-        start = await self._create(target)
-        await self._until(lambda: self._is_in(start, "Succeeded", "Failed"))
-        await self._read_log(start)
-        await delete_object(self._client, SANDBOXES, self._namespace, start.name)
+    async def _run_to_end(self, burst: Burst) -> Start:
+        record = await burst.create(burst.add(f"box-{next(self._numbers)}"))
+        await burst.until(lambda: self._is_in(record, "Succeeded", "Failed"), self._seconds)
+        start = await self._read_log(burst, record)
+        await burst.sender.delete(record)
         return start
 
-    async def _create(self, target: Target) -> Start:
-        start = Start(f"box-{next(self._numbers)}", time.time())
-        try:
-            await self._client.post(SANDBOXES.path(self._namespace), target.body(self._namespace, start.name, _CPU))
-        except SandberthError as error:
-            start.problem = str(error)
-        return start
-
-    async def _read_log(self, start: Start) -> None:
-        """Read the Pod's log, and store either the start-up time or the reason for failure in `start`."""
+    async def _read_log(self, burst: Burst, record: Milestones) -> Start:
+        """Read the Pod's log, and return either the start-up time or the reason for failure."""
+        start = Start(record.name, time.time() - (burst.now() - record.submitted), problem=record.error)
         while not start.problem:
-            status = self._status(start)
+            status = self._status(record)
             start.warm, start.node = bool(status.get("placement", {}).get("pool")), status.get("nodeName", "")
             try:
                 log = await self._log(status.get("podName") or start.name)
@@ -179,28 +183,24 @@ class Starts:
                 log = str(error)
             if (printed_at := first_output_at(log)) is not None:
                 start.seconds = printed_at - start.sent_at
-                return
+                break
             if status.get("phase") == "Failed" or time.time() > start.sent_at + self._seconds:
                 messages = [each.get("message") for each in status.get("conditions", ())]
                 start.problem = f"phase {status.get('phase')}, log {log!r}, conditions {messages}"
             else:
                 await asyncio.sleep(1)
+        return start
 
     async def _log(self, pod: str) -> str:
         path = f"{pod_path(self._namespace, pod)}/log"
         return (await self._client.send("GET", path, params={"timestamps": "true"}, accept="*/*")).decode()
 
-    def _status(self, start: Start) -> Body:
-        seen = self._watches.objects[0].store.by_name(self._namespace, start.name)
+    def _status(self, record: Milestones) -> Body:
+        seen = self._watches.objects[0].store.by_name(self._namespace, record.name)
         return (seen.status if seen else None) or {}
 
-    def _is_in(self, start: Start, *phases: str) -> bool:
-        return bool(start.problem) or self._status(start).get("phase") in phases
-
-    async def _until(self, condition: Callable[[], bool]) -> bool:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(until(condition, 0.25), self._seconds)
-        return condition()
+    def _is_in(self, record: Milestones, *phases: str) -> bool:
+        return bool(record.error) or self._status(record).get("phase") in phases
 
 
 async def measure(starts: Starts, node: str, given: argparse.Namespace) -> bool:
@@ -235,12 +235,12 @@ async def run(kubeconfig: Path, node: str, given: argparse.Namespace) -> bool:
     async with Client(cluster_access(kubeconfig), timeout_seconds=60) as client:
         await prepare(client, namespace, targets, clean=False)
         try:
-            async with Watches(client, namespace, targets) as watches:
-                return await measure(Starts(client, watches, namespace, given.deadline), node, given)
+            async with Watches(client, namespace, [SANDBOXES]) as watches:
+                return await measure(Starts(watches, given.deadline), node, given)
         finally:
             with suppress(SandberthError):  # A failed cleanup is harmless, because the namespace is deleted next.
                 await empty(client, namespace, targets, _DELETES_AT_ONCE)
-            await remove(client, namespace)
+            await client.delete(namespace_path(namespace))
 
 
 def options() -> argparse.ArgumentParser:

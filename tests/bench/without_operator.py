@@ -9,20 +9,21 @@ import argparse
 import asyncio
 import statistics
 import sys
-import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client
-from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.kube.api.paths import path_of, pod_path
-from sandberth.kube.api.store import Store
 from sandberth.kube.names import SANDBOX_KIND
-from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.lab.burst.burst import Burst, open_burst
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.namespaces import create_namespace
+from sandberth.lab.burst.resources import PODS, Body, Resource, pod, sandbox
+from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.statistics import percentile
 from tests.bench.bare_cluster import bare_cluster
 from tests.bench.request_cost import SERVER, SPEC, STATUS, Meter, crd_of
 
@@ -42,6 +43,17 @@ class Variant:
     name: str
     group: str | None
     status: Mapping[str, Any]
+
+    @property
+    def resource(self) -> Resource:
+        return Resource(self.group, "v1alpha1", "sandboxes") if self.group else PODS
+
+    @property
+    def head(self) -> Body:
+        return {"apiVersion": f"{self.group}/v1alpha1", "kind": SANDBOX_KIND}
+
+    def manifest(self, name: str) -> Body:
+        return sandbox(name, SPEC) | self.head if self.group else pod(name, POD)
 
 
 VARIANTS = (
@@ -72,112 +84,62 @@ def crds() -> list[dict[str, Any]]:
     return [shipped, unchecked]
 
 
-class Burst:
-    """Creates a burst of Pods in a separate namespace, and measures it."""
+class StandIn:
+    """Sends the requests of an operator for the objects of a burst. Plain Pods need none."""
 
-    def __init__(self, client: Client, variant: Variant, namespace: str, count: int, at_once: int) -> None:
-        self._client = client
-        self._at_once = at_once
-        self._variant = variant
-        self._namespace = namespace
-        self._count = count
-        self._made: dict[str, Mapping[str, Any]] = {}  # Maps each custom resource's name to its metadata.
-        self._to_create: asyncio.Queue[str] = asyncio.Queue()
-        self._to_place: asyncio.Queue[str] = asyncio.Queue()
-        self._to_update: asyncio.Queue[str] = asyncio.Queue()
-        self._created_s: dict[str, float] = {}
-        self._bound_s: dict[str, float] = {}
-        self._running_s: dict[str, float] = {}
-        self._written_s: dict[str, float] = {}
-        self._unwritten = count
-        self._done = asyncio.Event()
+    def __init__(self, burst: Burst, variant: Variant, tasks: asyncio.TaskGroup) -> None:
+        self.status_seconds: list[float] = []
+        self._burst, self._variant, self._tasks = burst, variant, tasks
+        self._client, self._namespace = burst.watches.client, burst.watches.namespace
+        self._placements, self._statuses = asyncio.Semaphore(PLACEMENTS), asyncio.Semaphore(STATUSES)
+        self._created: set[str] = set()
+        self._running: set[str] = set()
+        burst.recorder.listeners.append(self._changed)
 
-    async def run(self, meter: Meter) -> Results:
-        await self._client.post(path_of("", "v1", "namespaces"), {"metadata": {"name": self._namespace}})
-        store: Store[PodFacts] = Store()
-        store.subscribe(self._pod_changed)
-        informer = Informer(self._client, pod_path(self._namespace), store, decode_pod)
-        following = asyncio.create_task(informer.run())
-        await informer.synced()
-        for number in range(self._count):
-            self._to_create.put_nowait(f"box-{number}")
-        began_s, before_ms = time.monotonic(), meter.read()
-        lanes = [
-            (self._at_once, self._to_create, self._create),
-            (PLACEMENTS, self._to_place, self._place),
-            (STATUSES, self._to_update, self._write_status),
-        ]
-        workers = [asyncio.create_task(_work(queue, step)) for many, queue, step in lanes for _ in range(many)]
-        async with asyncio.timeout(LONGEST_SECONDS):
-            await self._done.wait()
+    def _changed(self, record: Milestones) -> None:
+        if self._variant.group and record.created is not None and record.name not in self._created:
+            self._created.add(record.name)
+            self._tasks.create_task(self._place(record))
+        if record.running is not None and record.name not in self._running:
+            self._running.add(record.name)
+            self._tasks.create_task(self._write_status(record))
+
+    async def _place(self, record: Milestones) -> None:
+        owner = {**self._variant.head, "controller": True, "name": record.name, "uid": record.uid}
+        node = f"node-{int(record.name.partition('-')[2]) % NODES}"
+        body = {"metadata": {"name": record.name, "ownerReferences": [owner]}, "spec": {**POD, "nodeName": node}}
+        async with self._placements:
+            await self._client.post(PODS.path(self._namespace), body)
+
+    async def _write_status(self, record: Milestones) -> None:
+        if self._variant.group:
+            metadata = {"name": record.name, "resourceVersion": str(record.created_version)}
+            body = {**self._variant.head, "metadata": metadata, "status": self._variant.status}
+            path = f"{self._variant.resource.path(self._namespace, record.name)}/status"
+            async with self._statuses:
+                await self._client.put(path, body, {"fieldValidation": "Ignore"})
+        self.status_seconds.append(self._burst.now() - record.running)
+
+
+async def run(client: Client, meter: Meter, variant: Variant, namespace: str, count: int, *, at_once: int) -> Results:
+    await create_namespace(client, namespace)
+    async with open_burst(client, namespace, variant.resource, variant.manifest) as burst:
+        before_ms = meter.read()
+        async with asyncio.TaskGroup() as tasks:
+            operator = StandIn(burst, variant, tasks)
+            await burst.create_all([burst.add(f"box-{number}") for number in range(count)], at_once)
+            await burst.require(burst.is_settled, LONGEST_SECONDS, "all Pods run")
         server_ms = meter.read() - before_ms
-        for task in (following, *workers):
-            task.cancel()
-        await self._remove()
-        return Results(
-            self._count / (max(self._bound_s.values()) - began_s),
-            server_ms / self._count,
-            _p99(self._created_s, self._bound_s),
-            _p99(self._running_s, self._written_s),
-        )
-
-    def _path(self, name: str = "", subresource: str = "") -> str:
-        group = self._variant.group or ""
-        return path_of(group, "v1alpha1", "sandboxes", namespace=self._namespace, name=name, subresource=subresource)
-
-    async def _create(self, name: str) -> None:
-        if self._variant.group is None:
-            await self._client.post(pod_path(self._namespace), {"metadata": {"name": name}, "spec": POD})
-            self._created_s[name] = time.monotonic()
-            return
-        head = {"apiVersion": f"{self._variant.group}/v1alpha1", "kind": SANDBOX_KIND}
-        made = await self._client.post(self._path(), {**head, "metadata": {"name": name}, "spec": SPEC})
-        self._created_s[name] = time.monotonic()
-        self._made[name] = made["metadata"]
-        self._to_place.put_nowait(name)
-
-    async def _place(self, name: str) -> None:
-        owner = {"apiVersion": f"{self._variant.group}/v1alpha1", "kind": SANDBOX_KIND, "controller": True}
-        owner |= {"name": name, "uid": self._made[name]["uid"]}
-        node = f"node-{int(name.partition('-')[2]) % NODES}"
-        metadata = {"name": name, "ownerReferences": [owner]}
-        await self._client.post(pod_path(self._namespace), {"metadata": metadata, "spec": {**POD, "nodeName": node}})
-
-    def _pod_changed(self, _: PodFacts | None, pod: PodFacts | None) -> None:
-        if pod is None:
-            return
-        if pod.node_name:
-            self._bound_s.setdefault(pod.name, time.monotonic())
-        if pod.phase == "Running" and pod.name not in self._running_s:
-            self._running_s[pod.name] = time.monotonic()
-            self._to_update.put_nowait(pod.name)
-
-    async def _write_status(self, name: str) -> None:
-        if self._variant.group is not None:
-            head = {"apiVersion": f"{self._variant.group}/v1alpha1", "kind": SANDBOX_KIND}
-            metadata = {key: self._made[name][key] for key in ("name", "namespace", "resourceVersion")}
-            body = {**head, "metadata": metadata, "status": self._variant.status}
-            await self._client.put(self._path(name, "status"), body, {"fieldValidation": "Ignore"})
-        self._written_s[name] = time.monotonic()
-        self._unwritten -= 1
-        if not self._unwritten:
-            self._done.set()
-
-    async def _remove(self) -> None:
-        if self._variant.group is not None:
-            await self._client.request("DELETE", self._path())
-        await self._client.request("DELETE", pod_path(self._namespace), body={"gracePeriodSeconds": 0})
-        while (await self._client.get(pod_path(self._namespace), {"limit": 1}))["items"]:  # noqa: ASYNC110
-            await asyncio.sleep(0.5)
-
-
-def _p99(begun_s: Mapping[str, float], ended_s: Mapping[str, float]) -> float:
-    return sorted(ended_s[name] - began_s for name, began_s in begun_s.items())[99 * len(begun_s) // 100 - 1]
-
-
-async def _work(queue: asyncio.Queue[str], step: Callable[[str], Awaitable[None]]) -> None:
-    while True:
-        await step(await queue.get())
+        # The garbage collector is slow to notice a new CRD.
+        await client.send("DELETE", PODS.path(namespace), body={"gracePeriodSeconds": 0})
+        if await burst.delete_all():
+            raise ClusterError(f"the Pods of namespace {namespace} are not gone")
+    return Results(
+        count / max(record.placed for record in burst.records),
+        server_ms / count,
+        percentile((record.between("created", "placed") for record in burst.records), 0.99),
+        percentile(operator.status_seconds, 0.99),
+    )
 
 
 async def measure(cluster: LocalCluster, repeats: int, count: int, at_once: int) -> dict[str, list[Results]]:
@@ -186,11 +148,12 @@ async def measure(cluster: LocalCluster, repeats: int, count: int, at_once: int)
     async with Client(cluster_access(cluster.kubeconfig), connections=200) as client:
         meter = Meter(cluster.pids[SERVER])
         for number, variant in enumerate(VARIANTS):  # Warm up, because the first bursts on a new API server are slower.
-            await Burst(client, variant, f"warm-up-{number}", count // 4, at_once).run(meter)
+            await run(client, meter, variant, f"warm-up-{number}", count // 4, at_once=at_once)
         for repeat in range(repeats):
             for number, variant in enumerate(VARIANTS if repeat % 2 else VARIANTS[::-1]):
-                burst = Burst(client, variant, f"burst-{repeat}-{number}", count, at_once)
-                found[variant.name].append(await burst.run(meter))
+                found[variant.name].append(
+                    await run(client, meter, variant, f"burst-{repeat}-{number}", count, at_once=at_once)
+                )
     return found
 
 

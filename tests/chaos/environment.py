@@ -20,7 +20,7 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.kube.api.paths import path_of
+from sandberth.lab.burst.namespaces import create_namespace
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.nodes import NodeSize
@@ -159,7 +159,7 @@ async def chaos_environment(settings: Settings) -> AsyncIterator[Environment]:
         await asyncio.to_thread(services.install, cluster)
         client = await stack.enter_async_context(Client(cluster_access(cluster.kubeconfig)))
         session = await stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=2)))
-        await _make_namespace(client)
+        await create_namespace(client, NAMESPACE)
         replicas = []
         for number in range(settings.replicas):
             name = f"operator-{number}"
@@ -206,15 +206,3 @@ async def _proxy(stack: AsyncExitStack, settings: Settings, cluster: LocalCluste
     tls = ssl.create_default_context(cafile=str(cluster.ca_file))
     proxy = Proxy(cluster.server, tls, Random(settings.seed * 100 + number))
     return await stack.enter_async_context(proxy)
-
-
-async def _make_namespace(client: Client) -> None:
-    await client.post("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
-    async with asyncio.timeout(_READY_SECONDS):
-        while True:
-            try:
-                await client.get(path_of("", "v1", "serviceaccounts", namespace=NAMESPACE, name="default"))
-            except ApiError:
-                await asyncio.sleep(0.1)
-            else:
-                return

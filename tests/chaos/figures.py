@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 
+from sandberth.lab import statistics
+
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """Return the smallest value that at least this share of the values does not exceed, or 0 if there are none."""
-    ordered = sorted(values)
-    return ordered[max(0, -(-int(share * 100) * len(ordered) // 100) - 1)] if ordered else 0.0
+    return statistics.percentile(values or [0.0], share)
 
 
 def spread(values: Sequence[float], unit: str = "s") -> str:

@@ -9,20 +9,19 @@ import asyncio
 import statistics
 import sys
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from itertools import count
 
 from sandberth.core.errors import SandberthError
-from sandberth.kube import names
 from sandberth.kube.api.client import Client
-from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.kube.api.paths import path_of, pod_path, sandbox_path
-from sandberth.kube.api.store import Store
-from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.kube.api.paths import sandbox_path
 from sandberth.lab.bench.processes import cpu_seconds, resident_bytes
+from sandberth.lab.burst.burst import Burst, open_burst
 from sandberth.lab.burst.localcluster import ClusterPlan, start_cluster
+from sandberth.lab.burst.milestones import Milestones
+from sandberth.lab.burst.namespaces import create_namespace
+from sandberth.lab.burst.resources import SANDBOXES, Body, sandbox
+from sandberth.lab.burst.tasks import in_background
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import display_for_stderr
 from sandberth.lab.cluster.local import LocalCluster
@@ -38,60 +37,21 @@ TIMEOUT_SECONDS = 600.0
 MIB = 2**20
 
 
-class Workload:
-    """Creates Sandboxes as a user would, and watches their Pods."""
-
-    def __init__(self, client: Client) -> None:
-        self.client = client
-        self.pods: Store[PodFacts] = Store()
-        self._numbers = count()
-        self._bound: dict[str, asyncio.Event] = {}
-        self.pods.subscribe(self._changed)
-
-    def _changed(self, _: PodFacts | None, new: PodFacts | None) -> None:
-        if new is not None and new.node_name and new.name in self._bound:
-            self._bound[new.name].set()
-
-    async def create(self) -> str:
-        """Create a Sandbox; return its name."""
-        name = f"box-{next(self._numbers)}"
-        spec = {"image": "registry.k8s.io/pause:3.10", "resources": {"cpu": "1", "memory": "1Gi"}}
-        metadata = {"name": name, "namespace": NAMESPACE}
-        body = {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": metadata, "spec": spec}
-        self._bound[name] = asyncio.Event()
-        await self.client.post(sandbox_path(NAMESPACE), body)
-        return name
-
-    async def bound(self, name: str) -> None:
-        """Wait until the Pod with this name is bound to a node."""
-        await asyncio.wait_for(self._bound[name].wait(), TIMEOUT_SECONDS)
-
-    def running(self) -> int:
-        """Return how many Pods run."""
-        return sum(pod.phase == "Running" for pod in self.pods)
-
-    async def fill(self, many: int) -> None:
-        """Create many Sandboxes, and return when all their Pods run."""
-        numbers = iter(range(many))
-
-        async def some() -> None:
-            for _ in numbers:
-                await self.create()
-
-        await asyncio.gather(*(some() for _ in range(CREATES_AT_ONCE)))
-        await until(lambda: self.running() >= many)
+def manifest(name: str) -> Body:
+    return sandbox(name, {"image": "registry.k8s.io/pause:3.10", "resources": {"cpu": "1", "memory": "1Gi"}})
 
 
-async def until(predicate: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not predicate():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {TIMEOUT_SECONDS:.0f} s")
-        await asyncio.sleep(0.1)
+async def create_one(burst: Burst) -> Milestones:
+    return await burst.create(burst.add(f"box-{len(burst.recorder.records)}"))
 
 
-async def peak(pid: int, into: list[int]) -> None:
-    """Sample a process's memory until cancelled."""
+async def until_placed(burst: Burst, record: Milestones) -> None:
+    await burst.require(lambda: record.placed is not None, TIMEOUT_SECONDS, f"{record.name} has a node")
+
+
+async def peak(cluster: LocalCluster, into: list[int]) -> None:
+    """Sample the operator's memory until cancelled."""
+    pid = services.pid(cluster, services.OPERATOR)
     while True:
         into += resident_bytes({"it": pid}).values()
         await asyncio.sleep(0.5)
@@ -112,66 +72,63 @@ async def steady(cluster: LocalCluster) -> None:
         print_result(f"at rest, {name}", f"{memory[name] / MIB:.0f} MiB, {share:.1%} of a core")
 
 
-async def restart(cluster: LocalCluster, workload: Workload) -> None:
+async def restart(cluster: LocalCluster, burst: Burst) -> None:
     """Print how long a restarted operator takes to place its first Sandbox."""
     await asyncio.to_thread(services.stop, cluster, services.OPERATOR)
-    name = await workload.create()
+    record = await create_one(burst)
     began = time.monotonic()
     starting = asyncio.create_task(asyncio.to_thread(services.start_operator, cluster))
-    await workload.bound(name)
+    await until_placed(burst, record)
     print_result("operator restart, until the first placement", f"{time.monotonic() - began:.1f} s")
     await starting
 
 
-async def storm(cluster: LocalCluster, workload: Workload) -> None:
+async def storm(cluster: LocalCluster, burst: Burst) -> None:
     """Print how long single Sandboxes take to be placed while all nodes report."""
     took = []
     for _ in range(STORMS):
         await asyncio.sleep(5)
         await asyncio.to_thread(services.report_now, cluster)
         for _ in range(SINGLES_PER_STORM):
-            name = await workload.create()
+            record = await create_one(burst)
             began = time.monotonic()
-            await workload.bound(name)
+            await until_placed(burst, record)
             took.append((time.monotonic() - began) * 1000)
     print_result("created to bound while all nodes report, p50", f"{statistics.median(took):.1f} ms")
     print_result("the longest of them", f"{max(took):.1f} ms")
 
 
+async def delete_collection(client: Client, burst: Burst) -> None:
+    """Print how long it takes to delete all Sandboxes with one request."""
+    began = time.monotonic()
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        # Repeat the collection delete, because the API server aborts it after a minute even if Sandboxes remain.
+        while burst.watches.left:
+            with suppress(SandberthError):
+                await client.send("DELETE", sandbox_path(NAMESPACE), timeout_seconds=TIMEOUT_SECONDS)
+            await asyncio.sleep(1)
+    print_result("all deleted, until the last Pod is gone", f"{time.monotonic() - began:.0f} s")
+
+
 async def measure(cluster: LocalCluster, many: int) -> None:
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        workload = Workload(client)
-        namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
-        await client.post(path_of("", "v1", "namespaces"), namespace)
-        informer = Informer(client, pod_path(NAMESPACE), workload.pods, decode_pod)
-        watching = asyncio.create_task(informer.run())
-        seen: list[int] = []
-        sampling = asyncio.create_task(peak(programs_of_cluster(cluster.server)[services.OPERATOR], seen))
-        began = time.monotonic()
-        await workload.fill(many)
-        seconds = time.monotonic() - began
-        print_result(f"{many:,} Sandboxes until all run", f"{seconds:.0f} s, {many / seconds:.0f} a second")
-        await steady(cluster)
-        print_result("operator, largest memory", f"{max(seen) / MIB:.0f} MiB")
-        sampling.cancel()
-        await restart(cluster, workload)
-        seen.clear()
-        sampling = asyncio.create_task(peak(programs_of_cluster(cluster.server)[services.OPERATOR], seen))
-        await storm(cluster, workload)
-        await steady(cluster)
-        print_result("operator, largest memory after the restart", f"{max(seen) / MIB:.0f} MiB")
-        sampling.cancel()
-        began = time.monotonic()
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            # Repeat the collection delete, because the API server aborts it after a minute even if Sandboxes remain.
-            while len(workload.pods):
-                with suppress(SandberthError):
-                    await client.send("DELETE", sandbox_path(NAMESPACE), timeout_seconds=TIMEOUT_SECONDS)
-                await asyncio.sleep(1)
-        print_result("all deleted, until the last Pod is gone", f"{time.monotonic() - began:.0f} s")
-        watching.cancel()
-        with suppress(asyncio.CancelledError):
-            await watching
+        await create_namespace(client, NAMESPACE)
+        async with open_burst(client, NAMESPACE, SANDBOXES, manifest) as burst:
+            seen: list[int] = []
+            async with in_background(peak(cluster, seen)):
+                await burst.create_all([burst.add(f"box-{number}") for number in range(many)], CREATES_AT_ONCE)
+                await burst.require(burst.is_settled, TIMEOUT_SECONDS, "all Sandboxes run")
+                seconds = burst.now()
+                print_result(f"{many:,} Sandboxes until all run", f"{seconds:.0f} s, {many / seconds:.0f} a second")
+                await steady(cluster)
+            print_result("operator, largest memory", f"{max(seen) / MIB:.0f} MiB")
+            await restart(cluster, burst)
+            seen.clear()
+            async with in_background(peak(cluster, seen)):
+                await storm(cluster, burst)
+                await steady(cluster)
+            print_result("operator, largest memory after the restart", f"{max(seen) / MIB:.0f} MiB")
+            await delete_collection(client, burst)
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""Computes percentiles, rates and medians for benchmark results."""
+"""Computes percentiles, rates and medians for the benchmarks and the simulator."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
@@ -6,11 +6,9 @@ from statistics import median
 from typing import Any
 
 
-def percentile(ordered: Sequence[float], fraction: float) -> float:
-    """Return a percentile by the nearest-rank method.
-
-    `ordered` must be sorted in ascending order and must not be empty.
-    """
+def percentile(values: Iterable[float], fraction: float) -> float:
+    """Return a percentile by the nearest-rank method. There must be at least one value."""
+    ordered = sorted(values)
     return ordered[max(0, math.ceil(fraction * len(ordered)) - 1)]
 
 

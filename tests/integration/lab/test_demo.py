@@ -116,7 +116,7 @@ def test_starting_a_local_cluster_again_restarts_only_the_services_that_have_die
 
 @pytest.mark.main_path
 def test_demo_runs_a_burst_in_each_accounting_mode_and_removes_its_cluster(spare_name: str, tmp_path: Path) -> None:
-    parameters = Parameters(count=60, rate=30, nodes=4, interval_seconds=1, bed=spare_name, check=False)
+    parameters = Parameters(count=60, rate=30, nodes=4, interval_seconds=1, cluster=spare_name, check=False)
     shown: list[Outcome] = []
 
     outcomes, wrong = run_bursts(parameters, QuietDisplay(), shown.append)
@@ -136,7 +136,14 @@ def test_demo_runs_a_burst_in_each_accounting_mode_and_removes_its_cluster(spare
 
 def test_demo_cluster_kept_after_the_run_exports_cpu_usage_for_every_node(spare_name: str) -> None:
     parameters = Parameters(
-        count=10, rate=10, nodes=2, interval_seconds=1, settings=("reconciled",), bed=spare_name, check=False, keep=True
+        count=10,
+        rate=10,
+        nodes=2,
+        interval_seconds=1,
+        settings=("reconciled",),
+        cluster=spare_name,
+        check=False,
+        keep=True,
     )
 
     run_bursts(parameters, QuietDisplay(), lambda _outcome: None)
@@ -149,7 +156,7 @@ def test_demo_cluster_kept_after_the_run_exports_cpu_usage_for_every_node(spare_
 
 @pytest.mark.soak
 def test_failed_demo_removes_its_cluster_and_keeps_the_logs(spare_name: str) -> None:
-    parameters = Parameters(count=1, nodes=1, settings=("no such setting",), bed=spare_name)
+    parameters = Parameters(count=1, nodes=1, settings=("no such setting",), cluster=spare_name)
 
     with pytest.raises(KeyError):
         run_bursts(parameters, QuietDisplay(), lambda _outcome: None)

@@ -83,7 +83,7 @@ def run_demo(
     typer.echo(f"numbers:  {output_dir / 'demo.json'}")
     typer.echo(picture_line(lambda: save_plot(parameters, outcomes, output_dir)))
     if keep:
-        _print_next_steps(parameters.bed)
+        _print_next_steps(parameters.cluster)
     for line in wrong:
         typer.echo(f"sandberth: {line}", err=True)
     if wrong:

@@ -51,8 +51,7 @@ class Meters:
         """Return the event loop lag in seconds, which limits the timing accuracy."""
         if not self._late:
             return {}
-        ordered = sorted(self._late)
-        return {"loop_late_p99": percentile(ordered, 0.99), "loop_late_max": ordered[-1]}
+        return {"loop_late_p99": percentile(self._late, 0.99), "loop_late_max": max(self._late)}
 
     async def _requests(self) -> tuple[Requests | None, dict[str, float]]:
         """Return the API server's counters and, if it is not a local process, the CPU time that it reports."""

@@ -11,7 +11,8 @@ from sandberth.kube.api.client import Client
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.namespaces import empty
 from sandberth.lab.bench.parameters import Parameters
-from sandberth.lab.bench.target import Body, Target, size_field
+from sandberth.lab.bench.target import Target, size_field
+from sandberth.lab.burst.resources import Body
 from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import Display
 

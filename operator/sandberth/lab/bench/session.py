@@ -13,12 +13,12 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.installedflags import read_installed_flags
 from sandberth.kube.api.kubeconfig import ClusterAccess
-from sandberth.kube.api.paths import configmap_path
+from sandberth.kube.api.paths import configmap_path, namespace_path
 from sandberth.kube.names import FLAGS_CONFIGMAP, NAMESPACE
 from sandberth.lab.bench.comparison import interleaved
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.meters import scrape_error
-from sandberth.lab.bench.namespaces import empty, prepare, remove
+from sandberth.lab.bench.namespaces import empty, prepare
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.runs import RunContext, run_load, run_singles, warm_up
 from sandberth.lab.bench.summary import Run
@@ -69,11 +69,12 @@ async def run_benchmark(
                 for each in (*target.pool, target):
                     await check_accepted(client, each, parameters.namespace, parameters.cpu[0])
             census, scrape = await _inspect_cluster(client, parameters, surroundings.notes)
-            watches = [await stack.enter_async_context(Watches(client, each, targets)) for each in namespaces]
+            resources = [target.resource for target in targets]
+            watches = [await stack.enter_async_context(Watches(client, each, resources)) for each in namespaces]
             for note in surroundings.notes:
                 display.say(f"note: {note}")
             probed = watches[1] if parameters.probes else None
-            context = RunContext(client, parameters, display, watches[0], probed, namespaces[-1], census, pids, scrape)
+            context = RunContext(client, parameters, display, watches[0], probed, census, pids, scrape)
             await _run_all(context, targets, show)
         return surroundings
 
@@ -147,7 +148,7 @@ async def _clean_up(
     rest = "finish it with: sandberth bench --clean"
     if made:
         try:
-            await remove(client, namespace)
+            await client.delete(namespace_path(namespace))
             rest = "the namespace is being deleted with all that is in it"
         except SandberthError as error:
             problem = problem or str(error)

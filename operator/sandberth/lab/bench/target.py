@@ -8,32 +8,14 @@ from typing import Any
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import path_of
 from sandberth.kube.documents import read_documents, text_of
 from sandberth.lab.bench.errors import BenchError, TemplateError
 from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET, WARM_TARGET, Parameters
-from sandberth.lab.burst.decoding import LABEL, LABEL_VALUE
 from sandberth.lab.burst.readiness import Readiness, parse_readiness
+from sandberth.lab.burst.resources import PODS, POOLS, SANDBOXES, Body, Resource
 
-Body = dict[str, Any]
-
-
-@dataclass(frozen=True, slots=True)
-class Resource:
-    """A namespaced resource as the API server serves it."""
-
-    group: str
-    version: str
-    plural: str
-
-    def path(self, namespace: str, name: str | None = None) -> str:
-        """Return the path of the collection, or of one object."""
-        return path_of(self.group, self.version, self.plural, namespace=namespace, name=name)
-
-
-PODS = Resource("", "v1", "pods")
-SANDBOXES = Resource(names.GROUP, names.VERSION, names.SANDBOXES)
-POOLS = Resource(names.GROUP, names.VERSION, names.SANDBOXPOOLS)
+LABEL = "app.kubernetes.io/managed-by"
+LABEL_VALUE = "sandberth-bench"
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,9 +9,6 @@ from sandberth.core.quantity import QuantityError, cpu_millicores
 from sandberth.kube import names
 from sandberth.lab.burst.recorder import SeenObject, SeenPod
 
-LABEL = "app.kubernetes.io/managed-by"
-LABEL_VALUE = "sandberth-bench"
-
 
 class _Slim(msgspec.Struct, rename="camel", gc=False):
     pass
@@ -91,11 +88,6 @@ def decode_object(content: bytes) -> SeenObject:
     seen = _OBJECTS.decode(content)
     metadata = seen.metadata
     return SeenObject(metadata.uid, metadata.namespace, metadata.name, int(metadata.resource_version), seen.status)
-
-
-def created_uid(content: bytes) -> str:
-    """Return the new object's UID from the response to a create request."""
-    return _OBJECTS.decode(content).metadata.uid
 
 
 def _millicores(annotations: Mapping[str, str], spec: _PodSpec) -> int:

@@ -1,20 +1,27 @@
-"""Starts a local cluster for one benchmark, in which kube-scheduler and Sandberth share the same nodes."""
+"""Starts a local cluster with Sandberth for the demo or a benchmark, and brings its reports up to date."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
+from sandberth.kube.api.paths import capacity_path
 from sandberth.lab.burst.background import background_millicores, simulate_background
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display
+from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
+from sandberth.lab.cluster.polling import wait_until
+
+_TIMEOUT_SECONDS = 60.0
+_LATE = "not every node has a new report"
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterPlan:
-    """The settings of the local cluster that `sandberth bench --bed` creates."""
+    """The settings of the local cluster of a benchmark."""
 
     name: str
     nodes: int = 100
@@ -29,6 +36,7 @@ class ClusterPlan:
     # sends them as an administrator, who is exempt.
     as_tenant: bool = False
     scores: bool = False  # Whether to also start the optional `sandberth` scheduler.
+    node_memory: str = "512Gi"
 
 
 def start_cluster(plan: ClusterPlan, display: Display, cleanup: ExitStack) -> LocalCluster:
@@ -40,6 +48,7 @@ def start_cluster(plan: ClusterPlan, display: Display, cleanup: ExitStack) -> Lo
         plan.name,
         nodes=plan.nodes,
         node_cpu=plan.node_cpu,
+        node_memory=plan.node_memory,
         scheduler=True,
         audit=False,
         new=True,
@@ -51,15 +60,25 @@ def start_cluster(plan: ClusterPlan, display: Display, cleanup: ExitStack) -> Lo
         if plan.background is not None:
             simulate_background(cluster, background_millicores(plan.nodes, *plan.background, plan.seed))
         usage = "requests" if plan.background is None else "metrics"
-        services.start_operator(cluster, "--seed", str(plan.seed))
-        services.start_reporter(cluster, interval=f"{plan.interval_seconds:g}s", usage=usage)
-        services.wait_until_reported(cluster)
+        start_services(cluster, plan.seed, plan.interval_seconds, usage)
         if plan.flags:
             services.set_flags(cluster, plan.flags)
     if plan.scores:
         with display.step("starting the scheduler sandberth"):
             services.start_scheduler(cluster)
     return cluster
+
+
+def start_services(cluster: LocalCluster, seed: int, interval_seconds: float, usage: str) -> None:
+    """Start the operator and the reporter, and wait until every node is reported."""
+    services.start_operator(cluster, "--seed", str(seed))
+    services.start_reporter(cluster, interval=f"{interval_seconds:g}s", usage=usage)
+    services.wait_until_reported(cluster)
+
+
+def restart_reporter(cluster: LocalCluster, usage: str, interval_seconds: float = 20.0) -> None:
+    services.stop(cluster, services.REPORTER)
+    services.start_reporter(cluster, interval=f"{interval_seconds:g}s", usage=usage)
 
 
 def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
@@ -71,3 +90,37 @@ def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
     binding = ("--clusterrole=cluster-admin", f"--serviceaccount={namespace}:{account}")
     run_kubectl(cluster, "create", "clusterrolebinding", account, *binding)
     return service_account_kubeconfig(cluster, namespace, account, cluster.directory / f"{account}.kubeconfig")
+
+
+def refresh_reports(cluster: LocalCluster, *, without: str = "sandboxes") -> None:
+    """Trigger reports until their field `without` is empty, and wait until the operator has applied them."""
+    with cluster.api() as api:
+
+        def reports() -> dict[str, dict[str, Any]]:
+            items = api.get(capacity_path())["items"]
+            return {each["metadata"]["name"]: each.get("status", {}).get("report", {}) for each in items}
+
+        def renewed() -> bool:
+            before, taken = reports(), _reports_taken(cluster)
+            services.report_now(cluster)
+            _wait(lambda: all(_version(after) > _version(before[name]) for name, after in reports().items()), _LATE)
+            _wait(lambda: _reports_taken(cluster) >= taken + len(before), "the operator has not applied the reports")
+            return not any(report.get(without) for report in reports().values())
+
+        # Repeat until the reports are empty, because the reporter's Pod cache may still hold the last deleted Pods.
+        _wait(renewed, f"the reports still list {without.capitalize()}")
+
+
+def _version(report: dict[str, Any]) -> tuple[int, int]:
+    return (report.get("epoch", 0), report.get("sequence", 0))
+
+
+def _reports_taken(cluster: LocalCluster) -> int:
+    prefix = 'sandberth_reports_total{outcome="taken"} '
+    lines = services.metrics(cluster).splitlines()
+    return next((int(float(line.removeprefix(prefix))) for line in lines if line.startswith(prefix)), 0)
+
+
+def _wait(condition: Callable[[], bool], problem: str) -> None:
+    if not wait_until(condition, _TIMEOUT_SECONDS):
+        raise ClusterError(f"{problem} after {_TIMEOUT_SECONDS:.0f} s")

@@ -18,6 +18,8 @@ class Milestones:
 
     name: str
     due: float = 0.0
+    uid: str = ""
+    created_version: int = 0  # The resourceVersion in the response to the create request.
     submitted: float | None = None  # When the create request was sent.
     created: float | None = None  # When the response to the create request arrived.
     pod_created: float | None = None  # When the first watch event for the Pod arrived.

@@ -58,7 +58,7 @@ class Recorder:
         self.counts: Counter[str] = Counter()
         self.ran = 0
         self.failed = 0
-        self.listener: Callable[[Milestones], None] | None = None
+        self.listeners: list[Callable[[Milestones], None]] = []
         self._clock = clock
         self._readiness = readiness
         self._is_pod = is_pod
@@ -87,8 +87,9 @@ class Recorder:
         record.tries += 1
         self._reach(record, "submitted", self._clock())
 
-    def created(self, record: Milestones, uid: str) -> None:
+    def created(self, record: Milestones, uid: str, resource_version: int = 0) -> None:
         """Record that the object's create request succeeded."""
+        record.uid, record.created_version = uid, resource_version
         self._reach(record, "created", self._clock())
         self._learn(record, uid)
 
@@ -201,8 +202,8 @@ class Recorder:
         self._notify(record)
 
     def _notify(self, record: Milestones) -> None:
-        if self.listener is not None:
-            self.listener(record)
+        for listener in self.listeners:
+            listener(record)
 
 
 def _texts(status: Any) -> Iterator[str]:

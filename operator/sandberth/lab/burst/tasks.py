@@ -1,11 +1,14 @@
-"""Runs background tasks for the duration of an `async with` block."""
+"""Runs tasks in the background, or with bounded concurrency."""
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from sandberth.lab.cluster.display import Display
+
 T = TypeVar("T")
+_REDRAW_SECONDS = 0.1
 
 
 @asynccontextmanager
@@ -18,3 +21,30 @@ async def in_background(*coroutines: Coroutine[Any, Any, T]) -> AsyncIterator[li
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def for_each(items: Collection[T], step: Callable[[T], Awaitable[object]], at_once: int) -> None:
+    """Start the step for each item in order, at most `at_once` at a time. The first error cancels the rest."""
+    waiting = iter(items)
+
+    async def work() -> None:
+        for item in waiting:
+            await step(item)
+
+    async with in_background(*(work() for _ in range(min(at_once, len(items))))) as workers:
+        await asyncio.gather(*workers)
+
+
+@asynccontextmanager
+async def progress(display: Display, label: str, total: int, count: Callable[[], int]) -> AsyncIterator[None]:
+    """Show a progress bar that follows `count()` during the `async with` block."""
+    with display.count(label, total) as advance:
+
+        async def show() -> None:
+            while True:
+                advance(count())
+                await asyncio.sleep(_REDRAW_SECONDS)
+
+        async with in_background(show()):
+            yield
+        advance(count())

@@ -8,11 +8,11 @@ from typing import Any, Self
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.api.store import Store
-from sandberth.lab.bench.errors import BenchError
-from sandberth.lab.bench.target import PODS, Target
 from sandberth.lab.burst.decoding import decode_object, decode_pod
 from sandberth.lab.burst.recorder import Recorder, SeenObject, SeenPod
+from sandberth.lab.burst.resources import PODS, Resource
 from sandberth.lab.burst.tasks import in_background
+from sandberth.lab.cluster.errors import ClusterError
 
 _SYNC_SECONDS = 30.0
 
@@ -23,17 +23,18 @@ class Watches:
     An informer lists again when its watch breaks. Changes found by that list are recorded with the time of the list.
     """
 
-    def __init__(self, client: Client, namespace: str, targets: Iterable[Target]) -> None:
+    def __init__(self, client: Client, namespace: str, resources: Iterable[Resource]) -> None:
+        self.client = client
+        self.namespace = namespace
         self.recorder: Recorder | None = None
         self.pods: Informer[SeenPod] = Informer(client, PODS.path(namespace), Store(), decode_pod)
         self.pods.store.subscribe(self._pod_changed)
         self.objects: list[Informer[SeenObject]] = []
-        for resource in dict.fromkeys(target.resource for target in targets if not target.is_pod):
+        for resource in dict.fromkeys(each for each in resources if each != PODS):
             informer: Informer[SeenObject] = Informer(client, resource.path(namespace), Store(), decode_object)
             informer.store.subscribe(self._object_changed)
             self.objects.append(informer)
         self._stack = AsyncExitStack()
-        self._namespace = namespace
 
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as stack:
@@ -42,8 +43,8 @@ class Watches:
                 async with asyncio.timeout(_SYNC_SECONDS):
                     await asyncio.gather(*(informer.synced() for informer in self._informers))
             except TimeoutError as error:
-                problem = f"Pods and objects of namespace {self._namespace} cannot be watched"
-                raise BenchError(f"{problem}; are list and watch allowed?") from error
+                problem = f"Pods and objects of namespace {self.namespace} cannot be watched"
+                raise ClusterError(f"{problem}; are list and watch allowed?") from error
             self._stack = stack.pop_all()
         return self
 

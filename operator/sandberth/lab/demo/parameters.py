@@ -24,7 +24,7 @@ class Parameters:
     interval_seconds: float = 20.0  # The time between two node reports. All nodes report at the same moment.
     seed: int = 0  # The random seed for the sizes of background Pods and for the operator's choices.
     settings: tuple[str, ...] = tuple(SETTINGS)
-    bed: str = "demo"
+    cluster: str = "demo"
     node_cpu: str = "192"
     foreign_millicores: int = 4000  # The maximum CPU request of each node's background Pod.
     check: bool = True  # Whether the demo fails if the Sandboxes are not spread over the nodes as expected.

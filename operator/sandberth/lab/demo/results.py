@@ -20,7 +20,7 @@ def results(parameters: Parameters, outcomes: Sequence[Outcome], wrong: Sequence
         "nodes": list(outcomes[0].nodes) if outcomes else [],
         "applied_late_seconds": {outcome.setting: round(outcome.applied_late_seconds, 3) for outcome in outcomes},
         "failures": list(wrong),
-        "parameters": asdict(parameters),
+        "parameters": {"bed" if key == "cluster" else key: value for key, value in asdict(parameters).items()},
         "versions": {
             "sandberth": __version__,
             "kubernetes": kubernetes_version(),

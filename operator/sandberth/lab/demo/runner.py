@@ -1,26 +1,34 @@
 """Runs the demo: starts a local cluster, runs one burst per accounting mode, and removes the cluster."""
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
 
 from sandberth.core.wording import counted
+from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import cluster_access
-from sandberth.kube.api.paths import sandbox_path
+from sandberth.lab.burst.burst import Burst, open_burst
+from sandberth.lab.burst.census import take_census
+from sandberth.lab.burst.localcluster import refresh_reports, restart_reporter, start_services
+from sandberth.lab.burst.namespaces import create_namespace
+from sandberth.lab.burst.nodeload import Census, node_figures
+from sandberth.lab.burst.readiness import Readiness
+from sandberth.lab.burst.resources import PODS, SANDBOXES
+from sandberth.lab.burst.tasks import progress
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import clusters_directory, is_locked, locked
-from sandberth.lab.demo import burst
-from sandberth.lab.demo.localcluster import refresh_reports, report_usage, start_cluster
 from sandberth.lab.demo.parameters import SETTINGS, Parameters
 from sandberth.lab.demo.statistics import Outcome, failures
+from sandberth.lab.demo.workload import FOREIGN_NAMESPACE, NAMESPACE, demo_sandbox, faults, foreign_pods
 
 Show = Callable[[Outcome], None]
+_READY_SECONDS = 60.0
+_RUNNING = Readiness(path=("phase",), value=names.Phase.RUNNING)
 
 
 def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[list[Outcome], list[str]]:
@@ -30,10 +38,10 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
     Otherwise it is removed, also on errors and Ctrl-C. Logs are kept after a failure. Raises ClusterError or an API
     error.
     """
-    lock = clusters_directory() / f".{parameters.bed}.demo.lock"
+    lock = clusters_directory() / f".{parameters.cluster}.demo.lock"
     if is_locked(lock):
-        raise ClusterError(f"another demo is running in cluster {parameters.bed}")
-    cluster = LocalCluster(parameters.bed)
+        raise ClusterError(f"another demo is running in cluster {parameters.cluster}")
+    cluster = LocalCluster(parameters.cluster)
     wrong: list[str] = []
 
     def run(cleanup: ExitStack) -> list[Outcome]:
@@ -46,7 +54,7 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
             wrong.extend(failures(outcomes))
         if parameters.keep:
             with display.step("switching the reporter to report requests as usage"):
-                report_usage(cluster, parameters)
+                restart_reporter(cluster, "requests", parameters.interval_seconds)
             cleanup.pop_all()
         return outcomes
 
@@ -58,49 +66,69 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
 
 
 def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[Outcome]:
-    cluster = start_cluster(parameters, display)
-    for position, setting in enumerate(parameters.settings):
+    cluster = LocalCluster.up(
+        parameters.cluster, nodes=parameters.nodes, node_cpu=parameters.node_cpu, audit=False, progress=display
+    )
+    with display.step("installing Sandberth, and one foreign pod on each node"):
+        services.install(cluster)
+        run_cancellable(partial(_prepare, cluster, parameters))
+    with display.step("starting the operator and the reporter"):
+        start_services(cluster, parameters.seed, parameters.interval_seconds, "none")
+    for setting in parameters.settings:
         with display.step(f"{setting}: setting the flags and refreshing all reports"):
             services.set_flags(cluster, SETTINGS[setting])
             refresh_reports(cluster)
-        outcome = run_cancellable(partial(_burst, cluster, parameters, setting, display))
-        show(outcome)
-        yield outcome
-        if position + 1 < len(parameters.settings):
-            run_cancellable(partial(_clear, cluster, setting, display))
+        yield run_cancellable(partial(_burst, cluster, parameters, setting, display, show))
 
 
-async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display) -> Outcome:
+async def _prepare(cluster: LocalCluster, parameters: Parameters) -> None:
+    pods = foreign_pods(parameters)
     async with Client(cluster_access(cluster.kubeconfig)) as client:
-        began = time.monotonic()
-        label = (
-            f"{setting}: applying {counted(parameters.count, 'Sandbox', 'Sandboxes')}, {parameters.rate:g} per second"
-        )
-        with display.count(label, parameters.count) as advance:
-            late = await burst.apply_all(client, parameters, advance)
-        with display.count(f"{setting}: waiting until all are Running", parameters.count) as advance:
-            await burst.wait_until_running(client, parameters.count, advance)
-        seconds = time.monotonic() - began
-        found = await burst.count_all(client)
-    # Comparing lengths first sorts node-2 before node-10.
-    nodes = sorted(found.counts, key=lambda name: (len(name), name))
+        for namespace in (NAMESPACE, FOREIGN_NAMESPACE):
+            await create_namespace(client, namespace)
+        async with open_burst(client, FOREIGN_NAMESPACE, PODS, pods.__getitem__) as burst:
+            await burst.create_all([burst.add(name) for name in pods])
+            await burst.require(burst.is_settled, _READY_SECONDS, "the foreign pods run")
+
+
+async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, display: Display, show: Show) -> Outcome:
+    count, rate = parameters.count, parameters.rate
+    async with Client(cluster_access(cluster.kubeconfig)) as client:
+        census, notes = await take_census(client, {})
+        if notes:
+            raise ClusterError(notes[0])
+        async with open_burst(client, NAMESPACE, SANDBOXES, demo_sandbox, _RUNNING) as burst:
+            records = [burst.add(f"sandbox-{number:05}", number / rate) for number in range(count)]
+            reached = burst.recorder.counts
+            label = f"{setting}: applying {counted(count, 'Sandbox', 'Sandboxes')}, {rate:g} per second"
+            async with progress(display, label, count, lambda: reached["created"]):
+                # A slow response must not delay the next create.
+                await burst.create_all(records, at_once=count)
+            async with progress(display, f"{setting}: waiting until all are Running", count, lambda: reached["ready"]):
+                await burst.until(burst.is_settled, _READY_SECONDS)
+            outcome = _outcome(setting, burst, census)
+            show(outcome)
+            if setting != parameters.settings[-1]:
+                async with progress(display, f"{setting}: deleting them", count, lambda: reached["gone"]):
+                    left = await burst.delete_all()
+                if left:
+                    raise ClusterError(
+                        f"the Sandboxes of setting {setting} are not gone two minutes after their deletion"
+                    )
+    return outcome
+
+
+def _outcome(setting: str, burst: Burst, census: Census | None) -> Outcome:
+    records, sandboxes = burst.records, burst.watches.objects[0].store
+    figures = node_figures(census, records, at_once=True)
     return Outcome(
         setting=setting,
-        nodes=tuple(nodes),
-        counts=tuple(found.counts[node] for node in nodes),
-        allocated_fractions=tuple(found.allocated_fractions[node] for node in nodes),
-        asked=parameters.count,
-        running=found.running,
-        seconds=seconds,
-        applied_late_seconds=late,
-        faults=found.faults,
+        nodes=tuple(figures["counts"]),
+        counts=tuple(figures["counts"].values()),
+        cv_allocated=figures["cv_allocated"],
+        asked=len(records),
+        running=sum(_RUNNING.holds(each.status) for each in sandboxes),
+        seconds=burst.now(),
+        applied_late_seconds=max(0.0, *(record.between("due", "submitted") or 0.0 for record in records)),
+        faults=faults(sandboxes, burst.watches.pods.store),
     )
-
-
-async def _clear(cluster: LocalCluster, setting: str, display: Display) -> None:
-    async with Client(cluster_access(cluster.kubeconfig)) as client:
-        total = len(await burst.listed(client, sandbox_path(burst.NAMESPACE)))
-        with display.count(f"{setting}: deleting them", total) as advance:
-            gone = await burst.delete_all(client, advance)
-    if not gone:
-        raise ClusterError(f"the Sandboxes of setting {setting} are not gone two minutes after their deletion")

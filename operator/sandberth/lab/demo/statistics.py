@@ -19,8 +19,8 @@ class Outcome:
     setting: str
     nodes: tuple[str, ...]
     counts: tuple[int, ...]  # The number of Sandboxes on each node.
-    # For each node, the fraction of its CPU taken by the nominal sizes of Sandboxes and the requests of other Pods.
-    allocated_fractions: tuple[float, ...]
+    # How much the nodes differ in the fraction of CPU taken by Sandboxes' nominal sizes and other Pods' requests.
+    cv_allocated: float
     asked: int  # The number of Sandboxes that were submitted.
     running: int
     seconds: float  # The time from submitting the first Sandbox until the last one is Running.
@@ -32,11 +32,6 @@ class Outcome:
     def cv_count(self) -> float:
         """The coefficient of variation of the number of Sandboxes per node."""
         return coefficient_of_variation(self.counts)
-
-    @property
-    def cv_allocated(self) -> float:
-        """The coefficient of variation of the nodes' allocated CPU fractions."""
-        return coefficient_of_variation(self.allocated_fractions)
 
     def as_json(self) -> dict[str, Any]:
         """Return this accounting mode's entry in demo.json."""

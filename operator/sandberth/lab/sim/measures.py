@@ -4,6 +4,7 @@ import math
 from collections.abc import Sequence
 
 from sandberth.core.evenness import Evenness
+from sandberth.lab.statistics import percentile
 
 
 def averaged(samples: Sequence[Evenness]) -> Evenness:
@@ -20,7 +21,7 @@ def summary(values: Sequence[float]) -> dict[str, float]:
     ordered = sorted(values)
     return {
         "mean": math.fsum(ordered) / len(ordered),
-        "p95": ordered[math.ceil(0.95 * len(ordered)) - 1],
+        "p95": percentile(ordered, 0.95),
         "min": ordered[0],
         "max": ordered[-1],
     }
@@ -28,8 +29,5 @@ def summary(values: Sequence[float]) -> dict[str, float]:
 
 def percentiles(values: Sequence[float]) -> dict[str, float | None]:
     """Return p50, p95, p99 and the maximum by nearest rank. They are all None if `values` is empty."""
-    ordered = sorted(values)
-    percents = {"p50": 50, "p95": 95, "p99": 99, "max": 100}
-    return {
-        key: ordered[math.ceil(each * len(ordered) / 100) - 1] if ordered else None for key, each in percents.items()
-    }
+    fractions = {"p50": 0.5, "p95": 0.95, "p99": 0.99, "max": 1}
+    return {key: percentile(values, fraction) if values else None for key, fraction in fractions.items()}

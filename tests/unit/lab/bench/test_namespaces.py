@@ -8,10 +8,12 @@ import pytest
 
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
-from sandberth.lab.bench import namespaces
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.namespaces import prepare
-from sandberth.lab.bench.target import SANDBOXES, Target
+from sandberth.lab.bench.target import Target
+from sandberth.lab.burst import namespaces
+from sandberth.lab.burst.resources import SANDBOXES
+from sandberth.lab.cluster.errors import ClusterError
 
 HERE = "/api/v1/namespaces/here"
 ACCOUNT = f"{HERE}/serviceaccounts/default"
@@ -81,7 +83,7 @@ def test_bench_creates_its_namespace_only_if_missing(client: FakeClient, made: b
 
 
 def test_bench_reports_a_forbidden_namespace_creation() -> None:
-    with pytest.raises(BenchError, match="namespace here cannot be created: you may not"):
+    with pytest.raises(ClusterError, match="namespace here cannot be created: you may not"):
         prepared(FakeClient(None, refusal=FORBIDDEN))
 
 
@@ -114,7 +116,7 @@ def test_bench_deletes_its_namespace_after_a_failed_setup_only_if_it_created_the
     new, old = FakeClient(None), FakeClient(THERE)
     for client in (new, old):
         client.answers[ACCOUNT] = [failure]
-        with pytest.raises((ApiError, asyncio.CancelledError, BenchError)):
+        with pytest.raises((ApiError, asyncio.CancelledError, ClusterError)):
             prepared(client)
 
     assert (new.deleted, old.deleted) == ([HERE], [])

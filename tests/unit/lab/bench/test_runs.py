@@ -8,9 +8,8 @@ from sandberth.lab.bench import runs
 from sandberth.lab.bench.errors import BenchError
 from sandberth.lab.bench.parameters import Parameters
 from sandberth.lab.bench.runs import RunContext, warm_up
-from sandberth.lab.bench.target import SANDBOXES, Target
-from sandberth.lab.burst.recorder import Recorder
-from sandberth.lab.burst.sending import Sender
+from sandberth.lab.bench.target import Target
+from sandberth.lab.burst.resources import SANDBOXES
 from sandberth.lab.cluster.display import QuietDisplay
 from tests.unit.bench_builders import a_pod
 
@@ -20,7 +19,12 @@ class SlowCluster:
 
     left = 0
     node = "node-1"
+    namespace = "here"
     recorder: Any = None
+
+    @property
+    def client(self) -> "SlowCluster":
+        return self
 
     async def send(self, _method: str, _path: str, *, body: Any) -> bytes:
         name = body["metadata"]["name"]
@@ -37,7 +41,7 @@ def test_bench_warm_up_is_not_limited_by_the_timeout_that_applies_to_objects_cre
 ) -> None:
     monkeypatch.setattr(runs, "_SINGLE_SECONDS", 0)
     cluster = cast("Any", SlowCluster())
-    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
+    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, None, {}, scrape=False)
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None)
 
     assert asyncio.run(warm_up(context, target, 0)) == ""
@@ -47,7 +51,7 @@ async def test_bench_warm_up_reports_a_missing_scheduler_without_waiting_for_the
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = cast("Any", SlowCluster())
-    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, "", None, {}, scrape=False)
+    context = RunContext(cluster, Parameters(count=2), QuietDisplay(), cluster, None, None, {}, scrape=False)
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, scheduler="sandberth")
     assert await warm_up(context, target, 0) == ""
 
@@ -60,11 +64,10 @@ async def test_bench_warm_up_reports_a_missing_scheduler_without_waiting_for_the
 
 async def test_bench_takes_the_size_of_a_pod_from_the_cpu_option_if_the_pod_has_no_resource_requests() -> None:
     cluster = cast("Any", SlowCluster())
-    cluster.recorder = Recorder(lambda: 0.0, None, is_pod=False)
-    record = cluster.recorder.expect("a", 0.0)
     target = Target("box", "box", SANDBOXES, lambda _cpu: {}, None, no_requests=True)
 
-    await Sender(cluster, target, "here", cluster.recorder).create(record, "250m")
-    await asyncio.sleep(0.02)
+    async with runs._TargetBurst(cluster, target, Parameters()).active() as burst:
+        record = burst.add_sized("a", "250m")
+        await burst.start_all([record])
 
     assert (record.node, record.millicores) == ("node-1", 250)

@@ -8,7 +8,8 @@ from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.lab.bench.errors import BenchError, TemplateError
 from sandberth.lab.bench.parameters import Parameters
-from sandberth.lab.bench.target import PODS, SANDBOXES, Target, check_accepted, find_targets, load_template
+from sandberth.lab.bench.target import Target, check_accepted, find_targets, load_template
+from sandberth.lab.burst.resources import PODS, SANDBOXES
 
 BOX = "apiVersion: example.com/v1\nkind: Box\n"
 SERVED: dict[str, Any] = {

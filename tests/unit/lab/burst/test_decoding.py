@@ -4,7 +4,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from sandberth.lab.burst.decoding import created_uid, decode_object, decode_pod
+from sandberth.lab.burst.decoding import decode_object, decode_pod
 from sandberth.lab.burst.recorder import SeenObject, SeenPod
 
 METADATA: dict[str, Any] = {"uid": "u", "name": "n", "namespace": "here", "resourceVersion": "7", "managedFields": [{}]}
@@ -45,7 +45,3 @@ def test_bench_decodes_the_json_of_a_kubernetes_object_into_its_identity_and_sta
 def test_bench_refuses_to_decode_an_object_with_empty_metadata() -> None:
     with pytest.raises(msgspec.ValidationError):
         decode_object(b'{"metadata": {}}')
-
-
-def test_bench_reads_the_uid_of_a_new_object_from_the_create_response() -> None:
-    assert created_uid(json.dumps({"metadata": METADATA, "kind": "Box"}).encode()) == "u"

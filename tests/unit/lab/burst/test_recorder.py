@@ -208,7 +208,7 @@ def test_bench_recorder_does_not_call_its_listener_for_a_pod_event_that_changes_
     recorder: Recorder,
 ) -> None:
     notified: list[str] = []
-    recorder.listener = lambda record: notified.append(record.name)
+    recorder.listeners.append(lambda record: notified.append(record.name))
     created(recorder)
 
     recorder.pod_seen(a_pod(node="node-1"))

@@ -123,7 +123,7 @@ def test_local_cluster_commands_refuse_to_touch_a_kind_cluster_of_the_same_name(
     with pytest.raises(ClusterError, match="real is a kind cluster"):
         LocalCluster("real").down()
     with pytest.raises(ClusterError, match="real is a kind cluster"):
-        run_bursts(Parameters(bed="real"), QuietDisplay(), lambda _outcome: None)
+        run_bursts(Parameters(cluster="real"), QuietDisplay(), lambda _outcome: None)
     with pytest.raises(ClusterError, match="real is a kind cluster"), ExitStack() as cleanup:
         start_cluster(ClusterPlan("real"), QuietDisplay(), cleanup)
 

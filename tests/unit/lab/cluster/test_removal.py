@@ -21,7 +21,7 @@ from sandberth.lab.burst.localcluster import ClusterPlan
 from sandberth.lab.cluster import local, processes, running, services
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.local import LocalCluster
-from sandberth.lab.demo import localcluster, runner
+from sandberth.lab.demo import runner
 from sandberth.lab.demo.parameters import Parameters as DemoParameters
 
 # A file that is opened just before a signal is left to the garbage collector, and so is a coroutine.
@@ -43,14 +43,13 @@ class Machine:
             processes: {"start": self._start, "stop": self.alive.discard, "is_running": self.alive.__contains__},
             local: {"ensure_programs": lambda *_: {"kubectl": Path("kubectl")}},
             measuring: {"run_benchmark": self.work, "find_processes": lambda *_: {}},
-            runner: {"_burst": self.work},
+            runner: {"_prepare": AsyncMock(), "_burst": self.work},
         }
         for module, names in {
             local: "write_certificates",
             running: "write_client_configs",
             running.RunningPrograms: "_wait",
             services: "install service_account_kubeconfig _answers _wait_until_ready wait_until_reported set_flags",
-            localcluster: "_make_namespace _make_foreign_pods",
             runner: "refresh_reports",
         }.items():
             fakes.setdefault(module, {}).update(dict.fromkeys(names.split(), lambda *_: True))
@@ -70,7 +69,7 @@ class Machine:
         if command == "bench":
             measuring.measure(Parameters(), ClusterPlan("c", nodes=0), None, display, self._folder, clean=False)
         else:
-            runner.run_bursts(DemoParameters(nodes=0, bed="c", settings=("off",), check=False), display, Mock())
+            runner.run_bursts(DemoParameters(nodes=0, cluster="c", settings=("off",), check=False), display, Mock())
 
     def left_over(self):
         return [*self.alive, *(path for path in LocalCluster("c").directory.glob("*") if path.name != "logs")]

@@ -9,7 +9,7 @@ def an_outcome(setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 5
         "setting": setting,
         "nodes": tuple(f"node-{number}" for number in range(len(counts))),
         "counts": counts,
-        "allocated_fractions": tuple(count / 192 for count in counts),
+        "cv_allocated": coefficient_of_variation(counts),
         "asked": sum(counts),
         "running": sum(counts),
         "seconds": 25.0,
@@ -51,11 +51,11 @@ def test_demo_passes_if_the_load_is_uneven_with_load_accounting_off_and_balanced
     [
         (an_outcome("off"), "off: no overloaded nodes, the CV of the counts is 0.000, not 0.4 or more"),
         (
-            an_outcome("optimistic", (45, 55, 45, 55), allocated_fractions=(0.25, 0.25)),
+            an_outcome("optimistic", (45, 55, 45, 55), cv_allocated=0.0),
             "optimistic: the CV of the counts is 0.1000, above 0.05",
         ),
         (
-            an_outcome("reconciled", allocated_fractions=(0.24, 0.26)),
+            an_outcome("reconciled", cv_allocated=0.04),
             "reconciled: the CV of what is allocated is 0.0400, above 0.025",
         ),
         (an_outcome(running=199), "reconciled: 199 of 200 Sandboxes Running"),
@@ -67,7 +67,7 @@ def test_demo_prints_exactly_one_failure_message_for_each_check_that_fails(outco
 
 
 def test_demo_passes_if_the_load_imbalance_with_optimistic_accounting_equals_the_highest_allowed_value() -> None:
-    even = an_outcome("optimistic", (95, 105), allocated_fractions=(0.975, 1.025))
+    even = an_outcome("optimistic", (95, 105), cv_allocated=0.025)
     herd = an_outcome("off", (30, 70))
 
     assert even.cv_count == pytest.approx(0.05)

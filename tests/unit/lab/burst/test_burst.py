@@ -1,8 +1,8 @@
-"""Tests the benchmark's create and delete requests, using a scripted API client."""
+"""Tests a burst's create and delete requests, using a scripted API client."""
 
 import asyncio
 import json
-import time
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -10,14 +10,13 @@ import pytest
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.loginplugin import LoginError
-from sandberth.lab.bench.target import SANDBOXES, Target
 from sandberth.lab.burst import sending
-from sandberth.lab.burst.readiness import Readiness
-from sandberth.lab.burst.recorder import Recorder
-from sandberth.lab.burst.sending import Sender, delete_object
+from sandberth.lab.burst.burst import Burst
+from sandberth.lab.burst.resources import SANDBOXES, sandbox
+from sandberth.lab.burst.sending import delete_object
+from sandberth.lab.cluster.errors import ClusterError
 
 Answer = Exception | None
-TARGET = Target("sandbox", "sandbox", SANDBOXES, lambda cpu: {"spec": {"cpu": cpu}}, Readiness())
 BUSY = ApiError(429, "TooManyRequests", "slow down", retry_after_seconds=0.001)
 EXISTS = ApiError(409, "AlreadyExists", "there is one")
 INVALID = ApiError(422, "Invalid", "no")
@@ -43,7 +42,7 @@ class ScriptedClient:
         return json.dumps({"metadata": {"uid": "u", "name": "n"}}).encode()
 
     async def get(self, _path: str) -> Any:
-        return {"metadata": {"uid": "found"}}
+        return {"metadata": {"uid": "found", "resourceVersion": "7"}}
 
     async def delete(self, _path: str, *, propagation: str) -> None:
         assert propagation == "Background"
@@ -60,9 +59,9 @@ def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sending, "_PAUSE_SECONDS", 0.001)
 
 
-def a_sender(client: ScriptedClient) -> tuple[Sender, Recorder]:
-    recorder = Recorder(time.monotonic, Readiness())
-    return Sender(cast("Client", client), TARGET, "here", recorder), recorder
+def a_burst(client: ScriptedClient, **options: Any) -> Burst:
+    watches = cast("Any", SimpleNamespace(client=client, namespace="here"))
+    return Burst(watches, SANDBOXES, lambda name: sandbox(name, {}), **options)
 
 
 @pytest.mark.parametrize(
@@ -78,39 +77,53 @@ def a_sender(client: ScriptedClient) -> tuple[Sender, Recorder]:
         ([NO_LOGIN] * 5, 5, "the login program ended with exit code 1"),
     ],
 )
-async def test_bench_retries_a_create_request_only_on_transient_errors_and_records_the_outcome(
+async def test_burst_retries_a_create_request_only_on_transient_errors_and_records_the_outcome(
     answers: list[Answer], tries: int, error: str
 ) -> None:
-    sender, recorder = a_sender(ScriptedClient(*answers))
-    record = recorder.expect("a", 0.0)
+    burst = a_burst(ScriptedClient(*answers), keep_going=True)
 
-    await sender.create(record, "1")
+    record = await burst.create(burst.add("a"))
 
     assert (record.tries, record.error) == (tries, error)
     assert (record.created is None) is bool(error)
-    assert sender.sent["POST", "sandboxes"] == tries
+    assert burst.sender.sent["POST", "sandboxes"] == tries
 
 
-async def test_bench_creates_every_object_without_exceeding_its_limit_on_concurrent_requests() -> None:
+async def test_burst_creates_every_object_without_exceeding_its_limit_on_concurrent_requests() -> None:
     client = ScriptedClient()
-    sender, recorder = a_sender(client)
-    jobs = [(recorder.expect(f"o{number}", 0.0), "1") for number in range(40)]
+    burst = a_burst(client)
 
-    await sender.create_all(jobs, time.monotonic(), 4)
+    await burst.create_all([burst.add(f"o{number}") for number in range(40)], at_once=4)
 
     assert client.most == 4
     assert sorted(client.names) == sorted(f"o{number}" for number in range(40))
 
 
-async def test_bench_does_not_send_a_create_request_before_its_scheduled_time() -> None:
-    sender, recorder = a_sender(ScriptedClient())
-    began = time.monotonic()
-    record = recorder.expect("late", 0.05)
+async def test_burst_does_not_send_a_create_request_before_its_scheduled_time() -> None:
+    burst = a_burst(ScriptedClient())
 
-    await sender.create_all([(record, "1")], began, 2)
+    record = await burst.create(burst.add("late", 0.05))
 
     assert record.submitted is not None
-    assert record.submitted - began >= 0.05
+    assert record.submitted >= 0.05
+
+
+async def test_burst_creates_no_more_objects_after_one_is_refused() -> None:
+    client = ScriptedClient(INVALID)
+    burst = a_burst(client)
+
+    with pytest.raises(ClusterError, match="422 Invalid: no"):
+        await burst.create_all([burst.add(f"o{number}", 100 * number) for number in range(5)])
+
+    assert client.names == ["o0"]
+
+
+async def test_burst_says_what_it_waited_for_in_vain() -> None:
+    burst = a_burst(ScriptedClient())
+    await burst.create(burst.add("a"))
+
+    with pytest.raises(ClusterError, match="waited 0 s in vain until all run"):
+        await burst.require(burst.is_settled, 0, "all run")
 
 
 @pytest.mark.parametrize(
@@ -124,7 +137,7 @@ async def test_bench_does_not_send_a_create_request_before_its_scheduled_time() 
         ([NO_LOGIN] * 5, False),
     ],
 )
-async def test_bench_retries_a_delete_after_transient_errors_and_treats_404_as_success(
+async def test_burst_retries_a_delete_after_transient_errors_and_treats_404_as_success(
     answers: list[Answer], gone: bool
 ) -> None:
     assert await delete_object(cast("Client", ScriptedClient(*answers)), SANDBOXES, "here", "a") is gone

@@ -1,0 +1,35 @@
+"""The kinds of object that a burst can consist of."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from sandberth.kube import names
+from sandberth.kube.api.paths import path_of
+
+Body = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Resource:
+    """A namespaced resource as the API server serves it."""
+
+    group: str
+    version: str
+    plural: str
+
+    def path(self, namespace: str, name: str | None = None) -> str:
+        """Return the path of the collection, or of one object."""
+        return path_of(self.group, self.version, self.plural, namespace=namespace, name=name)
+
+
+PODS = Resource("", "v1", "pods")
+SANDBOXES = Resource(names.GROUP, names.VERSION, names.SANDBOXES)
+POOLS = Resource(names.GROUP, names.VERSION, names.SANDBOXPOOLS)
+
+
+def sandbox(name: str, spec: Body) -> Body:
+    return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": {"name": name}, "spec": spec}
+
+
+def pod(name: str, spec: Body) -> Body:
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
