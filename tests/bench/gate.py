@@ -16,8 +16,6 @@ Medians = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """One measured value and its limit."""
-
     name: str
     figure: float
     limit: float

@@ -174,7 +174,6 @@ def hidden_load_reported(cluster: LocalCluster, millicores: Mapping[str, int]) -
 async def measure_case(
     cluster: LocalCluster, case: str, workloads: Mapping[str, Workload], display: Display
 ) -> dict[str, Any]:
-    """Return the figures of one case, by contender."""
     figures = {}
     async with Client(cluster_access(cluster.kubeconfig)) as client:
         await create_namespace(client, NAMESPACE)

@@ -34,8 +34,6 @@ IDLE_AFTER_BINDINGS = 10
 
 
 class Start(NamedTuple):
-    """The image and the size of one Sandbox or plain Pod."""
-
     image: str
     memory_bytes: int = GIB
     cpu_millicores: int = 1000
@@ -94,7 +92,6 @@ def mixed_memory(prefix: str, rng: Random) -> Workload:
 
 
 def equal_sizes(prefix: str, _rng: Random) -> Workload:
-    """Return starts that all have the same size."""
     start = Start(f"{prefix}:1")
     return Workload([start] * STARTS, _on_all_nodes(start.image))
 

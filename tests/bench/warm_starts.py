@@ -88,8 +88,6 @@ def summary(starts: Sequence[Start]) -> str:
 
 
 def a_target(command: Sequence[str], node: str = "") -> Target:
-    """Return a benchmark target for Sandboxes and their pool."""
-
     def make(cpu: str) -> Body:
         resources = {"requests": {"cpu": cpu, "memory": "16Mi"}}
         container = {"name": "main", "image": IMAGE, "command": list(command), "resources": resources}

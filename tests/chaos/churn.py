@@ -32,8 +32,6 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One measurement of a program's resource use."""
-
     at: float
     resident: int
     connections: int
@@ -45,7 +43,6 @@ def resident_bytes(pid: int) -> int:
 
 
 def open_connections(pid: int) -> int:
-    """Return how many sockets the process has open."""
     links = []
     for entry in Path(f"/proc/{pid}/fd").iterdir():
         try:

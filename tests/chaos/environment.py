@@ -36,8 +36,6 @@ _READY_SECONDS = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The parameters of a chaos run."""
-
     seed: int = 1
     nodes: int = 10
     size: NodeSize = field(default_factory=lambda: NodeSize("16", "32Gi", 100))
@@ -73,9 +71,8 @@ class Environment:
     availability: Availability
     folder: Path
     tasks: asyncio.TaskGroup
-    removed_nodes: set[str] = field(default_factory=set)  # Holds the UIDs of the Nodes that the test deleted.
-    removed_pods: set[str] = field(default_factory=set)  # Holds the UIDs of the Pods that the test deleted.
-    # `journal` holds the time and description of each action of the test.
+    removed_nodes: set[str] = field(default_factory=set)
+    removed_pods: set[str] = field(default_factory=set)
     journal: list[tuple[float, str]] = field(default_factory=list)
 
     @property
@@ -101,7 +98,6 @@ class Environment:
         return sum(each.written() for each in self.replicas)
 
     def note(self, what: str) -> None:
-        """Add an action to the journal."""
         self.journal.append((time.monotonic(), what))
 
     async def ready(self, seconds: float = _READY_SECONDS) -> None:

@@ -31,8 +31,6 @@ _TERMINAL = {"Succeeded", "Failed"}
 
 @dataclass(slots=True)
 class PodHistory:
-    """The recorded history of one Pod of a Sandbox."""
-
     uid: str
     attempt: int
     node: str
@@ -42,7 +40,7 @@ class PodHistory:
     was_terminal: bool = False
     end_was_seen: bool = True  # `end_was_seen` is False if the Pod disappeared while the test's watch was interrupted.
     name: str = ""
-    warm: bool = False  # A Pod is warm if it came from a SandboxPool.
+    warm: bool = False
     needs_resync: bool = False
 
     @property

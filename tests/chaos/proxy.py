@@ -48,7 +48,6 @@ class Watch:
         await self._response.write(line + b"\n")
 
     def reset(self) -> None:
-        """Reset the TCP connection to the watching client."""
         reset(self._request)
 
 
@@ -60,7 +59,7 @@ class Proxy:
         self.asked: Counter[tuple[str, str]] = Counter()  # Counts incoming requests by (verb, resource).
         # Counts the API server's responses by (verb, resource, status).
         self.answered: Counter[tuple[str, str, int]] = Counter()
-        self.injected: Counter[str] = Counter()  # Counts how often each fault was injected.
+        self.injected: Counter[str] = Counter()
         # `wrote_at` is the monotonic time of the last successful API write through this proxy.
         self.wrote_at = 0.0
         self.watches: set[Watch] = set()
@@ -291,7 +290,6 @@ def _listening_tls() -> ssl.SSLContext:
 
 
 def reset(request: web.Request) -> None:
-    """Abort a client's connection with a TCP RST."""
     transport = request.transport
     if transport is None:
         return

@@ -21,8 +21,6 @@ REASONS = {
 
 
 class Fault(StrEnum):
-    """The faults that the proxy can inject into a request."""
-
     DELAY = "delay"  # The proxy forwards the request to the API server after a delay.
     DROP = "drop"  # The proxy closes the client's connection and does not forward the request.
     RESET = "reset"  # The proxy resets the client's connection (TCP RST) and does not forward the request.

@@ -24,7 +24,6 @@ class TimedProgress:
         self.steps: list[tuple[str, float]] = []
 
     def say(self, line: str) -> None:
-        """Pass a message on to the wrapped progress display."""
         self._shown.say(line)
 
     @contextmanager

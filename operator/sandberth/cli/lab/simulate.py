@@ -28,8 +28,6 @@ _POOL, _IMAGES, _RESULT = "Warm pool", "Images", "Runs and output"
 
 
 class ScenarioName(StrEnum):
-    """The predefined simulation scenarios that --scenario accepts."""
-
     ARTICLE = "article"
     BENCHMARK = "BenchmarkPlacementDistribution"
     NO_REPORTS = "no-reports"

@@ -25,7 +25,7 @@ from sandberth.lab.burst.watching import Watches
 from sandberth.lab.cluster.display import Display
 from sandberth.lab.sim.distributions import MICROSECONDS, parse_times
 
-_SINGLE_SECONDS = 60.0  # How long the benchmark waits for each object when it creates objects one at a time.
+_SINGLE_SECONDS = 60.0
 # How long to wait for a scheduler to place the first Pod. It allows for kube-scheduler's leader election.
 _SCHEDULER_SECONDS = 20.0
 _WARM_UP_OBJECTS = 10
@@ -49,7 +49,6 @@ class RunContext:
     scrape: bool
 
     def meters(self) -> Meters:
-        """Return a new object that measures resource use during one run."""
         return Meters(self.client, self.pids, scrape=self.scrape)
 
     def pool(self, target: Target, *, trial: bool = False) -> Pool:

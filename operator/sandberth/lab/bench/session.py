@@ -32,7 +32,7 @@ Show = Callable[[Run], None]
 # The API connections that the benchmark opens in addition to --concurrency, for watches, --probes and metrics.
 _EXTRA_CONNECTIONS = 20
 _REQUEST_SECONDS = 60.0
-_PAUSE_SECONDS = 1.0  # The pause between two benchmark runs.
+_PAUSE_SECONDS = 1.0
 
 
 @dataclass(slots=True)

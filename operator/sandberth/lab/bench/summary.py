@@ -52,8 +52,6 @@ class Readings:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """The raw measurements of one benchmark run."""
-
     target: str
     # How the run created its objects: "burst" (all at once), "rate" (at a fixed rate), "singles" (one at a time,
     # without other load) or "probes" (one at a time, during another run).

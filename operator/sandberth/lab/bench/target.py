@@ -35,7 +35,6 @@ class Target:
 
     @property
     def is_pod(self) -> bool:
-        """Whether the benchmark creates Pods directly for this target."""
         return self.resource == PODS
 
     def body(self, namespace: str, name: str, cpu: str) -> Body:

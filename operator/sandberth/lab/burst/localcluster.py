@@ -21,8 +21,6 @@ _LATE = "not every node has a new report"
 
 @dataclass(frozen=True, slots=True)
 class ClusterPlan:
-    """The settings of the local cluster of a benchmark."""
-
     name: str
     nodes: int = 100
     node_cpu: str = "192"

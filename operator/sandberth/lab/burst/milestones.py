@@ -32,12 +32,12 @@ class Milestones:
     # The CPU that the benchmark results count for the Pod: its nominal size, or else its request. With --no-requests,
     # the value comes from --cpu.
     millicores: int = 0
-    pods: int = 0  # The total number of Pods that the benchmarked object has had.
+    pods: int = 0
     doubled: bool = False  # Whether the benchmarked object ever had two Pods at once.
     # Whether the benchmarked object started warm: its newest Pod was running before the object's create request.
     warm: bool = False
-    tries: int = 0  # The number of create requests that were sent for the benchmarked object.
-    error: str = ""  # The error message if the benchmarked object could not be created.
+    tries: int = 0
+    error: str = ""
     live_pods: set[str] = field(default_factory=set)
 
     def between(self, first: str, second: str) -> float | None:

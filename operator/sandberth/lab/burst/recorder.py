@@ -78,7 +78,6 @@ class Recorder:
         return self.ran + self.failed
 
     def expect(self, name: str, due: float) -> Milestones:
-        """Register an object that the benchmark is going to create."""
         record = self.records[name] = Milestones(name, due)
         return record
 
@@ -88,7 +87,6 @@ class Recorder:
         self._reach(record, "submitted", self._clock())
 
     def created(self, record: Milestones, uid: str, resource_version: int = 0) -> None:
-        """Record that the object's create request succeeded."""
         record.uid, record.created_version = uid, resource_version
         self._reach(record, "created", self._clock())
         self._learn(record, uid)
@@ -100,7 +98,6 @@ class Recorder:
         self._notify(record)
 
     def deleted(self, record: Milestones) -> None:
-        """Record that the object's delete request succeeded."""
         self._reach(record, "deleted", self._clock())
 
     def has_run(self, record: Milestones) -> bool:
@@ -108,7 +105,6 @@ class Recorder:
         return record.running is not None and (record.ready is not None or self._readiness is None)
 
     def object_seen(self, seen: SeenObject) -> None:
-        """Handle a watch event for a created or updated object."""
         record = self.records.get(seen.name)
         if record is None:
             return
@@ -122,14 +118,12 @@ class Recorder:
             self._reach(record, "ready", self._clock())
 
     def object_gone(self, seen: SeenObject) -> None:
-        """Handle a watch event for a deleted object."""
         record = self.records.get(seen.name)
         if record is not None:
             self._object_gone.add(record.name)
             self._check_gone(record)
 
     def pod_seen(self, pod: SeenPod) -> None:
-        """Handle a watch event for a created or updated Pod."""
         now = self._clock()
         record = self._owner(pod)
         if record is not None:
@@ -142,7 +136,6 @@ class Recorder:
             self._running_since.setdefault(pod.uid, now)
 
     def pod_gone(self, pod: SeenPod) -> None:
-        """Handle a watch event for a deleted Pod."""
         self._unclaimed.pop(pod.uid, None)
         self._spare.pop(pod.name, None)
         record = self._owner(pod)

@@ -11,14 +11,11 @@ Body = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """A namespaced resource as the API server serves it."""
-
     group: str
     version: str
     plural: str
 
     def path(self, namespace: str, name: str | None = None) -> str:
-        """Return the path of the collection, or of one object."""
         return path_of(self.group, self.version, self.plural, namespace=namespace, name=name)
 
 

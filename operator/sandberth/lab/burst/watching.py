@@ -1,4 +1,4 @@
-"""Watches the Pods and benchmarked objects of a namespace, and passes the events to the current run's recorder."""
+"""Watches the Pods and benchmarked objects of a namespace, and passes the events to the current burst's recorder."""
 
 import asyncio
 from collections.abc import Iterable

@@ -66,7 +66,6 @@ def ensure_built(names: Iterable[str], progress: Progress) -> dict[str, Path]:
 
 
 def missing(names: Iterable[str]) -> list[str]:
-    """Return those of the named programs that have not been built."""
     return [name for name in names if not built(name).exists()]
 
 

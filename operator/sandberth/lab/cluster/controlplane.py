@@ -37,7 +37,6 @@ class ClusterFolder:
 
     @property
     def pki(self) -> Path:
-        """The folder with the cluster's certificates and keys."""
         return self.directory / "pki"
 
     @property
@@ -52,7 +51,6 @@ class ClusterFolder:
 
     @property
     def logs(self) -> Path:
-        """The folder with each program's log and the audit log."""
         return self.directory / "logs"
 
     @property
@@ -66,7 +64,6 @@ class ClusterFolder:
         return self.directory / "programs"
 
     def log(self, program: str) -> Path:
-        """Return the path of a program's log file."""
         return self.logs / f"{program}.log"
 
     def client_kubeconfig(self, client: str) -> Path:
@@ -108,7 +105,6 @@ def write_client_configs(folder: ClusterFolder, server: str) -> None:
 
 
 def arguments(program: str, folder: ClusterFolder, ports: dict[str, int], *, audit: bool) -> list[str]:
-    """Return the command-line arguments of one control plane program."""
     if program == "etcd":
         return _etcd(folder, ports)
     if program == "kube-apiserver":

@@ -83,7 +83,6 @@ class LocalCluster(Cluster):
 
     @property
     def start_command(self) -> str:
-        """The shell command that starts this cluster."""
         return f"sandberth cluster up --name {self.name}"
 
     @property
@@ -103,7 +102,6 @@ class LocalCluster(Cluster):
 
     @property
     def options(self) -> ClusterOptions:
-        """The options that the cluster was created with."""
         return self.read_state().options
 
     @property

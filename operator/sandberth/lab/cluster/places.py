@@ -25,7 +25,6 @@ def programs_directory() -> Path:
 
 
 def clusters_directory() -> Path:
-    """Return the folder that holds one folder per cluster."""
     return cache_directory() / "clusters"
 
 

@@ -52,7 +52,6 @@ class HeldPorts:
 
 
 def accepts_connections(port: int) -> bool:
-    """Return whether a program listens on this loopback port."""
     try:
         with socket.create_connection((LOOPBACK, port), timeout=1):
             return True

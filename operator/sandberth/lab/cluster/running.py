@@ -38,7 +38,6 @@ class RunningPrograms:
 
     @property
     def server(self) -> str:
-        """The API server's URL."""
         return f"https://{LOOPBACK}:{self.state.ports['kube-apiserver']}"
 
     def api(self, timeout_seconds: float = 30.0) -> ClusterApi:
@@ -96,12 +95,10 @@ class RunningPrograms:
                 raise ProgramFailedError(name, "is not running", self._folder.log(name))
 
     def all_run(self) -> bool:
-        """Return whether every program that belongs to the cluster runs."""
         known = self.state.processes
         return all(name in known and processes.is_running(known[name]) for name in programs_of(self.state.options))
 
     def is_ready(self) -> bool:
-        """Return whether the API server says that it is ready."""
         return "kube-apiserver" in self.state.ports and self._get_succeeds("/readyz")
 
     def _start_servers(self) -> None:

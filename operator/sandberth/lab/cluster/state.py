@@ -10,8 +10,6 @@ from sandberth.lab.cluster.processes import Process
 
 @dataclass(frozen=True, slots=True)
 class ClusterOptions:
-    """The options of a local cluster."""
-
     nodes: int = 3
     node_cpu: str = "192"
     node_memory: str = "512Gi"

@@ -22,10 +22,10 @@ class Parameters:
     rate: float = 20.0  # Sandboxes created per second, without waiting for responses.
     nodes: int = 10
     interval_seconds: float = 20.0  # The time between two node reports. All nodes report at the same moment.
-    seed: int = 0  # The random seed for the sizes of background Pods and for the operator's choices.
+    seed: int = 0  # The random seed for the sizes of foreign Pods and for the operator's choices.
     settings: tuple[str, ...] = tuple(SETTINGS)
     cluster: str = "demo"
     node_cpu: str = "192"
-    foreign_millicores: int = 4000  # The maximum CPU request of each node's background Pod.
+    foreign_millicores: int = 4000
     check: bool = True  # Whether the demo fails if the Sandboxes are not spread over the nodes as expected.
     keep: bool = False  # Whether the demo leaves its cluster running at the end, with the last burst's Sandboxes.

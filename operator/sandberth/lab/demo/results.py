@@ -30,5 +30,4 @@ def results(parameters: Parameters, outcomes: Sequence[Outcome], wrong: Sequence
 
 
 def save_results(content: dict[str, Any], path: Path) -> None:
-    """Write the demo's results as indented JSON."""
     path.write_text(json.dumps(content, indent=2) + "\n")

@@ -21,7 +21,7 @@ class Outcome:
     counts: tuple[int, ...]  # The number of Sandboxes on each node.
     # How much the nodes differ in the fraction of CPU taken by Sandboxes' nominal sizes and other Pods' requests.
     cv_allocated: float
-    asked: int  # The number of Sandboxes that were submitted.
+    asked: int
     running: int
     seconds: float  # The time from submitting the first Sandbox until the last one is Running.
     # The longest delay between the planned and the actual time of submitting a Sandbox.
@@ -30,7 +30,6 @@ class Outcome:
 
     @property
     def cv_count(self) -> float:
-        """The coefficient of variation of the number of Sandboxes per node."""
         return coefficient_of_variation(self.counts)
 
     def as_json(self) -> dict[str, Any]:

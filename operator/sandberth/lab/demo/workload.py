@@ -1,4 +1,4 @@
-"""The demo's Sandboxes and background Pods, and the check that each Sandbox ended up with one running Pod."""
+"""The demo's Sandboxes and foreign Pods, and the check that each Sandbox ended up with one running Pod."""
 
 import random
 from collections import defaultdict

@@ -23,12 +23,10 @@ class Clock:
         return self.now_us / MICROSECONDS
 
     def at(self, at_us: int, act: Callable[[Any], None], subject: Any = None) -> None:
-        """Schedule the call `act(subject)` for the virtual time `at_us`."""
         self._scheduled += 1
         heapq.heappush(self._events, (at_us, self._scheduled, act, subject))
 
     def after(self, delay_us: int, act: Callable[[Any], None], subject: Any = None) -> None:
-        """Schedule `act(subject)` for `delay_us` from now."""
         self.at(self.now_us + delay_us, act, subject)
 
     def run(self, end_us: int, busy: Callable[[], bool], tick: Callable[[float], None] | None) -> None:

@@ -34,7 +34,6 @@ class Distribution:
 
     @property
     def is_zero(self) -> bool:
-        """Whether every duration drawn from this distribution is 0."""
         return self.kind in {"fixed", "exp"} and self.first == 0
 
     @property
@@ -68,7 +67,6 @@ class Distribution:
 
 
 def fixed(seconds: float) -> Distribution:
-    """Return the distribution that is always `seconds`."""
     return Distribution("fixed", seconds)
 
 

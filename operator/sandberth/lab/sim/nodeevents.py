@@ -13,8 +13,6 @@ _NODE_UPDATE_US = 10 * MICROSECONDS
 
 
 class NodeEvents:
-    """Schedules the node reports and node failures of one simulation run."""
-
     def __init__(self, world: World, lifecycle: Lifecycle) -> None:
         self._world, self._clock, self._settings = world, world.clock, world.settings
         self._lifecycle = lifecycle

@@ -7,7 +7,6 @@ from sandberth.lab.sim.distributions import Distribution, parse_times
 
 
 def times_or_none(text: str) -> Distribution | None:
-    """Parse a distribution of durations, or return None for the text "none"."""
     return None if text.strip() == "none" else parse_times(text)
 
 
@@ -20,7 +19,6 @@ def period_or_none(text: str) -> Distribution | None:
 
 
 def seconds_or_end(text: str) -> float | None:
-    """Parse a number of seconds, or return None for the text "end"."""
     return None if text.strip() == "end" else _number(text, 0, 86_400)
 
 

@@ -42,7 +42,7 @@ class Pool:
         )
         self._latencies = world.stream("pool latencies")
         self._slots = count(1)
-        self._pods: dict[str, WarmPod] = {}  # All warm Pods of the simulated pool, by UID.
+        self._pods: dict[str, WarmPod] = {}
         # Maps the UID of each warm Pod that is still starting to the UID of its node.
         self._starting: dict[str, str] = {}
         # The ready warm Pods, by node name and then by UID. Each node's oldest Pod comes first.

@@ -73,7 +73,6 @@ def _run_sequentially(tasks: list[Task], progress: Progress) -> Iterator[Outcome
 
 
 def as_json(settings: Settings, outcomes: list[Outcome]) -> dict[str, Any]:
-    """Return all results of a simulation."""
     labels = dict.fromkeys(outcome.label for outcome in outcomes)
     by_label = {label: [outcome for outcome in outcomes if outcome.label == label] for label in labels}
     return {

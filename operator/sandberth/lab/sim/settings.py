@@ -99,7 +99,6 @@ class Settings:
         return self.burst + round(self.sandboxes_per_second * self.duration)
 
     def parameters(self, mode: AccountingMode) -> Parameters:
-        """Return the placement parameters for the given accounting mode."""
         return Parameters(
             sample_size=self.sample_size,
             overcommit_percent=self.overcommit,

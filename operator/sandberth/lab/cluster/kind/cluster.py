@@ -101,12 +101,10 @@ class KindCluster(Cluster):
 
     @property
     def server(self) -> str:
-        """The API server's URL."""
         return self._known_state().server
 
     @property
     def network(self) -> ClusterNetwork:
-        """The Docker network that connects the cluster's nodes."""
         return ClusterNetwork(self.docker, self.cluster)
 
     @property
@@ -124,7 +122,6 @@ class KindCluster(Cluster):
         return sorted(self.docker.lines(*arguments, *([] if running_only else ["--all"])))
 
     def workers(self) -> list[str]:
-        """Return the containers of the workers."""
         return [name for name in self.containers() if name != self.control_plane]
 
     def load(self, images: Sequence[str], progress: Progress | None = None) -> None:
@@ -180,7 +177,6 @@ class KindCluster(Cluster):
 
     @property
     def start_command(self) -> str:
-        """The shell command that starts this cluster."""
         return f"sandberth cluster up --provider kind --name {self.name}"
 
     def _create(self, workers: int, wanted_image: str, progress: Progress, *, closed: bool) -> None:
@@ -355,7 +351,6 @@ class KindCluster(Cluster):
 
 
 def _is_ready(node_or_pod: dict[str, Any]) -> bool:
-    """Return whether a Node or a Pod has the condition Ready."""
     conditions = node_or_pod.get("status", {}).get("conditions", [])
     return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
 

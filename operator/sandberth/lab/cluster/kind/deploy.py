@@ -24,8 +24,6 @@ _READY_SECONDS = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The current phase and node of one example Sandbox."""
-
     name: str
     phase: str
     node: str

@@ -44,7 +44,6 @@ class Docker:
         return output
 
     def succeeds(self, *arguments: str) -> bool:
-        """Run a docker command and return whether it succeeded."""
         try:
             self.run(*arguments)
         except DockerError:
@@ -56,7 +55,6 @@ class Docker:
         return self.succeeds("image", "inspect", name)
 
     def lines(self, *arguments: str) -> list[str]:
-        """Run a docker command and return the lines of its output."""
         return self.run(*arguments).split("\n")[:-1]
 
 
