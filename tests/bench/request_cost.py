@@ -115,8 +115,8 @@ class Kind:
         self._whole = whole
         self._made: dict[int, Mapping[str, Any]] = {}
 
-    def _path(self, number: int | None = None, subresource: str = "") -> str:
-        name = "" if number is None else f"box-{number}"
+    def _path(self, number: int | None = None, subresource: str | None = None) -> str:
+        name = None if number is None else f"box-{number}"
         return path_of(self._group, "v1alpha1", "sandboxes", namespace=NAMESPACE, name=name, subresource=subresource)
 
     async def create(self, number: int) -> None:
