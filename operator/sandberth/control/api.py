@@ -124,7 +124,6 @@ class Api:
         return await self._write("update", "sandboxes/status", self._put(path, body))
 
     async def create_capacity(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Create a NodeCapacity."""
         return await self._write("create", "nodecapacities", self._post(capacity_path(), body))
 
     async def delete_capacity(self, name: str, uid: str) -> bool:
@@ -155,7 +154,6 @@ class Api:
         return await self._delete(NETWORK_POLICIES, network_policy_path(namespace, name), uid)
 
     async def create_event(self, namespace: str, body: dict[str, Any]) -> None:
-        """Create an Event."""
         path = path_of("", "v1", "events", namespace=namespace)
         await self._write("create", "events", self.client.post(path, body))
 

@@ -80,7 +80,6 @@ class ApiReporter:
         return None if self.is_synced else "Pods, Nodes and NodeCapacities are not listed yet"
 
     def metrics(self) -> str:
-        """Return the metrics in the text format of Prometheus."""
         return exposition(written=self.written, failed=self.failed, pods=len(self.pods.store))
 
     @property

@@ -105,7 +105,6 @@ class KubeletReporter:
         return self._unready
 
     def metrics(self) -> str:
-        """Return the metrics in the text format of Prometheus."""
         return exposition(written=self.written, failed=self.failed, pods=self._pods)
 
     async def _tick(self, _: frozenset[int] | None) -> None:

@@ -2,7 +2,6 @@
 
 
 def exposition(*, written: int, failed: int, pods: int) -> str:
-    """Return a reporter's metrics in the text format of Prometheus."""
     lines = (
         "# HELP sandberth_reporter_reports_total Reports, by outcome.",
         "# TYPE sandberth_reporter_reports_total counter",

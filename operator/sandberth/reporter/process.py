@@ -33,7 +33,6 @@ class Reporter(Protocol):
 
 
 def set_up_logging() -> None:
-    """Log to stderr with one line for each message."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s", force=True)
 
 

@@ -12,7 +12,7 @@ class UsageSource(StrEnum):
     METRICS = "metrics"  # Reports contain measured usage, from metrics.k8s.io or the kubelet's stats.
     # Reports give the Pods' requests as their usage. This is for local clusters, which run no containers.
     REQUESTS = "requests"
-    NONE = "none"  # Node reports leave out the CPU and memory usage.
+    NONE = "none"
 
 
 class Phase(StrEnum):
@@ -36,7 +36,7 @@ class KubeletSettings:
     """Settings of the reporter that runs on each node. An empty string means that a setting is unset."""
 
     node_name: str
-    address: str  # The address of the node's kubelet.
+    address: str
     port: int = 10_250
     authority: str = ""  # The CA file for the kubelet's certificate. If empty, the cluster's CA is used.
     # The name expected in the kubelet's certificate. If empty, the kubelet's address is expected.

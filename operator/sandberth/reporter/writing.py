@@ -53,8 +53,6 @@ class ReportApi:
 
 
 class Outcome(StrEnum):
-    """The result of writing one node report."""
-
     WRITTEN = "written"
     # The report was not written, because another reporter has taken over the node.
     SUPERSEDED = "superseded"

@@ -27,7 +27,6 @@ class Watches:
         self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()  # The tasks that have sent a request.
 
     async def __call__(self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-        """Send one of kopf's requests."""
         if task := asyncio.current_task():
             self.tasks.add(task)
         resource = request.url.name

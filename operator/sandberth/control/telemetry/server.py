@@ -7,8 +7,6 @@ from sandberth.kube.probeserver import ProbeServer
 
 
 class Server(ProbeServer):
-    """Serves the operator's /livez, /readyz and /metrics."""
-
     max_connections = 100
     metrics_content_type = CONTENT_TYPE_LATEST
 

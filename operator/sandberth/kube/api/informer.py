@@ -103,7 +103,7 @@ class Informer(Generic[T]):
         self._was_unreachable = False
         self._synced = asyncio.Event()
         self.obstacle: str | None = None  # The reason why list requests fail, or None while they succeed.
-        self._failing_since: float | None = None  # The time at which list requests began to fail.
+        self._failing_since: float | None = None
         self.is_unserved = False  # True if listing fails because the API server does not know the resource.
         self._active_at = clock()
         self._reported: set[str] = set()

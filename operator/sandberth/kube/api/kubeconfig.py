@@ -57,12 +57,9 @@ class TokenSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StaticToken(TokenSource):
-    """A fixed bearer token, or the absence of one."""
-
     value: str | None = field(default=None, repr=False)  # `repr=False` keeps the bearer token out of logs.
 
     def token(self) -> str | None:
-        """Return the fixed bearer token, or None if there is none."""
         return self.value
 
 

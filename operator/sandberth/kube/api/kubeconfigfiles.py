@@ -112,7 +112,6 @@ class MergedKubeconfig:
         self._documents = {file: _read(file) for file in dict.fromkeys(files)}
 
     def current_context(self) -> str | None:
-        """Return the name of the current context, if any file sets one."""
         return next((each["current-context"] for each in self._documents.values() if "current-context" in each), None)
 
     def entry(self, kind: str, name: str) -> NamedEntry:

@@ -21,8 +21,6 @@ class _ListMetadata(msgspec.Struct, rename="camel"):
 
 
 class Page(msgspec.Struct):
-    """One page of the response to a list request."""
-
     metadata: _ListMetadata
     items: list[msgspec.Raw] | None = None
 

@@ -26,7 +26,6 @@ class Logins:
         self._logging_in = asyncio.Lock()
 
     async def current(self) -> Login:
-        """Return the login for the next request."""
         if not self._access.tokens.takes_long():
             return self._access.login()
         async with self._logging_in:

@@ -59,72 +59,58 @@ def resource_of(path: str) -> tuple[str, bool]:
 
 
 def sandbox_path(namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
-    """Return the path of all Sandboxes, or of one."""
     return path_of(names.GROUP, names.VERSION, names.SANDBOXES, namespace=namespace, name=name, subresource=subresource)
 
 
 def pool_path(namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
-    """Return the path of all SandboxPools, or of one."""
     return path_of(
         names.GROUP, names.VERSION, names.SANDBOXPOOLS, namespace=namespace, name=name, subresource=subresource
     )
 
 
 def capacity_path(name: str | None = None, subresource: str | None = None) -> str:
-    """Return the path of all NodeCapacities, or of one."""
     return path_of(names.GROUP, names.VERSION, names.NODECAPACITIES, name=name, subresource=subresource)
 
 
 def pod_path(namespace: str | None = None, name: str | None = None) -> str:
-    """Return the path of all Pods, of a namespace's Pods, or of one."""
     return path_of("", "v1", "pods", namespace=namespace, name=name)
 
 
 def node_path(name: str | None = None) -> str:
-    """Return the path of all Nodes, or of one."""
     return path_of("", "v1", "nodes", name=name)
 
 
 def namespace_path(name: str) -> str:
-    """Return the path of a Namespace."""
     return path_of("", "v1", "namespaces", name=name)
 
 
 def configmap_path(namespace: str, name: str | None = None) -> str:
-    """Return the path of a ConfigMap."""
     return path_of("", "v1", "configmaps", namespace=namespace, name=name)
 
 
 def claim_path(namespace: str, name: str) -> str:
-    """Return the path of a PersistentVolumeClaim."""
     return path_of("", "v1", "persistentvolumeclaims", namespace=namespace, name=name)
 
 
 def volume_path(name: str) -> str:
-    """Return the path of a PersistentVolume."""
     return path_of("", "v1", "persistentvolumes", name=name)
 
 
 def quota_path(namespace: str, name: str) -> str:
-    """Return the path of a ResourceQuota."""
     return path_of("", "v1", "resourcequotas", namespace=namespace, name=name)
 
 
 def network_policy_path(namespace: str | None = None, name: str | None = None) -> str:
-    """Return the path of all NetworkPolicies, of a namespace's, or of one."""
     return path_of("networking.k8s.io", "v1", names.NETWORK_POLICIES, namespace=namespace, name=name)
 
 
 def priority_class_path() -> str:
-    """Return the path of all PriorityClasses."""
     return path_of("scheduling.k8s.io", "v1", "priorityclasses")
 
 
 def runtime_class_path(name: str) -> str:
-    """Return the path of a RuntimeClass."""
     return path_of("node.k8s.io", "v1", "runtimeclasses", name=name)
 
 
 def lease_path(namespace: str, name: str | None = None) -> str:
-    """Return the path of a Lease."""
     return path_of("coordination.k8s.io", "v1", "leases", namespace=namespace, name=name)

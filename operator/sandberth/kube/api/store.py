@@ -19,8 +19,6 @@ _TOMBSTONES = 8_192
 
 
 class Key(NamedTuple):
-    """The identity and the resourceVersion of one object."""
-
     uid: str
     namespace: str
     name: str
@@ -49,7 +47,7 @@ class Store(Generic[T]):
         self._key = key
         self._items: dict[str, T] = {}
         self._versions: dict[str, int] = {}  # The newest resourceVersion seen for each existing object, by UID.
-        self._uids: dict[tuple[str, str], str] = {}  # Maps (namespace, name) to the object's UID.
+        self._uids: dict[tuple[str, str], str] = {}
         # Maps a deleted object's UID to the resourceVersion up to which its events are stale.
         self._tombstones: dict[str, int] = {}
         self._tombstone_limit = tombstones
@@ -72,7 +70,6 @@ class Store(Generic[T]):
         return self._passed
 
     def get(self, uid: str) -> T | None:
-        """Return the cached object with this UID, or None."""
         return self._items.get(uid)
 
     def by_name(self, namespace: str, name: str) -> T | None:
@@ -81,7 +78,6 @@ class Store(Generic[T]):
         return None if uid is None else self._items[uid]
 
     def key_of(self, item: T) -> Key:
-        """Return the UID, namespace, name and resourceVersion of an object."""
         return self._key(item)
 
     def has_seen(self, key: Key) -> bool:

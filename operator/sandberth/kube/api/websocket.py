@@ -53,7 +53,6 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
                 self._pinging.cancel()
 
     async def send_bytes(self, data: bytes, compress: int | None = None) -> None:
-        """Send a binary message."""
         self._sent_messages += 1
         self._is_all_confirmed = False
         await super().send_bytes(data, compress)
