@@ -59,7 +59,7 @@ for command in json.loads(sys.argv[1]):
 COPY = """
 import io, logging, pathlib
 logging.basicConfig()
-from sandberth.client import archives
+from sandberth.client.files import archives
 archives.unpack(io.BytesIO(b"".join(archives.pack(pathlib.Path("source"), "."))), pathlib.Path("copy").absolute())
 """
 
