@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
@@ -40,7 +40,7 @@ def a_large_operator() -> Operator:
         state.ledger.pod_observed(pod)
         metadata = {"uid": f"s{number}", "namespace": "team", "name": f"s{number}", "resourceVersion": str(number + 1)}
         body = {"metadata": metadata, "spec": {"image": "busybox"}, "status": {"phase": "Running"}}
-        state.streams.sandboxes.observe(cached_sandbox(body))
+        state.stores.sandboxes.observe(cached_sandbox(body))
     return operator
 
 

@@ -96,7 +96,7 @@ class SimulatedOperator:
         state = SimpleNamespace(
             api=self,
             metrics=_NullMetrics(),
-            streams=SimpleNamespace(pods=self.pods),
+            stores=SimpleNamespace(pods=self.pods),
             ledger=self.ledger,
             fleet=SimpleNamespace(images=Images(), by_name=lambda _: None),
             pods_of=self.pods_of,

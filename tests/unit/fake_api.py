@@ -6,7 +6,7 @@ from typing import Any
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
@@ -103,7 +103,7 @@ class Harness:
         self.state = State(Settings(), api, Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
         self.handlers = EventHandlers(self.state)
         self.reconciler = SandboxController(self.state, self.handlers)
-        self.state.streams.pods.subscribe(self.handlers.apply_pod)
+        self.state.stores.pods.subscribe(self.handlers.apply_pod)
         self._pauses: dict[str, float] = {}
         self._record_timer_delays(self.reconciler.queue)
         self.woken: list[str] = []
@@ -129,7 +129,7 @@ class Harness:
         metadata = body["metadata"]
         metadata["resourceVersion"] = self.api.next_version()
         self.api.objects[sandbox_path(metadata["namespace"], metadata["name"])] = body
-        self.state.streams.observe_sandbox(copy.deepcopy(body))
+        self.state.stores.observe_sandbox(copy.deepcopy(body))
 
     def sandbox(self, name: str = "box") -> Object:
         return self.api.objects[sandbox_path("team", name)]
@@ -156,10 +156,10 @@ class Harness:
     def delete(self, name: str = "box") -> None:
         body = self.api.objects.pop(sandbox_path("team", name))
         body["metadata"]["resourceVersion"] = self.api.next_version()
-        self.state.streams.sandboxes.observe(cached_sandbox(body), deleted=True)
+        self.state.stores.sandboxes.observe(cached_sandbox(body), deleted=True)
 
     def deliver_pod_event(self, pod: Object, *, deleted: bool = False) -> None:
-        self.state.streams.pods.observe(convert_pod(pod), deleted=deleted)
+        self.state.stores.pods.observe(convert_pod(pod), deleted=deleted)
 
     def _record_timer_delays(self, queue: Any) -> None:
         """Record the delay of each timer, because the time left on it depends on the machine's speed."""

@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.streams import NEW
+from sandberth.control.cache.stores import NEW
 from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
@@ -64,7 +64,7 @@ class Gauges(Collector):
         yield _by("sandberth_longest_wait_seconds", text, "reason", waits.items())
 
     def _pools(self) -> Metric:
-        statuses = [pool.status for pool in self.state.streams.pools]
+        statuses = [pool.status for pool in self.state.stores.pools]
         counts = [(state, sum(getattr(each, state) for each in statuses)) for state in ("ready", "starting", "used")]
         return _by("sandberth_pool_pods", "Pods of all pools, by state.", "state", counts)
 
@@ -151,7 +151,7 @@ class Gauges(Collector):
         )
 
     def _problems(self) -> Iterator[Metric]:
-        streams = self.state.streams
+        stores = self.state.stores
         yield _by(
             "sandberth_flag_values_wrong",
             "Keys of the flags' ConfigMap that are wrong now, by kind.",
@@ -162,7 +162,7 @@ class Gauges(Collector):
             "sandberth_listener_errors",
             "Changes that a part of the operator failed on.",
             "stream",
-            [(name, store.listener_errors) for name, store in streams.stores.items()],
+            [(name, store.listener_errors) for name, store in stores.by_resource.items()],
         )
         yield _counts(
             "sandberth_work_errors",
@@ -173,7 +173,7 @@ class Gauges(Collector):
                 (_CAPACITY_LANE, self.capacities.queue.failures),
             ],
         )
-        unreadable = {"Node": 0, "NodeCapacity": 0, "Sandbox": 0, **streams.unreadable, "Pod": self.pods.undecodable}
+        unreadable = {"Node": 0, "NodeCapacity": 0, "Sandbox": 0, **stores.unreadable, "Pod": self.pods.undecodable}
         yield _counts(
             "sandberth_unreadable_objects",
             "Object versions that were partly or wholly unreadable; the log names them.",

@@ -21,7 +21,7 @@ from sandberth.control.cache.flags import FlagSource
 from sandberth.control.cache.flagstatus import publish_flags
 from sandberth.control.cache.phases import PhaseCounts
 from sandberth.control.cache.resync import Resync
-from sandberth.control.cache.streams import NEW
+from sandberth.control.cache.stores import NEW
 from sandberth.control.dashboard.page import Page
 from sandberth.control.dashboard.pagedata import Queues
 from sandberth.control.gauges import Gauges
@@ -104,12 +104,12 @@ class Operator:
         if leadership.is_elected:
             timing = Timing(settings.lease_duration_seconds)
             self.election = Election(lease_client, settings.namespace, leadership, timing, metrics)
-        streams = self.state.streams
+        stores = self.state.stores
         self.pods: Informer[PodFacts] = Informer(
-            client, pod_path(), streams.pods, self._handlers.decode_pod, idle_seconds=kopfrunner.IDLE_SECONDS
+            client, pod_path(), stores.pods, self._handlers.decode_pod, idle_seconds=kopfrunner.IDLE_SECONDS
         )
         self._phase_counts = PhaseCounts(self.state.now_s)
-        streams.sandboxes.subscribe(self._phase_counts.apply)
+        stores.sandboxes.subscribe(self._phase_counts.apply)
         capacities = self.nodes.capacities
         gauges = Gauges(self.state, self.sandboxes, capacities, leadership, self.flags, self._phase_counts, self.pods)
         metrics.registry.register(gauges)
@@ -147,8 +147,8 @@ class Operator:
                 LOG.info(
                     "Ready: %d nodes, %d Sandboxes, %d Pods known.",
                     len(self.state.fleet.nodes),
-                    len(self.state.streams.sandboxes),
-                    len(self.state.streams.pods),
+                    len(self.state.stores.sandboxes),
+                    len(self.state.stores.pods),
                 )
                 group.create_task(self.resync.run(), name="resync")
                 group.create_task(self.resync.poll_for_pools(), name="pools")
@@ -191,7 +191,7 @@ class Operator:
     def _begin_work(self, group: asyncio.TaskGroup) -> None:
         self._is_active = True
         self.state.ledger.rebuild_optimistic_sums()
-        self.state.streams.mark_sandboxes_unverified()
+        self.state.stores.mark_sandboxes_unverified()
         # Read the wall clock's offset before any timer is set, so that every later clock jump is noticed.
         clock_offset_s = self._clock_offset_s()
         self._enqueue_everything()

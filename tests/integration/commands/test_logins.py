@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from sandberth.client import AsyncClient
 from sandberth.control.cache import kopfrunner
 from sandberth.control.cache.kopfsession import session_for
-from sandberth.control.cache.streams import Streams
+from sandberth.control.cache.stores import Stores
 from sandberth.control.settings import Settings
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api import tls
@@ -190,7 +190,7 @@ async def test_plugin_certificate_that_the_api_server_rejects_is_replaced_once_a
 async def test_kopf_renews_an_expired_plugin_certificate_without_a_401_and_keeps_watching(
     plugin, objects, namespace, no_operator, monkeypatch
 ):
-    settings, streams = kopfrunner.settings_for(Settings()), Streams()
+    settings, stores = kopfrunner.settings_for(Settings()), Stores()
     settings.watching.server_timeout = 1
     monkeypatch.setattr(kopfrunner, "settings_for", lambda _: settings)
     monkeypatch.setattr(kopfrunner, "_SHORTEST_LOGIN_SECONDS", 0.9)
@@ -198,7 +198,7 @@ async def test_kopf_renews_an_expired_plugin_certificate_without_a_401_and_keeps
     sandboxes = Sandboxes(objects, namespace)
     before = sandboxes.apply("before")
 
-    async with running_kopf(cluster_access(plugin.kubeconfig()), streams):
-        await asyncio.to_thread(wait_for, lambda: before in streams.sandboxes and plugin.runs() > 1)
+    async with running_kopf(cluster_access(plugin.kubeconfig()), stores):
+        await asyncio.to_thread(wait_for, lambda: before in stores.sandboxes and plugin.runs() > 1)
         after = sandboxes.apply("after")
-        await asyncio.to_thread(wait_for, lambda: after in streams.sandboxes)
+        await asyncio.to_thread(wait_for, lambda: after in stores.sandboxes)

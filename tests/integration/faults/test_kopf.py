@@ -11,7 +11,7 @@ import pytest
 from sandberth.control.cache import kopfrunner
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.kopfsession import Watches, session_for
-from sandberth.control.cache.streams import Streams
+from sandberth.control.cache.stores import Stores
 from sandberth.control.nodes.controller import NodeController
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
@@ -24,8 +24,8 @@ pytestmark = pytest.mark.integration
 
 
 @asynccontextmanager
-async def running_kopf(access, streams):
-    state = State(Settings(), Mock(), Mock(), streams)
+async def running_kopf(access, stores):
+    state = State(Settings(), Mock(), Mock(), stores)
     handlers = [SandboxController(state, Mock()).register]
     task = asyncio.create_task(kopfrunner.run(handlers, access, Settings(), started=Mock(), listed=Mock()))
     try:
@@ -36,14 +36,14 @@ async def running_kopf(access, streams):
 
 
 async def test_kopf_delivers_listed_added_and_deleted_sandboxes(cluster, objects, namespace, no_operator):
-    sandboxes, streams = Sandboxes(objects, namespace), Streams()
+    sandboxes, stores = Sandboxes(objects, namespace), Stores()
     listed = sandboxes.apply("listed")
 
-    async with running_kopf(cluster_access(cluster.kubeconfig), streams):
-        await asyncio.to_thread(wait_for, lambda: listed in streams.sandboxes)
+    async with running_kopf(cluster_access(cluster.kubeconfig), stores):
+        await asyncio.to_thread(wait_for, lambda: listed in stores.sandboxes)
         added = sandboxes.apply("added")
         sandboxes.delete("listed")
-        await asyncio.to_thread(wait_for, lambda: added in streams.sandboxes and listed not in streams.sandboxes)
+        await asyncio.to_thread(wait_for, lambda: added in stores.sandboxes and listed not in stores.sandboxes)
 
 
 async def test_kopf_leaves_no_task_running_after_one_of_its_watches_fails(cluster):

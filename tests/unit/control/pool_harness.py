@@ -46,7 +46,7 @@ class PoolHarness(Harness):
         super().__init__(fleet)
         self.waiting, self.deleted = Waiting(), []
         self.api.delete_warm_pod, self.api.patch_pool_status = self._delete_warm_pod, self._patch_pool_status
-        self.state.streams.pools.subscribe(self.state.warm.apply_pool)
+        self.state.stores.pools.subscribe(self.state.warm.apply_pool)
         self.controller = PoolController(self.state, EventHandlers(self.state), self.waiting)
 
     async def _delete_warm_pod(self, pod, **_):
@@ -67,12 +67,12 @@ class PoolHarness(Harness):
         body["spec"] = {"ready": 1, "template": {"spec": template or TEMPLATE}} | spec
         body["metadata"]["generation"] += 1
         body["metadata"] |= {"resourceVersion": self.api.next_version()} | (metadata or {})
-        self.state.streams.observe_pool(copy.deepcopy(body))
+        self.state.stores.observe_pool(copy.deepcopy(body))
 
     def remove_pool_from_cache(self):
         body = self.api.objects[POOL_PATH]
         body["metadata"]["resourceVersion"] = self.api.next_version()
-        self.state.streams.observe_pool(copy.deepcopy(body), deleted=True)
+        self.state.stores.observe_pool(copy.deepcopy(body), deleted=True)
 
     async def reconcile_pool(self, after_seconds=0):
         self.now_s += after_seconds
@@ -84,7 +84,7 @@ class PoolHarness(Harness):
         await self.reconcile_pool()
         (name,) = self.created()
         self.set_pod_status(name, phase="Running", conditions=[{"type": "Ready", "status": "True"}])
-        return self.state.streams.pods.by_name("team", name)
+        return self.state.stores.pods.by_name("team", name)
 
     def add_unschedulable_pod(self, message, *, cpu="1", **spec):
         """Add the Pod "other", which belongs to no Sandbox, with a message from kube-scheduler."""

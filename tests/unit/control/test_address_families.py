@@ -50,11 +50,11 @@ class Replica:
         body = {"metadata": {"name": f"pod-{next(self._versions)}", "namespace": "elsewhere"}}
         body |= {"spec": {"containers": [], **spec}, "status": {"podIPs": [{"ip": each} for each in addresses]}}
         pod = convert_pod(self._stored(body))
-        self.state.streams.pods.observe(pod)
+        self.state.stores.pods.observe(pod)
         return pod
 
     def remove_pod(self, pod):
-        self.state.streams.pods.observe(pod, deleted=True)
+        self.state.stores.pods.observe(pod, deleted=True)
 
     async def lead(self):
         self.controller.resync()

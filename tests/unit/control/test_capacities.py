@@ -47,7 +47,7 @@ async def test_nodecapacity_with_the_wrong_owner_is_recreated_only_if_the_api_se
     owner = {"apiVersion": "v1", "kind": "Node", "name": "node-a", "uid": "another"}
     metadata = {"name": "node-a", "uid": "of-another-node", "resourceVersion": "5", "ownerReferences": [owner]}
     body = {"apiVersion": names.API_VERSION, "kind": names.NODECAPACITY_KIND, "metadata": metadata, "spec": {}}
-    harness.state.streams.observe_capacity(body)
+    harness.state.stores.observe_capacity(body)
 
     await Capacities(harness.state).ensure("node-a")
 

@@ -38,7 +38,7 @@ class PoolHarness(Harness):
         self.api.patch_pod, self.api.try_pod = self.patch_pod, self.try_pod
         self.api.delete_warm_pod = self.delete_warm_pod
         self.patch_error = None
-        self.state.streams.sandboxes.subscribe(self.state.warm.apply_sandbox)
+        self.state.stores.sandboxes.subscribe(self.state.warm.apply_sandbox)
         metadata = {"name": "pool", "namespace": "team", "uid": "uid-pool", "resourceVersion": "1", "generation": 1}
         spec = {"ready": 1, "start": start, "template": {"spec": SPEC}}
         pool = SandboxPool.from_object({"metadata": metadata, "spec": spec})
@@ -203,7 +203,7 @@ async def test_warm_pod_survives_a_rejected_claim_if_the_operator_saw_an_outdate
     await harness.step(uid)
 
     assert (harness.api.verbs(), harness.status()["phase"]) == (["patch", "delete"], "Running")
-    assert harness.state.streams.pods.get("uid-warm").resource_version == int(version)
+    assert harness.state.stores.pods.get("uid-warm").resource_version == int(version)
 
 
 @pytest.mark.parametrize(("recovery", "phase"), [("Never", "Failed"), (None, "Pending")])
@@ -227,7 +227,7 @@ async def test_warm_pod_is_removed_from_the_cache_if_handing_it_to_a_sandbox_fai
 
     await harness.step(uid)
 
-    assert harness.state.streams.pods.get("uid-warm") is None
+    assert harness.state.stores.pods.get("uid-warm") is None
 
 
 async def test_sandbox_is_pending_even_with_recovery_disabled_if_its_chosen_warm_pod_ends_before_the_handover(harness):
@@ -256,7 +256,7 @@ async def test_new_leader_does_not_hand_over_a_warm_pod_again_if_the_sandbox_alr
     harness.claim_as_another_leader("box")
     successor = Harness()  # `successor` acts as a newly elected operator replica whose Pod cache is still empty.
     successor.api.objects = harness.api.objects
-    successor.state.streams.observe_sandbox(copy.deepcopy(harness.sandbox()))
+    successor.state.stores.observe_sandbox(copy.deepcopy(harness.sandbox()))
 
     await successor.step(uid)
 

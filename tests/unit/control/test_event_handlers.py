@@ -24,7 +24,7 @@ def held_cpu(harness):
 
 
 async def test_pod_without_its_owner_reference_no_longer_belongs_to_the_sandbox_but_still_holds_capacity(harness):
-    pods, ledger = harness.state.streams.pods, harness.state.ledger
+    pods, ledger = harness.state.stores.pods, harness.state.ledger
     pods.observe(a_running_pod(node_name="node-a"))
     assert ledger.attempt("box-uid.1") is not None
 
@@ -35,7 +35,7 @@ async def test_pod_without_its_owner_reference_no_longer_belongs_to_the_sandbox_
 
 
 async def test_ordinary_pending_pod_holds_capacity_on_its_nominated_node_until_the_nomination_is_cleared(harness):
-    pods, unbound = harness.state.streams.pods, {"bound": False, "owner_uid": None, "attempt_id": None}
+    pods, unbound = harness.state.stores.pods, {"bound": False, "owner_uid": None, "attempt_id": None}
     pods.observe(a_pod(node_name="node-a", **unbound))
     assert held_cpu(harness) == 2000
 
@@ -45,7 +45,7 @@ async def test_ordinary_pending_pod_holds_capacity_on_its_nominated_node_until_t
 
 
 async def test_unbound_pod_of_a_sandbox_holds_capacity_on_its_nominated_node_until_the_nomination_ends(harness):
-    pods = harness.state.streams.pods
+    pods = harness.state.stores.pods
     pods.observe(a_pod(bound=False, node_name="", nominated_node="node-a"))
     assert held_cpu(harness) == 2000
 
@@ -55,7 +55,7 @@ async def test_unbound_pod_of_a_sandbox_holds_capacity_on_its_nominated_node_unt
 
 
 async def test_image_locality_assumes_that_a_node_keeps_an_image_for_a_limited_time_after_the_pod_ends(harness):
-    pods, images, image = harness.state.streams.pods, harness.state.fleet.images, full_name("busybox")
+    pods, images, image = harness.state.stores.pods, harness.state.fleet.images, full_name("busybox")
     pods.observe(a_failed_pod(node_name="node-a", node_uid="", images=(image,)))
     harness.now_s += 1000
 
@@ -69,26 +69,26 @@ async def test_image_locality_assumes_that_a_node_keeps_an_image_for_a_limited_t
 async def test_new_node_does_not_inherit_the_images_of_a_deleted_node_of_the_same_name(pod_goes):
     state = State(Settings(), None, Metrics())
     EventHandlers(state).connect()
-    image, streams = full_name("busybox"), state.streams
+    image, stores = full_name("busybox"), state.stores
     old, new = ({"metadata": {"name": "node-1", "uid": uid, "resourceVersion": uid}} for uid in "12")
     pod = a_running_pod(node_uid="", images=(image,))
-    streams.observe_node(old)
-    streams.pods.observe(pod)
+    stores.observe_node(old)
+    stores.pods.observe(pod)
     assert state.fleet.images.presence("node-1", image, state.now_s()) is Presence.PRESENT
 
-    streams.observe_node(old, deleted=True)
+    stores.observe_node(old, deleted=True)
     if pod_goes == "before the new Node comes":
-        streams.pods.observe(pod, deleted=True)
-    streams.observe_node(new)
+        stores.pods.observe(pod, deleted=True)
+    stores.observe_node(new)
     if pod_goes == "afterwards":
-        streams.pods.observe(pod, deleted=True)
+        stores.pods.observe(pod, deleted=True)
 
     assert state.fleet.images.presence("node-1", image, state.now_s()) is Presence.ABSENT
-    assert not any(store.listener_errors for store in streams.stores.values())
+    assert not any(store.listener_errors for store in stores.by_resource.values())
 
 
 async def test_deleting_one_of_two_cached_pods_of_a_sandbox_leaves_the_other_pod_linked_to_the_sandbox(harness):
-    pods = harness.state.streams.pods
+    pods = harness.state.stores.pods
     pods.observe(a_pod())
     pods.observe(a_pod(uid="second", name="second", attempt_id="box-uid.2", resource_version=8))
 
@@ -101,13 +101,13 @@ async def test_deleting_one_of_two_cached_pods_of_a_sandbox_leaves_the_other_pod
 async def test_operator_ignores_the_owner_reference_of_a_pod_to_a_sandbox_in_another_namespace(
     harness, namespace, owner_uid
 ):
-    streams = harness.state.streams
-    streams.sandboxes.subscribe(EventHandlers(harness.state).apply_sandbox)
-    streams.pods.observe(a_pod(namespace=namespace, owner_uid="uid-box"))
+    stores = harness.state.stores
+    stores.sandboxes.subscribe(EventHandlers(harness.state).apply_sandbox)
+    stores.pods.observe(a_pod(namespace=namespace, owner_uid="uid-box"))
 
     harness.apply()
 
-    assert streams.pods.get("pod-uid").owner_uid == owner_uid
+    assert stores.pods.get("pod-uid").owner_uid == owner_uid
 
 
 @pytest.mark.parametrize(("namespace", "owner_uid"), [("team", "uid-box"), ("other", None)])
@@ -126,7 +126,7 @@ async def test_pod_does_not_belong_to_a_sandbox_in_another_namespace_despite_its
 async def test_warm_pod_chosen_by_two_sandboxes_becomes_available_again_only_when_both_give_it_up():
     harness = PoolHarness()
     pod = await harness.add_ready_pod()
-    warm, pool = harness.state.warm, harness.state.streams.pools.get(POOL_UID)
+    warm, pool = harness.state.warm, harness.state.stores.pools.get(POOL_UID)
     warm.hold("first", pod.uid)
     warm.hold("second", pod.uid)
 

@@ -297,7 +297,7 @@ class PendingSandboxes:
     def __init__(self) -> None:
         self.harness = Harness()
         self.phase_counts = PhaseCounts(lambda: self.harness.now_s)
-        self.harness.state.streams.sandboxes.subscribe(self.phase_counts.apply)
+        self.harness.state.stores.sandboxes.subscribe(self.phase_counts.apply)
         self.api = EventApi()
 
     async def apply(self, *names: str) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.control.cache.accounting import report_of
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.streams import Streams, cached_sandbox
+from sandberth.control.cache.stores import Stores, cached_sandbox
 from sandberth.kube.resources.nodecapacity import StoredReport
 from tests.unit.fake_api import Harness
 
@@ -25,22 +25,22 @@ def a_capacity(version: int = 1, **fields: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize("time", ["0000-01-01T00:00:00Z", "0001-01-01T00:00:00+14:00"])
 def test_node_report_with_an_out_of_range_timestamp_is_still_accepted(time: str) -> None:
-    streams = Streams()
+    stores = Stores()
 
-    streams.observe_capacity(a_capacity(status={"report": a_report(reportedAt=time)}))
+    stores.observe_capacity(a_capacity(status={"report": a_report(reportedAt=time)}))
 
-    (capacity,) = streams.capacities
+    (capacity,) = stores.capacities
     assert capacity.status.report is not None
 
 
 def test_invalid_field_in_a_nodecapacity_spec_does_not_affect_its_other_fields_or_its_report(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    streams, spec = Streams(), {"overcommitPercent": "lots", "maxSandboxes": 3, "unschedulable": True}
+    stores, spec = Stores(), {"overcommitPercent": "lots", "maxSandboxes": 3, "unschedulable": True}
 
-    streams.observe_capacity(a_capacity(spec=spec, status={"report": a_report()}))
+    stores.observe_capacity(a_capacity(spec=spec, status={"report": a_report()}))
 
-    (capacity,) = streams.capacities
+    (capacity,) = stores.capacities
     assert capacity.spec.overcommit_percent is None
     assert (capacity.spec.max_sandboxes, capacity.spec.unschedulable) == (3, True)
     assert capacity.status.report is not None
@@ -50,11 +50,11 @@ def test_invalid_field_in_a_nodecapacity_spec_does_not_affect_its_other_fields_o
 def test_nodecapacity_spec_is_still_read_if_the_report_in_its_status_is_invalid(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    streams = Streams()
+    stores = Stores()
 
-    streams.observe_capacity(a_capacity(spec={"unschedulable": True}, status={"report": a_report(epoch=True)}))
+    stores.observe_capacity(a_capacity(spec={"unschedulable": True}, status={"report": a_report(epoch=True)}))
 
-    (capacity,) = streams.capacities
+    (capacity,) = stores.capacities
     assert capacity.spec.unschedulable
     assert capacity.status.report is None
     assert "status.report.epoch: " in caplog.text
@@ -64,16 +64,16 @@ def test_invalid_nodecapacity_is_logged_again_only_if_it_was_valid_in_between(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.WARNING)
-    streams, wrong = Streams(), {"maxStarting": -1}
+    stores, wrong = Stores(), {"maxStarting": -1}
 
-    streams.observe_capacity(a_capacity(1, spec=wrong))
-    streams.observe_capacity(a_capacity(1, spec=wrong))
-    streams.observe_capacity(a_capacity(2, spec=wrong))
-    streams.observe_capacity(a_capacity(3, spec={}))
-    streams.observe_capacity(a_capacity(4, spec=wrong))
+    stores.observe_capacity(a_capacity(1, spec=wrong))
+    stores.observe_capacity(a_capacity(1, spec=wrong))
+    stores.observe_capacity(a_capacity(2, spec=wrong))
+    stores.observe_capacity(a_capacity(3, spec={}))
+    stores.observe_capacity(a_capacity(4, spec=wrong))
 
     assert len(caplog.records) == 2
-    assert streams.unreadable == {"NodeCapacity": 3}
+    assert stores.unreadable == {"NodeCapacity": 3}
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ async def test_rejected_node_report_counts_once_in_the_metrics_however_often_its
     for version, report in enumerate([first, wrong | {"sequence": 2}, wrong, wrong, wrong, corrected], 1):
         body = a_capacity(version, status={"report": report})
         body["metadata"]["ownerReferences"] = [{"apiVersion": "v1", "kind": "Node", "name": "node-a", "uid": uid}]
-        state.streams.observe_capacity(body)
+        state.stores.observe_capacity(body)
 
     (family,) = state.metrics.reports.collect()
     counts = {s.labels["outcome"]: s.value for s in family.samples if s.name.endswith("_total") and s.value}
@@ -100,12 +100,12 @@ async def test_rejected_node_report_counts_once_in_the_metrics_however_often_its
 
 
 def test_unreadable_node_update_keeps_the_previous_version_in_the_cache(caplog: pytest.LogCaptureFixture) -> None:
-    streams = Streams()
-    streams.observe_node(a_capacity(1))
+    stores = Stores()
+    stores.observe_node(a_capacity(1))
 
-    streams.observe_node(a_capacity(2, spec={"taints": "none"}))
+    stores.observe_node(a_capacity(2, spec={"taints": "none"}))
 
-    (node,) = streams.nodes
+    (node,) = stores.nodes
     assert node.metadata.resource_version == "1"
     assert "Node node-a cannot be read completely: " in caplog.text
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from sandberth.control import manager
-from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.scheduling.attempt import Attempt
@@ -102,11 +102,11 @@ def a_sandbox(uid: str, version: int = 8) -> dict[str, Any]:
 async def test_sandbox_adopts_the_pod_in_its_own_namespace_even_if_a_pod_elsewhere_named_it_as_owner_first(
     operator: Operator,
 ) -> None:
-    state, pods = operator.state, operator.state.streams.pods
+    state, pods = operator.state, operator.state.stores.pods
     pods.observe(operator._handlers.decode_pod(a_pod("uid-box", namespace="evil")))
     pods.observe(operator._handlers.decode_pod(a_pod("uid-box")))
 
-    state.streams.observe_sandbox(a_sandbox("uid-box"))
+    state.stores.observe_sandbox(a_sandbox("uid-box"))
 
     pod, foreign = state.pod_of("uid-box"), pods.get("pod-evil")
     assert pod is not None
@@ -122,7 +122,7 @@ async def test_pod_of_a_deleted_sandbox_triggers_no_reconcile_until_the_pod_is_g
     operator: Operator,
 ) -> None:
     operator.sandboxes._is_active = True
-    pods, queue = operator.state.streams.pods, operator.sandboxes.queue
+    pods, queue = operator.state.stores.pods, operator.sandboxes.queue
     queued = [len(queue)]
 
     for version in (7, 8, 9):
@@ -137,14 +137,14 @@ async def test_pod_of_a_deleted_sandbox_triggers_no_reconcile_until_the_pod_is_g
 async def test_terminating_pod_triggers_a_reconcile_if_its_sandbox_is_cached_or_awaits_a_pod_create_response(
     operator: Operator,
 ) -> None:
-    streams, queue = operator.state.streams, operator.sandboxes.queue
-    streams.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
+    stores, queue = operator.state.stores, operator.sandboxes.queue
+    stores.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
     operator.sandboxes.memories.ensure("uid-asked").attempts.attempt = Attempt(1, "uid-asked.1", "node-a", {})
     operator.sandboxes._is_active = True
     queued = [len(queue)]
 
     for owner, namespace in (("uid-stays", "team"), ("uid-asked", "other")):
-        streams.pods.observe(operator._handlers.decode_pod(a_pod(owner, namespace=namespace, deleting=True)))
+        stores.pods.observe(operator._handlers.decode_pod(a_pod(owner, namespace=namespace, deleting=True)))
         queued.append(len(queue))
 
     assert queued == [0, 1, 2]
@@ -267,7 +267,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
     about = About("v1", "ConfigMap", "sandberth-system", "sandberth-flags", "")
     state.events.record(state.metrics, state.now_s(), about, "InvalidFlag", "no number")
 
-    state.streams.nodes.observe(NodeObject(Metadata("node-a", "uid-a", "1")))
+    state.stores.nodes.observe(NodeObject(Metadata("node-a", "uid-a", "1")))
 
     working = begin_work(operator)
     async with asyncio.timeout(60):
@@ -278,7 +278,7 @@ async def test_hanging_event_request_does_not_delay_node_status_writes(
 
 
 async def test_standby_replica_removes_deleted_nodes_from_its_memory(operator: Operator) -> None:
-    nodes = operator.state.streams.nodes
+    nodes = operator.state.stores.nodes
     for number in range(3):
         node = NodeObject(Metadata(f"node-{number}", f"uid-{number}", str(number + 1)))
         nodes.observe(node)

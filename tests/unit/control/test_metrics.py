@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.streams import NEW, OTHER, CachedSandbox, cached_sandbox, lived_seconds
+from sandberth.control.cache.stores import NEW, OTHER, CachedSandbox, cached_sandbox, lived_seconds
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings

@@ -42,7 +42,7 @@ def an_onclaim_pool(architecture="amd64", configmap_error=None):
 async def test_pool_controller_warns_that_warm_pools_are_off_only_if_the_sandboxpool_crd_is_unavailable(
     harness, caplog, has_pools
 ):
-    harness.state.streams.has_pools = has_pools
+    harness.state.stores.has_pools = has_pools
 
     harness.controller.register(kopf.OperatorRegistry())
 
@@ -168,7 +168,7 @@ async def test_pool_deletes_its_outdated_pod_first_if_no_node_has_room_for_the_r
 
 
 async def test_pool_skips_a_pod_name_that_another_pod_already_has(harness):
-    harness.state.streams.pods.observe(a_pod(name="pool-uid-p-1-1"))
+    harness.state.stores.pods.observe(a_pod(name="pool-uid-p-1-1"))
     harness.apply_pool()
 
     await harness.reconcile_pool()

@@ -592,7 +592,7 @@ async def test_pending_sandbox_that_is_unreadable_or_in_backoff_does_not_block_t
     elif obstacle == "paused":
         harness.reconciler.memories[first].backoff._replace_at_s = harness.now_s + 60
     else:
-        harness.state.streams.mark_sandboxes_unverified()
+        harness.state.stores.mark_sandboxes_unverified()
         harness.api.get = AsyncMock(side_effect=ApiError(500, "InternalError", "broken"))
 
     await harness.step(first, 2)

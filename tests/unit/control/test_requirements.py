@@ -20,7 +20,7 @@ async def harness():
 
 async def validate(harness, **pod_spec):
     uid = harness.apply(image=None, podTemplate={"spec": {"containers": [CONTAINER], **pod_spec}})
-    return await Validator(harness.state).validate(harness.state.streams.sandboxes.get(uid).parse())
+    return await Validator(harness.state).validate(harness.state.stores.sandboxes.get(uid).parse())
 
 
 @pytest.mark.parametrize(("allowed", "is_valid"), [("hostNetwork", True), ("hostPID", False), ("", False)])

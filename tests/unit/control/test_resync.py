@@ -49,14 +49,14 @@ def a_list(*items: dict[str, Any], version: int, more: str = "") -> dict[str, An
 
 
 def names_of(state: State) -> set[str]:
-    return {node.metadata.name for node in state.streams.nodes}
+    return {node.metadata.name for node in state.stores.nodes}
 
 
 async def test_resync_removes_objects_whose_deletion_was_missed(
     server: ScriptedServer, state: State, resync: Resync
 ) -> None:
     for name, version in (("stays", 5), ("gone", 6), ("younger", 40)):
-        state.streams.observe_node(a_node(name, version))
+        state.stores.observe_node(a_node(name, version))
     server.answer(a_list(a_node("stays", 5), version=30, more="next"))
     server.answer(a_list(a_node("new", 20), version=30))
     server.answer(a_list(version=30)).answer(a_list(version=30))
@@ -72,7 +72,7 @@ async def test_resync_removes_objects_whose_deletion_was_missed(
 async def test_resync_discards_the_pages_it_has_read_if_the_continue_token_of_the_list_expires(
     server: ScriptedServer, state: State, resync: Resync
 ) -> None:
-    state.streams.observe_node(a_node("gone", 5))
+    state.stores.observe_node(a_node("gone", 5))
     server.answer(a_list(a_node("gone", 5), version=30, more="next"))
     server.answer(status(410, "Expired"), status=410)
     server.answer(a_list(version=50)).answer(a_list(version=50)).answer(a_list(version=50))
@@ -88,17 +88,17 @@ async def test_resync_discards_the_pages_it_has_read_if_the_continue_token_of_th
 async def test_deleted_sandbox_is_removed_from_the_set_of_cached_sandboxes_that_must_be_read_again(
     state: State,
 ) -> None:
-    state.streams.observe_sandbox(a_sandbox("one", 5))
-    assert state.streams.unverified == set()
+    state.stores.observe_sandbox(a_sandbox("one", 5))
+    assert state.stores.unverified == set()
 
-    state.streams.mark_sandboxes_unverified()
+    state.stores.mark_sandboxes_unverified()
 
-    assert state.streams.unverified == {"uid-one"}
+    assert state.stores.unverified == {"uid-one"}
 
-    (seen,) = state.streams.sandboxes
-    state.streams.sandboxes.observe(seen, deleted=True)
+    (seen,) = state.stores.sandboxes
+    state.stores.sandboxes.observe(seen, deleted=True)
 
-    assert state.streams.unverified == set()
+    assert state.stores.unverified == set()
 
 
 async def test_resync_reports_an_unreadable_resource_until_the_read_succeeds(
@@ -159,4 +159,4 @@ async def test_resync_completes_if_listing_sandboxpools_is_forbidden_or_their_cr
 
     await asyncio.wait_for(resync.read_all(), 60)
 
-    assert (state.streams.has_pools, resync.obstacle, resync.access.is_refused) == (False, None, False)
+    assert (state.stores.has_pools, resync.obstacle, resync.access.is_refused) == (False, None, False)

@@ -44,41 +44,41 @@ def a_list(*items):
 
 
 async def test_server_error_on_listing_pools_is_raised_and_does_not_turn_pools_off(server, state, resync):
-    state.streams.has_pools = True
+    state.stores.has_pools = True
     server.answer(status(500, "InternalError", "etcd is down"), status=500)
 
     with pytest.raises(ApiError, match="etcd is down"):
         await resync._list_pools()
 
-    assert state.streams.has_pools
+    assert state.stores.has_pools
 
 
 @pytest.mark.parametrize(("code", "has_pools"), [(403, False), (404, False), (500, True)])
 async def test_failed_resync_disables_warm_pools_only_if_listing_sandboxpools_returns_403_or_404(
     server, state, resync, code, has_pools
 ):
-    state.streams.has_pools = True
+    state.stores.has_pools = True
     server.answer(status(code, "Failure"), status=code)
 
     await resync._resync(resync._pools, is_round=True)
 
-    assert state.streams.has_pools is has_pools
+    assert state.stores.has_pools is has_pools
 
 
 async def test_resync_removes_a_node_from_the_cache_if_the_node_is_deleted_right_after_being_listed(
     server, state, resync
 ):
-    state.streams.observe_node(a_node("one", 5))
+    state.stores.observe_node(a_node("one", 5))
     server.answer(a_list(a_node("one", 20))).answer(status(404, "NotFound", name="one"), status=404)
 
     missed = await resync._repair(resync._streams[0])
 
-    assert (missed, list(state.streams.nodes)) == (1, [])
+    assert (missed, list(state.stores.nodes)) == (1, [])
 
 
 async def test_resync_does_not_count_a_change_as_missed_if_the_watch_delivers_it_late(server, state, resync):
     async def deliver_the_late_event_and_respond(request):
-        state.streams.observe_node(a_node("late", 21))
+        state.stores.observe_node(a_node("late", 21))
         return await document(a_node("missed", 20))(request)
 
     server.answer(a_list(a_node("missed", 20), a_node("late", 21)))
@@ -87,4 +87,4 @@ async def test_resync_does_not_count_a_change_as_missed_if_the_watch_delivers_it
     missed = await resync._repair(resync._streams[0])
 
     assert missed == 1
-    assert {node.metadata.name for node in state.streams.nodes} == {"missed", "late"}
+    assert {node.metadata.name for node in state.stores.nodes} == {"missed", "late"}

@@ -107,7 +107,7 @@ async def test_restarted_operator_counts_the_capacity_of_an_unbound_pod(harness:
 
     after = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
     after.api.objects = harness.api.objects
-    after.state.streams.observe_sandbox(harness.sandbox())
+    after.state.stores.observe_sandbox(harness.sandbox())
     after.deliver_pod_event(harness.pod())
     await after.step(uid, times=2)
 
@@ -208,7 +208,7 @@ async def test_new_leader_deletes_an_unschedulable_pod_that_the_previous_leader_
 
     after = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
     after.api.objects = harness.api.objects
-    after.state.streams.observe_sandbox(harness.sandbox())
+    after.state.stores.observe_sandbox(harness.sandbox())
     after.deliver_pod_event(harness.pod())
     await after.step(uid, times=2)
 

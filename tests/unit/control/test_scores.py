@@ -51,7 +51,7 @@ class Cluster:
         return {each["Host"]: each["Score"] for each in scores if each["Score"]}
 
     def show(self, pod, **how):
-        self.state.streams.pods.observe(self.scorer.decode_pod(json.dumps(pod).encode()), **how)
+        self.state.stores.pods.observe(self.scorer.decode_pod(json.dumps(pod).encode()), **how)
 
     def counted(self):
         verify_sums(self.state.ledger)
@@ -95,7 +95,7 @@ def test_scheduler_extender_stops_counting_pods_that_failed_to_bind_or_never_app
     cluster.show(a_pod("failed", 11, status={"conditions": [{"type": "PodScheduled", "status": "False"}]}))
     cluster.scorer.in_progress.sweep()
     assert cluster.counted() == {"b": 100}
-    cluster.state.streams.pods.replace([], 30)
+    cluster.state.stores.pods.replace([], 30)
     cluster.scorer.in_progress.sweep()
     assert cluster.counted() == {}
 

@@ -16,7 +16,7 @@ async def harness():
 
 async def test_new_leader_creates_the_pod_from_the_current_spec_if_its_cached_sandbox_is_stale(harness):
     uid = harness.apply()
-    harness.state.streams.unverified.add(uid)
+    harness.state.stores.unverified.add(uid)
     harness.edit(is_seen=False, image="alpine")
 
     await harness.step(uid)
@@ -60,7 +60,7 @@ async def test_operator_asks_the_api_server_before_it_treats_a_node_missing_from
     successor.api.objects[node_path("node-a")] = {"metadata": metadata, "spec": {}, "status": {}}
 
     assert await Reader(successor.state).confirm_node_gone(harness.state.pod_of(uid)) is is_gone
-    assert node_uid in successor.state.streams.nodes
+    assert node_uid in successor.state.stores.nodes
 
 
 async def test_isolated_sandbox_is_not_refused_if_its_network_field_is_missing_only_from_the_cached_copy(harness):

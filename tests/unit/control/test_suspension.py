@@ -32,7 +32,7 @@ def another_leader(harness):
     """Return a second operator on the same API server whose cache has the Sandbox but not its Pod."""
     other = Harness()
     other.api = other.state.api = harness.api
-    other.state.streams.observe_sandbox(copy.deepcopy(harness.sandbox()))
+    other.state.stores.observe_sandbox(copy.deepcopy(harness.sandbox()))
     return other
 
 

@@ -44,8 +44,8 @@ class Leader(Harness):
         self.api = self.state.api = api
         self.set_room(room)
         for path, body in sorted(api.objects.items(), reverse=True):
-            self.deliver_pod_event(body) if "/pods/" in path else self.state.streams.observe_sandbox(body)
-        self.state.streams.mark_sandboxes_unverified()
+            self.deliver_pod_event(body) if "/pods/" in path else self.state.stores.observe_sandbox(body)
+        self.state.stores.mark_sandboxes_unverified()
 
     def set_room(self, room):
         self.state.fleet.set_settings("uid-of-node-a", NodeSettings(max_sandboxes=room))

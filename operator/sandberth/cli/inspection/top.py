@@ -196,7 +196,7 @@ class NodeTable:
 def _pools(snapshot: "ClusterSnapshot") -> "list[PoolRow]":
     from sandberth.control.dashboard.pools import pool_rows  # noqa: PLC0415
 
-    return pool_rows(snapshot.state.streams.pools)
+    return pool_rows(snapshot.state.stores.pools)
 
 
 def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:

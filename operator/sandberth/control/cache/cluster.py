@@ -10,7 +10,7 @@ import msgspec
 
 from sandberth.control.api import Api
 from sandberth.control.cache.networks import Networks
-from sandberth.control.cache.streams import Streams
+from sandberth.control.cache.stores import Stores
 from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.decisions import DecisionLog
@@ -31,7 +31,7 @@ class State:
     settings: Settings
     api: Api
     metrics: Metrics
-    streams: Streams = field(default_factory=Streams)
+    stores: Stores = field(default_factory=Stores)
     fleet: Fleet = field(default_factory=lambda: Fleet(Ledger()))
     flags: Flags = field(default_factory=Flags)
     events: Events = field(default_factory=Events)
@@ -69,5 +69,5 @@ class State:
         return self.fleet.ledger
 
     def pod_of(self, uid: str) -> PodFacts | None:
-        pods = (self.streams.pods.get(pod_uid) for pod_uid in self.pods_of.get(uid, ()))
+        pods = (self.stores.pods.get(pod_uid) for pod_uid in self.pods_of.get(uid, ()))
         return next((pod for pod in pods if pod is not None), None)

@@ -1,4 +1,4 @@
-"""Applies changes from the streams to the fleet, the ledger and the index of Pods by Sandbox.
+"""Applies changes from the stores to the fleet, the ledger and the index of Pods by Sandbox.
 
 This module queues no work and writes nothing to the API server. The controllers that subscribe to it do that.
 """
@@ -10,7 +10,7 @@ from typing import Protocol, TypeGuard
 
 from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 from sandberth.core.fleet import Node as FleetNode
 from sandberth.core.health import Start
 from sandberth.core.node import NodeSettings
@@ -75,13 +75,13 @@ class EventHandlers:
 
     def connect(self) -> None:
         """Subscribe to the caches of watched objects. Call this before anything else subscribes to those caches."""
-        streams = self._state.streams
-        streams.nodes.subscribe(self.apply_node)
-        streams.capacities.subscribe(lambda _, new: self.apply_capacity(new))
-        streams.pods.subscribe(self.apply_pod)
-        streams.sandboxes.subscribe(self.apply_sandbox)
-        streams.sandboxes.subscribe(self._state.warm.apply_sandbox)
-        streams.pools.subscribe(self._state.warm.apply_pool)
+        stores = self._state.stores
+        stores.nodes.subscribe(self.apply_node)
+        stores.capacities.subscribe(lambda _, new: self.apply_capacity(new))
+        stores.pods.subscribe(self.apply_pod)
+        stores.sandboxes.subscribe(self.apply_sandbox)
+        stores.sandboxes.subscribe(self._state.warm.apply_sandbox)
+        stores.pools.subscribe(self._state.warm.apply_pool)
 
     def subscribe(self, subscriber: Subscriber) -> None:
         """Notify a controller of future changes of nodes and flags."""
@@ -121,7 +121,7 @@ class EventHandlers:
         if not has_changed:
             return
         if known is None:
-            self.apply_capacity(self._state.streams.capacities.by_name("", facts.name))
+            self.apply_capacity(self._state.stores.capacities.by_name("", facts.name))
         for subscriber in self._subscribers:
             subscriber.handle_node_change(NodeChange(fleet.nodes[facts.uid], known is None, was_ready != facts.ready))
 
@@ -153,7 +153,7 @@ class EventHandlers:
             starts.set_healthy(node.health)
 
     def _strand_pods_on(self, node_name: str) -> None:
-        for pod in self._state.streams.pods:
+        for pod in self._state.stores.pods:
             if pod.bound and pod.node_name == node_name and pod.uid not in self._stranded:
                 self._apply_images(pod, None)
                 self._stranded.add(pod.uid)
@@ -196,14 +196,14 @@ class EventHandlers:
         The API server accepts any owner reference, and the garbage collector removes such a Pod only later.
         """
         pod = decode_pod(content)
-        owner = None if pod.owner_uid is None else self._state.streams.sandboxes.get(pod.owner_uid)
+        owner = None if pod.owner_uid is None else self._state.stores.sandboxes.get(pod.owner_uid)
         return pod if owner is None else _disown_if_in_other_namespace(pod, owner)
 
     def apply_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
         """Disown Pods that name a new Sandbox as owner from another namespace. Pods can be cached before it."""
         if old is not None or new is None:
             return
-        pods = self._state.streams.pods
+        pods = self._state.stores.pods
         for uid in tuple(self._state.pods_of.get(new.uid, ())):
             pod = pods.get(uid)
             if pod is not None and pod.namespace != new.namespace:
@@ -232,7 +232,7 @@ class EventHandlers:
         if pod.nominated_node or (old is not None and old.nominated_node):
             self._apply_nomination(old, new)
         self._apply_evidence(old, new, pod)
-        ledger.pods_passed(self._state.streams.pods.resource_version)
+        ledger.pods_passed(self._state.stores.pods.resource_version)
         self._state.warm.apply_pod(old, new)
 
     def _apply_nomination(self, old: PodFacts | None, new: PodFacts | None) -> None:

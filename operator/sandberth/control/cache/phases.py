@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 
 _AT_ONCE = 10  # `PhaseCounts.overdue` returns at most this many long-pending Sandboxes for each reason.
 

@@ -69,12 +69,12 @@ class Resync:
         # The error message of a startup read that fails because a CRD is missing, or None.
         self.unserved: str | None = None
         self.pools_appeared = asyncio.Event()
-        streams = state.streams
-        self._pools = _Stream(names.SANDBOXPOOLS, streams.pools, streams.observe_pool)
+        stores = state.stores
+        self._pools = _Stream(names.SANDBOXPOOLS, stores.pools, stores.observe_pool)
         self._streams = [
-            _Stream("nodes", streams.nodes, streams.observe_node, group="", version="v1"),
-            _Stream(names.NODECAPACITIES, streams.capacities, streams.observe_capacity),
-            _Stream(names.SANDBOXES, streams.sandboxes, streams.observe_sandbox),
+            _Stream("nodes", stores.nodes, stores.observe_node, group="", version="v1"),
+            _Stream(names.NODECAPACITIES, stores.capacities, stores.observe_capacity),
+            _Stream(names.SANDBOXES, stores.sandboxes, stores.observe_sandbox),
         ]
 
     def missed_in_a_row(self) -> int:
@@ -92,20 +92,20 @@ class Resync:
         """Check for the CRD and the permissions of pools while they are missing, until cancelled."""
         while True:
             await asyncio.sleep(_REFUSED_INTERVAL_SECONDS)
-            if not self._state.streams.has_pools:
+            if not self._state.stores.has_pools:
                 await self._try_to_read(self._pools.name, self._list_pools)
 
     async def _list_pools(self) -> None:
-        streams = self._state.streams
+        stores = self._state.stores
         try:
             await self._list(self._pools)
         except (NotServed, ApiError) as error:
             if not _is_not_installed(error):
                 raise
-            streams.has_pools = False
+            stores.has_pools = False
             return
-        if not streams.has_pools:
-            streams.has_pools = True
+        if not stores.has_pools:
+            stores.has_pools = True
             self.pools_appeared.set()
 
     def note_relist(self, name: str) -> None:
@@ -131,7 +131,7 @@ class Resync:
                 await self._try_to_read("the flags", self._flags.read)
             if is_round:
                 await self._try_to_read("pods", partial(self._check_access, pod_path()))
-            for stream in (*self._streams, self._pools) if self._state.streams.has_pools else self._streams:
+            for stream in (*self._streams, self._pools) if self._state.stores.has_pools else self._streams:
                 if is_round or stream.name in wanted:
                     await self._resync(stream, is_round=is_round)
             if is_round:
@@ -149,7 +149,7 @@ class Resync:
         except SandberthError as error:
             LOG.info("The resync of %s failed: %s", stream.name, error)
             if stream is self._pools and _is_not_installed(error):
-                self._state.streams.has_pools = False
+                self._state.stores.has_pools = False
             else:
                 self.access.record_failure(stream.name, error)
             return
@@ -158,7 +158,7 @@ class Resync:
             return
         self.access.record_success(stream.name)
         if is_round:
-            event_counts, stream.event_counts = stream.event_counts, self._state.streams.event_counts[stream.name]
+            event_counts, stream.event_counts = stream.event_counts, self._state.stores.event_counts[stream.name]
             # A watch counts as silent if it has missed changes and has delivered no event since the last resync.
             is_silent = missed and event_counts == stream.event_counts
             stream.missed_in_a_row = stream.missed_in_a_row + 1 if is_silent else 0

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from sandberth.control.cache.claimbursts import ClaimBursts
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 from sandberth.core.ledger import Ledger
 from sandberth.kube.names import Network, Phase
 from sandberth.kube.podbuilding.matching import Shape
@@ -129,7 +129,7 @@ class WarmPods:
                         pod_uid="", attempt_id=cached.pool.attempt_id(slot_of(pod)), node_name=pod.node_name
                     )
 
-    # --- changes from the streams ---
+    # --- changes from the stores ---
 
     def apply_pool(self, old: SandboxPool | UnreadablePool | None, new: SandboxPool | UnreadablePool | None) -> None:
         """Index a pool while it is readable and not being deleted."""

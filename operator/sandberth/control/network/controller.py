@@ -66,7 +66,7 @@ class NetworkController:
             store.subscribe(self._handle_policy)
         networks.read_problem, networks.request_policies = self._read_problem, self._enqueue
         networks.namespaces.subscribe(self._handle_namespace)
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.pods.subscribe(self._handle_pod)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Add no kopf handler, because kopf neither survives missing permissions nor reports missed deletions."""
@@ -132,7 +132,7 @@ class NetworkController:
 
     def _enqueue_all(self) -> None:
         self._enqueue_policies()
-        for pod in self._state.streams.pods:
+        for pod in self._state.stores.pods:
             self._handle_pod(None, pod)
 
     def _enqueue_policies(self) -> None:

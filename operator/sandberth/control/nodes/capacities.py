@@ -45,14 +45,14 @@ class Capacities:
         if node is None:
             self._errors.pop(name, None)
             return  # The garbage collector deletes the NodeCapacity together with its Node.
-        capacity = self._state.streams.capacities.by_name("", name)
+        capacity = self._state.stores.capacities.by_name("", name)
         try:
             if capacity is not None and capacity.owner_node_uid != node.facts.uid:
                 current = await self._state.api.get(node_path(name))
                 if current is None or current["metadata"]["uid"] != node.facts.uid:
                     return  # The cached Node has been deleted or recreated, so wait for the watch event that says so.
                 await self._state.api.delete_capacity(name, capacity.uid)
-                self._state.streams.capacities.observe(capacity, deleted=True, in_stream=False)
+                self._state.stores.capacities.observe(capacity, deleted=True, in_stream=False)
                 capacity = None
             if capacity is None:
                 await self._create(node)
@@ -86,14 +86,14 @@ class Capacities:
             created = found
             # A NodeCapacity of this name already exists, so reconcile again to check which Node owns it.
             self.queue.add_after(name, 0.1)
-        self._state.streams.observe_capacity(created)
+        self._state.stores.observe_capacity(created)
 
     async def write_view(self, node: Node, now: datetime) -> bool:
         """Write a node's view and conditions if they differ from the stored ones; return whether they did.
 
         Raises ApiError or Unreachable. After a conflict it caches the latest version for the next call.
         """
-        capacity = self._state.streams.capacities.by_name("", node.facts.name)
+        capacity = self._state.stores.capacities.by_name("", node.facts.name)
         if capacity is None or capacity.owner_node_uid != node.facts.uid:
             return False
         status, now_s = capacity.status, self._state.now_s()
@@ -121,9 +121,9 @@ class Capacities:
             answer = await self._state.api.patch_capacity_status(node.facts.name, patch, int(capacity.resource_version))
         except ApiError as error:
             if error.conflict and (current := await self._state.api.get(capacity_path(node.facts.name))):
-                self._state.streams.observe_capacity(current)
+                self._state.stores.observe_capacity(current)
             raise
-        self._state.streams.observe_capacity(answer)
+        self._state.stores.observe_capacity(answer)
         return True
 
 

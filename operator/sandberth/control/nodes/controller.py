@@ -30,24 +30,24 @@ class NodeController:
         self.capacities = Capacities(state)
         self._views = NodeStatusWriter(state, self.capacities, backlog)
         self._stuck_pods = StuckPods(state)
-        state.streams.capacities.subscribe(self._check_owner)
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.capacities.subscribe(self._check_owner)
+        state.stores.pods.subscribe(self._handle_pod)
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
-        streams = self._state.streams
+        stores = self._state.stores
 
         @kopf.on.event(names.GROUP, names.VERSION, names.NODECAPACITIES, registry=registry)
         async def handle_capacity_event(event: kopf.RawEvent, **_: Any) -> None:
             """Cache a changed NodeCapacity, which applies its load report and its settings to the node's accounting."""
-            streams.event_counts[names.NODECAPACITIES] += 1
-            streams.observe_capacity(event["object"], deleted=event["type"] == "DELETED")
+            stores.event_counts[names.NODECAPACITIES] += 1
+            stores.observe_capacity(event["object"], deleted=event["type"] == "DELETED")
 
         @kopf.on.event("", "v1", "nodes", registry=registry)
         async def handle_node_event(event: kopf.RawEvent, **_: Any) -> None:
             """Update the cached Node on a node status update. The cache then notifies every controller."""
-            streams.event_counts["nodes"] += 1
-            streams.observe_node(event["object"], deleted=event["type"] == "DELETED")
+            stores.event_counts["nodes"] += 1
+            stores.observe_node(event["object"], deleted=event["type"] == "DELETED")
 
     def resync(self) -> None:
         """Queue every node for a reconcile, and start queueing nodes whenever they change."""

@@ -33,7 +33,7 @@ def _report(state: State, node: Node, reason: str, message: str) -> None:
 
 def report_low_overcommit(state: State, node: Node) -> None:
     """Warn of a NodeCapacity whose overcommitPercent is so low that it was probably meant as a factor."""
-    capacity = state.streams.capacities.by_name("", node.facts.name)
+    capacity = state.stores.capacities.by_name("", node.facts.name)
     message = low_overcommit("spec.overcommitPercent", node.settings.overcommit_percent)
     if capacity is not None and message is not None:
         about = About(names.API_VERSION, names.NODECAPACITY_KIND, "default", capacity.name, capacity.uid)

@@ -37,7 +37,7 @@ class StuckPods:
         self._state = state
         self._waits: dict[str, _Wait] = {}
         self._has_warned = False
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.pods.subscribe(self._handle_pod)
 
     async def run(self) -> None:
         while True:
@@ -49,7 +49,7 @@ class StuckPods:
         """List the Events of each namespace that has a Pod whose check is due."""
         now_s, by_namespace = self._state.now_s(), dict[str, list[PodFacts]]()
         for uid, wait in self._waits.items():
-            if wait.check_at_s <= now_s and (pod := self._state.streams.pods.get(uid)) is not None:
+            if wait.check_at_s <= now_s and (pod := self._state.stores.pods.get(uid)) is not None:
                 by_namespace.setdefault(pod.namespace, []).append(pod)
                 pause = min((now_s - wait.since_s) / 3, _LONGEST_CHECK_SECONDS)
                 self._waits[uid] = wait._replace(check_at_s=now_s + pause)
@@ -69,7 +69,7 @@ class StuckPods:
         pulling = await self._state.api.list_pod_events(namespace, "Pulling") if failed else {}
         for pod in failed:
             if pod.uid not in pulling:
-                self._state.streams.pods.revise(replace(pod, start_failure=f"{_FAILED}: {failures[pod.uid]}"))
+                self._state.stores.pods.revise(replace(pod, start_failure=f"{_FAILED}: {failures[pod.uid]}"))
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if new is not None and new.lacks_network and not new.start_failure:

@@ -65,7 +65,7 @@ class Conflicts:
         # Maps each unschedulable Pod to the pools that must not refill until that Pod is bound or a time limit passes.
         # The key is the UID of the Pod's Sandbox, so that a replacement Pod is covered too, or else the Pod's own UID.
         self._pauses: dict[str, _Pause] = {}
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.pods.subscribe(self._handle_pod)
 
     def is_paused(self, pool_uid: str) -> bool:
         """Return whether a pool must not refill, because it has just given way to a Pod that is not bound yet."""
@@ -73,7 +73,7 @@ class Conflicts:
 
     def _is_waiting(self, key: str) -> bool:
         """Return whether the Sandbox or Pod for which pools are paused still exists, and has time left to be bound."""
-        exists = key in self._stuck or self._state.streams.sandboxes.get(key) is not None
+        exists = key in self._stuck or self._state.stores.sandboxes.get(key) is not None
         return exists and self._state.now_s() < self._pauses[key].until_s
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:

@@ -63,29 +63,29 @@ class PoolController:
         self._preemption = Preemption(state, sandboxes)
         self._refill = Refill(state, Binder(state, sandboxes.retry_without_node), self._preemption)
         state.warm.notify = self._enqueue_soon
-        state.streams.pools.subscribe(self._handle_pool)
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.pools.subscribe(self._handle_pool)
+        state.stores.pods.subscribe(self._handle_pod)
         state.networks.subscribe(self._handle_network_change)
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
         """Add the kopf handler for SandboxPools, if the operator can read them."""
-        streams = self._state.streams
-        if not streams.has_pools:
+        stores = self._state.stores
+        if not stores.has_pools:
             LOG.warning("Warm pools are off until the CRDs and the RBAC of this version are applied.")
             return
 
         @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXPOOLS, registry=registry)
         async def handle_pool_event(event: kopf.RawEvent, **_: Any) -> None:
             """Update the cached pool. The cache then calls `_handle_pool`, which queues it for `reconcile`."""
-            streams.event_counts[names.SANDBOXPOOLS] += 1
-            streams.observe_pool(event["object"], deleted=event["type"] == "DELETED")
+            stores.event_counts[names.SANDBOXPOOLS] += 1
+            stores.observe_pool(event["object"], deleted=event["type"] == "DELETED")
 
     def resync(self) -> None:
         """Queue every pool, also deleted ones that left Pods, and from now on each one that changes."""
         self._is_active = True
         self._enqueue_all()
-        for pod in self._state.streams.pods:
+        for pod in self._state.stores.pods:
             self._handle_pod(None, pod)
 
     def close(self) -> None:
@@ -101,7 +101,7 @@ class PoolController:
             preemption.cancel()
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
-        pool = self._state.streams.pools.get(uid)
+        pool = self._state.stores.pools.get(uid)
         return "", "" if pool is None else pool.metadata.namespace
 
     # --- events that queue a pool ---
@@ -111,7 +111,7 @@ class PoolController:
             self.queue.add_after(uid, _BATCH_SECONDS * max(1, len(self._state.warm.by_pool.get(uid, ())) / 500))
 
     def _enqueue_all(self) -> None:
-        for uid in {*(pool.uid for pool in self._state.streams.pools), *self._state.warm.by_pool}:
+        for uid in {*(pool.uid for pool in self._state.stores.pools), *self._state.warm.by_pool}:
             self._enqueue_soon(uid)
 
     def _handle_pool(self, old: ApiObject | None, new: ApiObject | None) -> None:
@@ -160,7 +160,7 @@ class PoolController:
             await self._reconcile(uid, memory)
             memory.errors = 0
         except SandberthError as error:
-            pool = self._state.streams.pools.get(uid)
+            pool = self._state.stores.pools.get(uid)
             LOG.info("SandboxPool %s: %s; retrying.", f"{pool.metadata.namespace}/{pool.name}" if pool else uid, error)
             memory.errors += 1
             self.queue.add_after(uid, pause_after(error, memory.errors, self._state.rng))
@@ -171,7 +171,7 @@ class PoolController:
             # Repeat unanswered Pod create requests even if the pool is deleted, because the node capacity reserved for
             # them is not released until they get a response.
             await self._refill.send(uid, memory)
-        pool, left = state.streams.pools.get(uid), None
+        pool, left = state.stores.pools.get(uid), None
         if pool is None:
             await self._clean_up_deleted(uid, memory)
         elif isinstance(pool, UnreadablePool):
@@ -271,7 +271,7 @@ class PoolController:
 
     async def _delete_ownerless(self, uid: str) -> None:
         """Delete a warm Pod without an owner, as a restore from backup leaves it. No Sandbox could ever claim it."""
-        pod = self._state.streams.pods.get(uid)
+        pod = self._state.stores.pods.get(uid)
         if pod is not None and pod.is_ownerless_warm and not pod.deleting:
             await self._state.api.delete_warm_pod(pod)
 

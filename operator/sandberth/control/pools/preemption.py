@@ -102,7 +102,7 @@ class Preemption:
         self._victims: set[str] = set()  # The UIDs of the warm Pods that the last round of preemption chose to delete.
         self._deleted: set[str] = set()  # The UIDs of preempted Pods that are still in the cache.
         self._deletes = asyncio.Semaphore(state.api.deletes.most)
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.pods.subscribe(self._handle_pod)
 
     def needs_quota(self, namespace: str) -> bool:
         """Return whether quota was just freed for a Sandbox of this namespace."""

@@ -117,7 +117,7 @@ class Refill:
         requirements = template.requirements if example is None else self._as_admitted(template.requirements, example)
         for _ in range(1 if example is None else self._batch_size(memory, inventory)):
             slot = memory.last_slot + 1
-            while state.streams.pods.by_name(pool.metadata.namespace, slot_name(pool, slot)) is not None:
+            while state.stores.pods.by_name(pool.metadata.namespace, slot_name(pool, slot)) is not None:
                 slot += 1
             busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
             decision = place(

@@ -52,7 +52,7 @@ async def write_status(
     if left > 0:
         return left
     memory.status_written_s = state.now_s()
-    state.streams.observe_pool(await state.api.patch_pool_status(pool, new))
+    state.stores.observe_pool(await state.api.patch_pool_status(pool, new))
     if cached is not None:
         cached.hits -= hits
         cached.misses -= misses

@@ -23,7 +23,7 @@ from pydantic import ValidationError
 from sandberth.control.cache.accounting import nomination_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange, lost_its_owner
-from sandberth.control.cache.streams import NEW, CachedSandbox, lived_seconds
+from sandberth.control.cache.stores import NEW, CachedSandbox, lived_seconds
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import transitions
@@ -77,24 +77,24 @@ class SandboxController:
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
         self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
         self._ended = EndedPods(state)
-        state.streams.sandboxes.subscribe(self._handle_sandbox)
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.sandboxes.subscribe(self._handle_sandbox)
+        state.stores.pods.subscribe(self._handle_pod)
         state.networks.subscribe(self._handle_network_change)
         handlers.subscribe(self)
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
-        streams = self._state.streams
+        stores = self._state.stores
 
         @kopf.on.event(names.GROUP, names.VERSION, names.SANDBOXES, registry=registry)
         async def handle_sandbox_event(event: kopf.RawEvent, **_: Any) -> None:
             """Update the cached Sandbox. The cache then calls `_handle_sandbox`, which queues it for `reconcile`."""
-            streams.event_counts[names.SANDBOXES] += 1
-            streams.observe_sandbox(event["object"], deleted=event["type"] == "DELETED")
+            stores.event_counts[names.SANDBOXES] += 1
+            stores.observe_sandbox(event["object"], deleted=event["type"] == "DELETED")
 
     def resync(self) -> None:
         """Queue every Sandbox, also deleted ones that left a Pod, and from now on each one that changes."""
         self._is_active = True
-        oldest_first = sorted(self._state.streams.sandboxes, key=lambda seen: seen.resource_version)
+        oldest_first = sorted(self._state.stores.sandboxes, key=lambda seen: seen.resource_version)
         for uid in (*(seen.uid for seen in oldest_first), *self._state.pods_of):
             self.queue.add(uid)
 
@@ -121,14 +121,14 @@ class SandboxController:
         )
 
     def _queued(self) -> Iterator[Work]:
-        for seen in self._state.streams.sandboxes:
+        for seen in self._state.stores.sandboxes:
             if seen.waits_for in QUEUED and self._state.pod_of(seen.uid) is None:
                 with suppress(ValidationError):
                     yield self._begin_work(seen)
 
     def _lane_of(self, uid: str) -> tuple[str, str]:
         """Return the lane for a Sandbox's likely next step, and its namespace."""
-        seen, pod = self._state.streams.sandboxes.get(uid), self._state.pod_of(uid)
+        seen, pod = self._state.stores.sandboxes.get(uid), self._state.pod_of(uid)
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace
         if pod is None:
@@ -144,7 +144,7 @@ class SandboxController:
             result = await self._reconcile(uid)
         except SandberthError as error:
             # The API server is busy or unreachable, or the object changed, so retry.
-            seen = self._state.streams.sandboxes.get(uid)
+            seen = self._state.stores.sandboxes.get(uid)
             LOG.info("Sandbox %s: %s; retrying.", uid if seen is None else f"{seen.namespace}/{seen.name}", error)
             result = Result(self.waits.pause_after_reconcile(uid, error))
         except Exception:
@@ -156,7 +156,7 @@ class SandboxController:
 
     async def _reconcile(self, uid: str) -> Result:  # noqa: C901, PLR0911, PLR0912 - Each step ends in a return.
         # 1. A Sandbox that no longer exists only needs its Pod deleted.
-        seen = self._state.streams.sandboxes.get(uid)
+        seen = self._state.stores.sandboxes.get(uid)
         if seen is None:
             return await self._clean_up_deleted(uid)
 
@@ -247,7 +247,7 @@ class SandboxController:
 
     async def _resolve_pod(self, work: Work) -> PodFacts | None:
         """Return the Sandbox's Pod, or None if it has none. Delete a second Pod if two leaders each gave it one."""
-        pod, pods = self._state.pod_of(work.uid), self._state.streams.pods
+        pod, pods = self._state.pod_of(work.uid), self._state.stores.pods
         # If a request to create the Sandbox's Pod is still unanswered, this cached Pod may be its result.
         if pod is not None and work.memory.attempts.attempt is not None:
             pod = await self._adopt_cached_pod(work.uid, work.memory.attempts, pod)
@@ -354,7 +354,7 @@ class SandboxController:
             and not self._is_leftover_terminating(pod.owner_uid, new)
         ):
             self.queue.add(pod.owner_uid)
-        if new is None and (namesake := self._state.streams.sandboxes.by_name(pod.namespace, pod.name)) is not None:
+        if new is None and (namesake := self._state.stores.sandboxes.by_name(pod.namespace, pod.name)) is not None:
             self.waits.end_backoff(namesake.uid, PlacedReason.POD_NAME_TAKEN)
         if (new is None or new.terminal) and (old is None or not old.terminal):
             self._wake_waiting()
@@ -364,7 +364,7 @@ class SandboxController:
 
     def _handle_network_change(self, namespace: str) -> None:
         """Queue a namespace's Sandboxes that may wait for their network. Those that wait for a node keep their turn."""
-        for seen in self._state.streams.sandboxes if self._is_active else ():
+        for seen in self._state.stores.sandboxes if self._is_active else ():
             if (
                 seen.namespace == namespace
                 and seen.phase in {NEW, Phase.PENDING}
@@ -374,7 +374,7 @@ class SandboxController:
 
     def _is_leftover_terminating(self, owner_uid: str, pod: PodFacts | None) -> bool:
         """Return whether a deleted Sandbox's Pod is terminating, and so needs no work until it is gone."""
-        if pod is None or not pod.deleting or owner_uid in self._state.streams.sandboxes:
+        if pod is None or not pod.deleting or owner_uid in self._state.stores.sandboxes:
             return False
         memory = self.memories.get(owner_uid)
         return memory is None or memory.attempts.attempt is None
@@ -391,7 +391,7 @@ class SandboxController:
     def _enqueue_pods_on(self, node_name: str) -> None:
         if not self._is_active:
             return
-        for pod in self._state.streams.pods:
+        for pod in self._state.stores.pods:
             if pod.owner_uid is not None and pod.node_name == node_name:
                 self.queue.add(pod.owner_uid)
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.transitions import Ending
 from sandberth.control.sandboxes.work import Work
@@ -26,8 +26,8 @@ class EndedPods:
     def __init__(self, state: State) -> None:
         self._state = state
         self._by_sandbox: dict[str, PodFacts] = {}
-        state.streams.pods.subscribe(lambda _, new: self._observe(new))
-        state.streams.sandboxes.subscribe(self._handle_sandbox)
+        state.stores.pods.subscribe(lambda _, new: self._observe(new))
+        state.stores.sandboxes.subscribe(self._handle_sandbox)
 
     def recall(self, work: Work, pod: PodFacts | None) -> PodFacts | None:
         """Return the Pod with the result that the status still lacks, if there is one. `pod` is the cached Pod."""
@@ -46,7 +46,7 @@ class EndedPods:
     def _observe(self, pod: PodFacts | None) -> None:
         if pod is None or pod.owner_uid is None or not (pod.terminal or pod.exits):
             return
-        seen, known = self._state.streams.sandboxes.get(pod.owner_uid), self._by_sandbox.get(pod.owner_uid)
+        seen, known = self._state.stores.sandboxes.get(pod.owner_uid), self._by_sandbox.get(pod.owner_uid)
         if seen is None or seen.phase in _FINAL_PHASES or (known is not None and known.uid == pod.uid):
             return
         try:

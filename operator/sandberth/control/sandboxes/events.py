@@ -4,7 +4,7 @@ from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.phases import PhaseCounts
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.telemetry.events import About
 from sandberth.kube import names
 from sandberth.kube.names import SandboxCondition
@@ -20,7 +20,7 @@ def report_long_waits(state: State, phase_counts: PhaseCounts) -> None:
     """Record Events for Sandboxes that have long waited for one reason. Rate-limited Events are retried."""
     now_s = state.now_s()
     for uid, reason in phase_counts.overdue(REPORT_AFTER_SECONDS):
-        seen = state.streams.sandboxes.get(uid)
+        seen = state.stores.sandboxes.get(uid)
         if seen is not None and not state.events.allows(reference_to(seen), reason, now_s):
             continue
         phase_counts.mark_reported(uid, reason)

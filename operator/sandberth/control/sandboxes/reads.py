@@ -4,7 +4,7 @@ The results are applied to the cache, so the next reconcile sees them.
 """
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
 from sandberth.kube.podbuilding.template import has_lost_network_field
@@ -19,24 +19,24 @@ class Reader:
 
     def is_unchanged(self, work: Work) -> bool:
         """Return whether the cache still has the version of the Sandbox with which the reconcile began."""
-        return self._state.streams.sandboxes.get(work.uid) is work.seen
+        return self._state.stores.sandboxes.get(work.uid) is work.seen
 
     async def confirm_current(self, work: Work) -> bool:
         """Return whether the cached Sandbox is up to date. Reread it once if it was cached before this replica led."""
-        if work.uid not in self._state.streams.unverified:
+        if work.uid not in self._state.stores.unverified:
             return True
         await self.reread(work)
-        self._state.streams.unverified.discard(work.uid)
-        newest = self._state.streams.sandboxes.get(work.uid)
+        self._state.stores.unverified.discard(work.uid)
+        newest = self._state.stores.sandboxes.get(work.uid)
         return newest is not None and newest.resource_version == work.seen.resource_version
 
     async def reread(self, work: Work) -> None:
         """Read a Sandbox and update the cache."""
         current = await self._state.api.get(sandbox_path(work.seen.namespace, work.seen.name))
         if current is None or current["metadata"]["uid"] != work.uid:
-            self._state.streams.sandboxes.observe(work.seen, deleted=True, in_stream=False)
+            self._state.stores.sandboxes.observe(work.seen, deleted=True, in_stream=False)
         else:
-            self._state.streams.observe_sandbox(current)
+            self._state.stores.observe_sandbox(current)
 
     async def confirm_network_known(self, work: Work) -> bool:
         """Cache all that decides the network of a Sandbox's next Pod. Return False if the Sandbox changed by that.
@@ -47,7 +47,7 @@ class Reader:
         if has_lost_network_field(work.sandbox):
             current = await state.api.get(sandbox_path(namespace, work.seen.name))
             if current is not None and (complete := cached_sandbox(current)).content != work.seen.content:
-                state.streams.sandboxes.revise(complete)
+                state.stores.sandboxes.revise(complete)
             if not self.is_unchanged(work):
                 return False
         # A namespace that is not cached yet may demand a stricter network than the Sandbox asks for.
@@ -61,7 +61,7 @@ class Reader:
         current = await self._state.api.get(sandbox_path(pod.namespace, name))
         if current is None or current["metadata"]["uid"] != uid:
             return True
-        self._state.streams.observe_sandbox(current)
+        self._state.stores.observe_sandbox(current)
         return False
 
     async def confirm_pod_gone(self, work: Work) -> bool:
@@ -72,12 +72,12 @@ class Reader:
         pod = None if found is None else convert_pod(found)
         if pod is None or pod.owner_uid != work.uid:
             return True
-        self._state.streams.pods.observe(pod, in_stream=False)
+        self._state.stores.pods.observe(pod, in_stream=False)
         return self._state.pod_of(work.uid) is None
 
     async def read_claimed_pod(self, work: Work) -> PodFacts | None:
         """Return the warm Pod that a Sandbox's status names, or None if it is gone."""
-        pods = self._state.streams.pods
+        pods = self._state.stores.pods
         found = await self._state.api.get(pod_path(work.sandbox.namespace, work.status.pod_name or work.sandbox.name))
         if found is not None:
             pods.observe(convert_pod(found), in_stream=False)
@@ -92,9 +92,9 @@ class Reader:
         """
         found = await self._state.api.get(pod_path(pod.namespace, pod.name))
         if found is None:
-            self._state.streams.pods.observe(pod, deleted=True, in_stream=False)
+            self._state.stores.pods.observe(pod, deleted=True, in_stream=False)
         else:
-            self._state.streams.pods.observe(convert_pod(found), in_stream=False)
+            self._state.stores.pods.observe(convert_pod(found), in_stream=False)
         return self._state.pod_of(uid)
 
     async def confirm_node_gone(self, pod: PodFacts) -> bool:
@@ -104,5 +104,5 @@ class Reader:
             return False
         current = await self._state.api.get(node_path(pod.node_name))
         if current is not None:
-            self._state.streams.observe_node(current)
+            self._state.stores.observe_node(current)
         return current is None or pod.node_uid not in {"", current["metadata"]["uid"]}

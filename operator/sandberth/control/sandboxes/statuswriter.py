@@ -9,7 +9,7 @@ import msgspec
 from pydantic import ValidationError
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.events import reference_to
 from sandberth.control.sandboxes.reads import Reader
@@ -141,7 +141,7 @@ class StatusWriter:
         status = statuses.patched(document["status"], changes)
         answer = await self._state.api.put_sandbox_status(document["metadata"], status)
         with self._state.suppress_requeue(seen.uid):
-            self._state.streams.observe_sandbox(answer)
+            self._state.stores.observe_sandbox(answer)
 
 
 def _readable_conditions(found: object) -> list[Condition]:

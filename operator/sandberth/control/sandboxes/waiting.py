@@ -74,7 +74,7 @@ class Waits:
 
     def _last_placements(self) -> dict[str, tuple[float, int]]:
         newest: dict[str, tuple[str, int]] = {}
-        for pod in self._state.streams.pods:
+        for pod in self._state.stores.pods:
             if pod.owner_uid is not None:
                 newest[pod.namespace] = max((pod.created_at, pod.resource_version), newest.get(pod.namespace, ("", 0)))
         times = ((namespace, moment(text), version) for namespace, (text, version) in newest.items())

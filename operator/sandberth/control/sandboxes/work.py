@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from sandberth.control.cache.streams import CachedSandbox
+from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.queue.unschedulable import Ticket
 from sandberth.control.sandboxes.memory import SandboxMemory
 from sandberth.control.sandboxes.status import Stamp

@@ -109,7 +109,7 @@ class Binder:
         return self._record_pod(attempts, attempt, pod)
 
     def _record_pod(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
-        pods, ledger = self._state.streams.pods, self._state.ledger
+        pods, ledger = self._state.stores.pods, self._state.ledger
         attempts.attempt = None
         attempts.concurrent_creates = self._state.api.creates.in_flight
         attempts.count(attempt.number)

@@ -15,7 +15,7 @@ class InProgress:
         self._state = state
         # The resourceVersion of each Pod for which kube-scheduler asked the extender for scores, by UID.
         self._versions: dict[str, int] = {}
-        state.streams.pods.subscribe(self._handle_pod)
+        state.stores.pods.subscribe(self._handle_pod)
 
     def __len__(self) -> int:
         return len(self._versions)
@@ -47,7 +47,7 @@ class InProgress:
 
     def _is_decided(self, uid: str, version: int) -> bool:
         """Return whether a Pod has ended, has a node, or was found unschedulable after resourceVersion `version`."""
-        pods = self._state.streams.pods
+        pods = self._state.stores.pods
         pod = pods.get(uid)
         if pod is None:
             return 0 < version <= pods.resource_version

@@ -55,9 +55,9 @@ class Extender:
         configmaps.subscribe(lambda _, new: self._flags.observe(new))
         by_name = {"fieldSelector": f"metadata.name={names.FLAGS_CONFIGMAP}"}
         self._informers: list[Informer[Any]] = [
-            Informer(client, pod_path(), state.streams.pods, self._scorer.decode_pod),
-            Informer(client, node_path(), state.streams.nodes, decode_node),
-            Informer(client, capacity_path(), state.streams.capacities, lambda raw: readable(decoded(raw))[0]),
+            Informer(client, pod_path(), state.stores.pods, self._scorer.decode_pod),
+            Informer(client, node_path(), state.stores.nodes, decode_node),
+            Informer(client, capacity_path(), state.stores.capacities, lambda raw: readable(decoded(raw))[0]),
             Informer(client, configmap_path(settings.namespace), configmaps, decoded, params=by_name),
         ]
         registry = self._registry = CollectorRegistry()

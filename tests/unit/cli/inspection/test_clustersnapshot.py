@@ -34,7 +34,7 @@ def snapshot() -> ClusterSnapshot:
 def node(
     snapshot: ClusterSnapshot, name: str, *, cpu: str = "4", labels: dict[str, str] | None = None, **spec: Any
 ) -> None:
-    snapshot.state.streams.observe_node(
+    snapshot.state.stores.observe_node(
         {
             "metadata": {"name": name, "uid": f"uid-{name}", "resourceVersion": "1", "labels": labels or {}},
             "spec": spec,
@@ -63,7 +63,7 @@ def report(
     owner = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": f"uid-{name}"}
     metadata = {"name": name, "uid": f"capacity-{name}", "resourceVersion": "2", "ownerReferences": [owner]}
     view = {"accounted": {"cpu": "0", "memory": "0"}, "inProgress": 3}
-    snapshot.state.streams.observe_capacity({"metadata": metadata, "status": {"report": said, "view": view}})
+    snapshot.state.stores.observe_capacity({"metadata": metadata, "status": {"report": said, "view": view}})
 
 
 def rows(snapshot: ClusterSnapshot) -> dict[str, NodeRow]:
@@ -219,6 +219,6 @@ def test_cli_does_not_count_finished_or_deleted_sandboxes_as_waiting_for_a_pod(s
     for number, (phase, gone) in enumerate([("", False), ("Pending", False), ("Failed", False), ("Pending", True)]):
         metadata = {"name": f"b{number}", "uid": f"u{number}", "namespace": "team", "resourceVersion": "1"}
         metadata |= {"deletionTimestamp": "2026-01-01T00:00:00Z"} if gone else {}
-        snapshot.state.streams.observe_sandbox({"metadata": metadata, "status": {"phase": phase} if phase else {}})
+        snapshot.state.stores.observe_sandbox({"metadata": metadata, "status": {"phase": phase} if phase else {}})
 
     assert snapshot.without_pod() == 2

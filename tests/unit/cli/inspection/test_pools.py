@@ -143,7 +143,7 @@ def test_cli_forgets_a_deleted_sandbox_pool_when_it_rereads_the_cluster(cluster:
 
     asyncio.run(snapshot.refresh())
 
-    assert list(snapshot.state.streams.pools) == []
+    assert list(snapshot.state.stores.pools) == []
 
 
 @pytest.mark.parametrize("user", RunAs)

@@ -14,7 +14,7 @@ from typing import Any
 from sandberth.control.api import Api
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
-from sandberth.control.cache.streams import CachedSandbox, decode_sandbox
+from sandberth.control.cache.stores import CachedSandbox, decode_sandbox
 from sandberth.control.scheduling.requirements import Validator, Verdict
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
@@ -48,13 +48,13 @@ class ClusterSnapshot:
         self.now_s = self.state.now_s()
         self._client = client
         self._may_list_pools = True
-        streams, handlers = self.state.streams, EventHandlers(self.state, self._first_seen_s)
+        stores, handlers = self.state.stores, EventHandlers(self.state, self._first_seen_s)
         handlers.connect()
         self._sandboxes: Informer[CachedSandbox] = Informer(
-            client, sandbox_path(), streams.sandboxes, decode_sandbox, page_size=_PAGE_SIZE
+            client, sandbox_path(), stores.sandboxes, decode_sandbox, page_size=_PAGE_SIZE
         )
         self._pods: Informer[PodFacts] = Informer(
-            client, pod_path(), streams.pods, handlers.decode_pod, page_size=_PAGE_SIZE
+            client, pod_path(), stores.pods, handlers.decode_pod, page_size=_PAGE_SIZE
         )
 
     @property
@@ -97,7 +97,7 @@ class ClusterSnapshot:
         over = {Phase.SUCCEEDED, Phase.FAILED}
         waiting = [
             seen
-            for seen in self.state.streams.sandboxes
+            for seen in self.state.stores.sandboxes
             if seen.phase not in over and self.state.pod_of(seen.uid) is None
         ]
         return sum(_wants_a_pod(seen.content) for seen in waiting)
@@ -141,22 +141,22 @@ class ClusterSnapshot:
         return await Validator(self.state).validate(sandbox)
 
     async def _read_nodes(self) -> None:
-        streams = self.state.streams
+        stores = self.state.stores
         items = await self.list(node_path())
         for item in items:
-            streams.observe_node(item)
+            stores.observe_node(item)
         listed = {item["metadata"]["uid"] for item in items}
-        for node in streams.nodes:
+        for node in stores.nodes:
             if node.metadata.uid not in listed:
-                streams.nodes.observe(node, deleted=True, in_stream=False)
+                stores.nodes.observe(node, deleted=True, in_stream=False)
 
     async def _read_capacities(self) -> None:
-        streams = self.state.streams
+        stores = self.state.stores
         for item in await self.list(capacity_path()):
-            streams.observe_capacity(item)
+            stores.observe_capacity(item)
 
     async def _read_pools(self) -> None:
-        streams = self.state.streams
+        stores = self.state.stores
         try:
             items, self._may_list_pools = await self.list(pool_path()), True
         except ApiError as error:
@@ -164,11 +164,11 @@ class ClusterSnapshot:
                 raise
             items, self._may_list_pools = [], error.status != HTTPStatus.FORBIDDEN
         listed = {item["metadata"]["uid"] for item in items}
-        for pool in streams.pools:
+        for pool in stores.pools:
             if pool.uid not in listed:
-                streams.pools.observe(pool, deleted=True, in_stream=False)
+                stores.pools.observe(pool, deleted=True, in_stream=False)
         for item in items:
-            streams.observe_pool(item)
+            stores.observe_pool(item)
 
     async def _read_flags(self) -> None:
         namespace = self.state.settings.namespace

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
-from sandberth.control.cache.streams import cached_sandbox
+from sandberth.control.cache.stores import cached_sandbox
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import ImageChoice, ScoredNode, choose, evaluate_all

@@ -72,7 +72,7 @@ def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: 
     default_percent = snapshot.parameters.overcommit_percent
     is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
     report = account.report
-    capacity = snapshot.state.streams.capacities.by_name("", facts.name)
+    capacity = snapshot.state.stores.capacities.by_name("", facts.name)
     view = None if capacity is None or capacity.owner_node_uid != facts.uid else capacity.status.view
     return NodeRow(
         name=facts.name,

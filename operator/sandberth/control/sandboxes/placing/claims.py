@@ -174,7 +174,7 @@ class Claims:
             # The warm Pod could not be handed over and was deleted, but recording that in the Sandbox's status failed.
             # Repeat the status write.
             return await self._give_up(work, work.memory.claim.rejection)
-        pod = self._state.streams.pods.get(work.seen.claimed_pod) or await self._reader.read_claimed_pod(work)
+        pod = self._state.stores.pods.get(work.seen.claimed_pod) or await self._reader.read_claimed_pod(work)
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
             # The lost warm Pod may already have run the Sandbox's command, so `spec.recovery` decides whether the
             # Sandbox gets another Pod.
@@ -210,7 +210,7 @@ class Claims:
         if pod.warm is not None and (cached := state.warm.pools.get(pod.namespace, {}).get(pod.warm.pool_name)):
             cached.hits += 1
             state.warm.notify(cached.pool.uid)
-        state.streams.pods.observe(claimed, in_stream=False)
+        state.stores.pods.observe(claimed, in_stream=False)
         return DONE
 
     async def _withdraw(self, work: Work, pod: PodFacts, message: str) -> Result:
@@ -235,5 +235,5 @@ class Claims:
         if (seconds_left := work.memory.claim.claimed_s + _RESYNC_AFTER_SECONDS - self._state.now_s()) > 0:
             return Result(seconds_left)
         changed = convert_pod(await self._state.api.patch_pod(pod, resync_patch(pod)))
-        self._state.streams.pods.observe(changed, in_stream=False)
+        self._state.stores.pods.observe(changed, in_stream=False)
         return DONE

@@ -80,7 +80,7 @@ class Creates:
 
     def _adopt_own_write(self, work: Work) -> None:
         """Update `work` with the status written during a slow Pod create, unless the Sandbox was edited or deleted."""
-        newest = self._state.streams.sandboxes.get(work.uid)
+        newest = self._state.stores.sandboxes.get(work.uid)
         if newest is None or newest is work.seen:
             return
         try:

@@ -135,7 +135,7 @@ def _model_key(model: ApiObject) -> Key:
     return Key(model.uid, model.metadata.namespace, model.name, int(model.resource_version))
 
 
-class Streams:
+class Stores:
     """The latest known version of every watched object."""
 
     def __init__(self) -> None:
@@ -145,7 +145,7 @@ class Streams:
         self.pools: Store[SandboxPool | UnreadablePool] = Store(_model_key)
         self.has_pools = False  # True once the CRD and the permissions for pools are installed.
         self.pods: Store[PodFacts] = Store()
-        self.stores: dict[str, Store[Any]] = {
+        self.by_resource: dict[str, Store[Any]] = {
             "pods": self.pods,
             "sandboxes": self.sandboxes,
             "nodes": self.nodes,
