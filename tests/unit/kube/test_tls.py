@@ -1,6 +1,9 @@
-"""Tests with real TLS handshakes which certificates of API servers and kubelets are accepted."""
+"""Tests with real TLS connections: which certificates are accepted, and how a connection ends."""
 
+import asyncio
 import ssl
+from contextlib import aclosing
+from pathlib import Path
 
 import pytest
 
@@ -47,3 +50,26 @@ async def test_expired_kubelet_certificate_is_accepted_if_it_is_configured_as_th
         await handshake(pair, own, "other")
     with pytest.raises(Unreachable, match="expired"):
         await handshake(pair, kubelet._tls(str(ca), is_verified=True))
+
+
+def open_files():
+    return len(list(Path("/dev/fd").iterdir()))
+
+
+async def test_abandoned_watch_closes_its_socket_without_waiting_for_the_server(tmp_path):
+    pair, ca = signed_by_a_ca(tmp_path, "node")
+    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    serving.load_cert_chain(*pair)
+    async with (
+        scripted_server(serving) as server,
+        Client(ClusterAccess(server.url, client_context(ca), server_hostname="node")) as client,
+    ):
+        server.watch(b"line\n", then="hang")
+        async with aclosing(client.watch_lines("/api/v1/pods")) as lines:
+            await anext(lines)
+            server.seen[0].transport.pause_reading()
+            before = open_files()
+        await asyncio.sleep(0.05)
+
+        assert open_files() < before
+        server.seen[0].transport.abort()

@@ -115,9 +115,7 @@ class Client:
 
     async def __aexit__(self, *_: object) -> None:
         for response in tuple(self._streams):
-            # Close each streamed response, because closing only the aiohttp session would leave its reader waiting
-            # forever.
-            response.close()
+            _abort(response)  # Closing only the session would leave the reader waiting for ever.
         await asyncio.gather(_opened(self._session).close(), _opened(self._stream_session).close())
 
     @property
@@ -284,6 +282,7 @@ class Client:
                     yield chunk
             finally:
                 self._streams.discard(response)
+                _abort(response)
 
     @asynccontextmanager
     async def websocket(self, path: str, query: Pairs, *, protocols: Sequence[str]) -> AsyncIterator[PingingWebSocket]:
@@ -423,6 +422,13 @@ class Client:
                 is_named = resource_of(path)[1]
                 verb = "watch" if params and "watch" in params else "get" if is_named else "list"
             self._answered(verb, path, status, time.monotonic() - began)
+
+
+def _abort(response: aiohttp.ClientResponse) -> None:
+    """Close a response without the TLS goodbye, which runs in the background and may outlast the event loop."""
+    if response.connection is not None and response.connection.transport is not None:
+        response.connection.transport.abort()
+    response.close()
 
 
 def _warning_text(header: str) -> str:

@@ -27,7 +27,6 @@ from sandberth.lab.cluster.errors import ClusterError
 
 GONE_SECONDS = 120.0
 _POLL_SECONDS = 0.1
-_TLS_SHUTDOWN_SECONDS = 0.25
 
 
 class Burst:
@@ -167,5 +166,3 @@ async def open_burst(
         Burst(watches, resource, manifest, readiness=readiness).active() as burst,
     ):
         yield burst
-    # aiohttp closes a watch's TLS connection in the background, which fails if the event loop ends first.
-    await asyncio.sleep(_TLS_SHUTDOWN_SECONDS)
