@@ -141,7 +141,9 @@ def test_operator_is_not_ready_while_the_sandbox_crd_is_deleted_and_recovers_whe
         assert operator.probe("livez") == 200, "a restart would not help"
     finally:
         kubectl("apply", "-f", DEFINITION)
-        kubectl("wait", "--for=condition=Established", "--timeout=30s", "-f", DEFINITION)
+        # kubectl fails at once if a new CRD has no conditions yet.
+        wait = ("wait", "--for=condition=Established", "--timeout=30s", "-f", DEFINITION)
+        wait_for(lambda: kubectl(*wait, check=False).returncode == 0, what="the CRD is established")
     operator.wait_ready()
 
     sandboxes.apply("after")

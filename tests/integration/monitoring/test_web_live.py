@@ -38,9 +38,14 @@ class Dashboard:
         return text if word in text else ""
 
 
+def reported_sandboxes(objects):
+    reports = (each.get("status", {}).get("report", {}) for each in objects.list("NodeCapacity"))
+    return [line for report in reports for line in report.get("sandboxes", ())]
+
+
 @pytest.fixture(scope="module")
 def dashboard(
-    cluster: LocalCluster, operator: OperatorProgram, tmp_path_factory: pytest.TempPathFactory
+    cluster: LocalCluster, objects: Objects, operator: OperatorProgram, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Dashboard]:
     """An operator that serves the dashboard, and a reporter. The shared operator is stopped meanwhile."""
     held = HeldPorts(["page"], (), Random())
@@ -55,6 +60,8 @@ def dashboard(
         program.restart()
         reporter.start()
         yield Dashboard(program, port)
+        # No report follows on the shared nodes, so a Sandbox in the last one would count in all later tests.
+        wait_for(lambda: not reported_sandboxes(objects), 60, "no report lists a Sandbox")
     finally:
         reporter.stop()
         program.kill()
