@@ -27,6 +27,9 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-launcher-v1], verbs: [get]}
 # foreign pods fill nodes too, so it reads those of all namespaces
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, create, delete]}
+# to bind a Pod that it created without a node, and to show it to autoscalers until then
+- {apiGroups: [""], resources: [pods/binding], verbs: [create]}
+- {apiGroups: [""], resources: [pods/status], verbs: [patch]}
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 # their labels limit the network of Sandboxes, and an annotation of sandberth-system allows host features
 - {apiGroups: [""], resources: [namespaces], verbs: [get, list, watch]}

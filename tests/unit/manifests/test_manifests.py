@@ -39,6 +39,8 @@ PROGRAMS: set[Rule] = {
     ("ClusterRole/sandberth-operator", "sandboxpools.sandberth.dev", (), tuple(READ)),
     ("ClusterRole/sandberth-operator", "sandboxpools/status.sandberth.dev", (), ("patch",)),
     ("ClusterRole/sandberth-operator", "pods.", (), ("patch",)),
+    ("ClusterRole/sandberth-operator", "pods/binding.", (), ("create",)),
+    ("ClusterRole/sandberth-operator", "pods/status.", (), ("patch",)),
     ("ClusterRole/sandberth-operator", "configmaps.", (), ("create",)),
     ("ClusterRole/sandberth-operator", "configmaps.", (launcher.CONFIGMAP,), ("get",)),
     ("ClusterRole/sandberth-operator", "nodes.", (), tuple(READ)),
