@@ -1,7 +1,9 @@
 """Runs the Sandbox reconciler against an in-memory API server whose responses a test can choose."""
 
 import copy
+import json
 from math import inf
+from types import SimpleNamespace
 from typing import Any
 
 from sandberth.control.cache.cluster import State
@@ -26,7 +28,7 @@ LOST_RESPONSE = Unreachable("POST", "/api/v1/pods", TimeoutError())
 class FakeApi:
     """A fake API server that stores Pods and Sandboxes by path, and records all writes in `calls`.
 
-    Each create raises the next entry of `refusals`, unless that is None. With LOST_RESPONSE the Pod is still created.
+    Each create or binding raises the next entry of `refusals`, unless that is None. With LOST_RESPONSE it takes effect.
     """
 
     def __init__(self) -> None:
@@ -34,6 +36,10 @@ class FakeApi:
         self.refusals: list[Exception | None] = []
         self.calls: list[tuple[str, Object]] = []
         self.creates, self.deletes = Limiter(48), Limiter(24)
+        self.may_bind = True
+        self.admit = lambda _pod: None  # Changes a new Pod, as admission would.
+        self.priority_classes = []
+        self.client = SimpleNamespace(list=self._list_priority_classes)
         self._version = 100
 
     def next_version(self) -> str:
@@ -57,6 +63,7 @@ class FakeApi:
         version = self.next_version()
         pod = self.objects[path] = copy.deepcopy(body) | {"status": {"phase": "Pending"}}
         pod["metadata"] |= {"uid": f"pod-{version}", "resourceVersion": version}
+        self.admit(pod)
         if refusal is not None:
             raise refusal
         return copy.deepcopy(pod), ()
@@ -65,7 +72,37 @@ class FakeApi:
         self.calls.append(("dry run", copy.deepcopy(body)))
         if self.refusals and (refusal := self.refusals.pop(0)) is not None:
             raise refusal
-        return body
+        self.admit(admitted := copy.deepcopy(body))
+        return admitted
+
+    async def may(self, _verb, _subresource):
+        return self.may_bind
+
+    async def _list_priority_classes(self, *_, **__):
+        return json.dumps({"metadata": {"resourceVersion": "1"}, "items": self.priority_classes}).encode()
+
+    async def bind_pod(self, binding):
+        self.calls.append(("bind", copy.deepcopy(binding)))
+        metadata, refusal = binding["metadata"], self.refusals.pop(0) if self.refusals else None
+        if refusal is not None and refusal is not LOST_RESPONSE:
+            raise refusal
+        pod = self.objects.get(pod_path(metadata["namespace"], metadata["name"]))
+        if pod is None:
+            raise ApiError(404, "NotFound", "it is gone")
+        if pod["metadata"]["uid"] != metadata["uid"] or "nodeName" in pod["spec"]:
+            raise ApiError(409, "Conflict", "it is another Pod, or bound")
+        pod["spec"]["nodeName"] = binding["target"]["name"]
+        pod["metadata"]["annotations"] |= metadata["annotations"]
+        pod["metadata"]["resourceVersion"] = self.next_version()
+        if refusal is not None:
+            raise refusal
+
+    async def patch_pod_status(self, facts, patch):
+        self.calls.append(("mark", copy.deepcopy(patch)))
+        pod = self.objects[pod_path(facts.namespace, facts.name)]
+        pod["status"] |= patch["status"]
+        pod["metadata"]["resourceVersion"] = self.next_version()
+        return copy.deepcopy(pod)
 
     async def delete_pod(self, namespace, name, uid, resource_version=None, *, at_once=False):
         self.calls.append(
@@ -104,6 +141,7 @@ class Harness:
         self.handlers = EventHandlers(self.state)
         self.reconciler = SandboxController(self.state, self.handlers)
         self.state.stores.pods.subscribe(self.handlers.apply_pod)
+        self.state.stores.pods.subscribe(self.state.unbound.apply_pod)
         self._pauses: dict[str, float] = {}
         self._record_timer_delays(self.reconciler.queue)
         self.woken: list[str] = []

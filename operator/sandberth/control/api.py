@@ -13,6 +13,7 @@ from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import (
     JSON_PATCH,
+    STRATEGIC_MERGE_PATCH,
     capacity_path,
     configmap_path,
     network_policy_path,
@@ -70,6 +71,29 @@ class Api:
     async def try_pod(self, body: dict[str, Any]) -> dict[str, Any]:
         """Create a Pod as a dry run, and return it as it would be stored, but without a resource version."""
         return await self._send_owned(body, lambda pod: self._post_pod(pod, {"dryRun": "All"}))
+
+    async def bind_pod(self, binding: dict[str, Any]) -> None:
+        namespace, name = binding["metadata"]["namespace"], binding["metadata"]["name"]
+        request = self.client.post(pod_path(namespace, name, "binding"), binding)
+        await self._write("create", "pods/binding", _paced(request, self.creates, namespace))
+
+    async def patch_pod_status(self, pod: PodFacts, patch: dict[str, Any]) -> dict[str, Any]:
+        """Send a strategic merge patch, which leaves the conditions of others alone."""
+        path = pod_path(pod.namespace, pod.name, "status")
+        request = self.client.patch(path, patch, content_type=STRATEGIC_MERGE_PATCH)
+        return whole_object(await self._write("patch", "pods/status", request), "PATCH", path)
+
+    async def may(self, verb: str, subresource: str) -> bool:
+        """Return whether the operator has this permission for the Pods of all namespaces."""
+        spec = {"resourceAttributes": {"verb": verb, "resource": "pods", "subresource": subresource}}
+        path = path_of("authorization.k8s.io", "v1", "selfsubjectaccessreviews")
+        try:
+            answer = await self.client.post(path, {"spec": spec})
+        except ApiError as error:
+            if error.is_definite_refusal:
+                return False
+            raise
+        return bool(answer.get("status", {}).get("allowed"))
 
     async def delete_pod(
         self, namespace: str, name: str, uid: str, resource_version: int | None = None, *, at_once: bool = False

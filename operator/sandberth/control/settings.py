@@ -18,7 +18,7 @@ class Settings:
     dashboard_host: str = "127.0.0.1"
     dashboard_port: int = 0  # Port 0 disables the dashboard.
     unschedulable_after_seconds: float = 30.0
-    # How long a Sandbox waits for a node before kube-scheduler takes over. With None, it keeps waiting.
+    # How long a Sandbox waits for a node before it asks an autoscaler for one. With None, it never asks.
     scheduler_after_seconds: float | None = None
     resync_interval_seconds: float = 60.0
     lease_duration_seconds: float = 15.0  # A duration of 0 disables leader election, so the process always leads.

@@ -19,7 +19,8 @@ class Requirements:
     """Describes what one Sandbox needs of a node.
 
     With `divides_cpu`, its CPU request is its nominal size divided by the node's overcommit ratio. So a node
-    overcommitted to 400 % really fits four times its CPU. Otherwise `requests` are used unchanged.
+    overcommitted to 400 % really fits four times its CPU. The request is at least `least_cpu`, which a LimitRange may
+    demand. Without `divides_cpu`, `requests` are used unchanged.
     """
 
     nominal: Resources
@@ -29,6 +30,7 @@ class Requirements:
     preferred_node: str | None = None
     warm: bool = False
     priority_class: str = ""
+    least_cpu: int = 0
     # Equality and hash ignore these fields, so that Sandboxes which differ only in them share one waiting queue.
     images: tuple[str, ...] = field(default=(), compare=False)
     namespace: str = field(default="", compare=False)
@@ -37,12 +39,17 @@ class Requirements:
     def scored_cpu(self) -> int:
         return max(self.nominal.cpu_millicores, LEAST_SCORED_CPU)
 
+    def cpu_request_at(self, overcommit_percent: int) -> int:
+        if not self.divides_cpu:
+            return self.requests.cpu_millicores
+        return max(self.least_cpu, divided_cpu(self.nominal.cpu_millicores, overcommit_percent))
+
     def requests_at(self, overcommit_percent: int) -> Requests:
         if not self.divides_cpu:
             return self.requests
         requests = self.requests
         return Requests(
-            divided_cpu(self.nominal.cpu_millicores, overcommit_percent),
+            self.cpu_request_at(overcommit_percent),
             requests.memory_bytes,
             requests.ephemeral_storage_bytes,
             requests.extended,
@@ -59,12 +66,9 @@ def shortage(node: Node, requirements: Requirements, overcommit_percent: int) ->
     """Return which resource a node lacks for a Sandbox, or None if the Sandbox fits."""
     account, allocatable = node.account, node.facts.allocatable
     nominal, requests = requirements.nominal, requirements.requests
-    cpu = (
-        divided_cpu(nominal.cpu_millicores, overcommit_percent) if requirements.divides_cpu else requests.cpu_millicores
-    )
     if (account.held_cpu + nominal.cpu_millicores) * 100 > overcommit_percent * allocatable.cpu_millicores:
         return Rejection.OVERCOMMIT
-    if account.requested.cpu + cpu > allocatable.cpu_millicores:
+    if account.requested.cpu + requirements.cpu_request_at(overcommit_percent) > allocatable.cpu_millicores:
         return Rejection.CPU
     memory = max(account.held_memory + nominal.memory_bytes, account.requested.memory + requests.memory_bytes)
     if memory > allocatable.memory_bytes:

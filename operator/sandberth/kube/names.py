@@ -28,6 +28,7 @@ OPERATOR_LEASE: Final = "sandberth-operator"
 REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter"
 API_REPORTER_SERVICE_ACCOUNT: Final = "sandberth-reporter-api"
 SCHEDULER_NAME: Final = "sandberth"  # The kube-scheduler profile that uses `sandberth scores` as its extender.
+UNBOUND_SCHEDULER_NAME: Final = "sandberth-operator"  # No kube-scheduler serves it: the operator binds these Pods.
 # The scheduler's service account, Deployment and Lease all have the same name.
 SCHEDULER_SERVICE_ACCOUNT: Final = "sandberth-scheduler"
 
@@ -41,6 +42,8 @@ NODE_UID_ANNOTATION: Final = f"{PREFIX}node-uid"
 GENERATION_ANNOTATION: Final = f"{PREFIX}generation"
 # This Pod annotation holds a digest of the Sandbox's spec. It is set only if the Sandbox has a shutdown time.
 SPEC_ANNOTATION: Final = f"{PREFIX}spec"
+# On an unbound Pod, this annotation holds a digest of all that the Pod was made from.
+SOURCE_ANNOTATION: Final = f"{PREFIX}source"
 # The pool label names the pool that created a Pod, even after a Sandbox has taken the Pod.
 POOL_LABEL: Final = f"{PREFIX}pool"
 # The warm label marks an unclaimed warm Pod. Its value is a digest of the fields that a Sandbox must match.
@@ -173,6 +176,7 @@ class PlacedReason(Reason):
         "NetworkPolicyMissing",
         "it waits for the NetworkPolicies that close it, even if a node has room",
     )
+    SCHEDULING_GATED = "SchedulingGated", "admission gave its Pod a scheduling gate; it is placed once that is removed"
     SUSPENDED = "Suspended", "it needs no node until it is resumed"
 
 

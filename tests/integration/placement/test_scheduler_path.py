@@ -395,10 +395,10 @@ def handing_over(operator: OperatorProgram) -> Iterator[None]:
     operator.restart()
 
 
-def test_unplaceable_sandbox_gets_an_unschedulable_pod_that_an_autoscaler_can_see(
+def test_sandbox_that_needs_kube_scheduler_gets_an_unschedulable_pod_that_an_autoscaler_can_see(
     sandboxes: Sandboxes, node_group: NodeGroup, handing_over: None, operator: OperatorProgram, objects: Objects
 ) -> None:
-    node_group.apply("box")
+    node_group.apply("box", scheduled())
     sandboxes.has_reason("Placed", "NoEligibleNode")
     wait_for(sandboxes.pod, what="a Pod that an autoscaler sees")
 

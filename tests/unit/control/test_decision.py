@@ -9,23 +9,28 @@ import pytest
 
 from sandberth.control.cache.networks import NetworkObstacle
 from sandberth.control.sandboxes.placing.decision import (
+    Bind,
     Claim,
     ClusterInputs,
     Create,
+    CreateUnbound,
     Delegate,
     RecordColdStart,
+    Replace,
     SandboxInputs,
     Until,
     Wait,
     decide,
+    unbound_pod,
 )
 from sandberth.control.sandboxes.status import Stamp, waiting_status
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.control.settings import Settings
-from sandberth.core.node import Taint
+from sandberth.core.node import NodeSettings, Taint
 from sandberth.core.parameters import Parameters
 from sandberth.kube.names import MissReason, Network, PlacedReason
+from sandberth.kube.resources.pods import convert_pod
 from sandberth.kube.resources.sandbox import Sandbox
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold
 
@@ -219,3 +224,70 @@ def test_message_of_a_waiting_sandbox_names_what_the_nodes_lack(sandbox, words):
     assert (
         words in action(sandbox, a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))).message
     )
+
+
+# --- unbound Pods ---
+
+ASKING = Settings(scheduler_after_seconds=1.0)
+MARKED = {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]}
+
+
+def an_unbound_pod(status=None, **admitted):
+    sandbox, cluster = a_sandbox(), ClusterInputs(a_fleet(), Parameters(), Settings(), Random(0), NOW_S)
+    pod = unbound_pod(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec)), cluster)
+    return convert_pod(pod | {"spec": pod["spec"] | admitted, "status": status or {}})
+
+
+def after_waiting(sandbox=None, fleet=None, **inputs):
+    return action(sandbox, fleet or a_full_fleet(), ASKING, **{"waited_seconds": 2.0, "may_bind": True, **inputs})
+
+
+@pytest.mark.parametrize(
+    ("sandbox", "inputs", "kind"),
+    [
+        (a_sandbox(), {}, CreateUnbound),
+        (waiting(PlacedReason.NO_ELIGIBLE_NODE), {"is_behind_its_like": True}, CreateUnbound),
+        (a_sandbox(), {"waited_seconds": 0.5}, Wait),
+        (a_sandbox(), {"has_too_many_unbound": True}, Wait),
+        (a_sandbox(), {"may_bind": False}, Delegate),
+        (a_sandbox(), {"can_preempt": True}, Delegate),
+        (a_sandbox(topologySpreadConstraints=SPREAD), {}, Delegate),
+        (a_sandbox({"example.com/device": "1"}), {}, Delegate),
+    ],
+)
+def test_sandbox_asks_for_a_node_with_an_unbound_pod_unless_only_kube_scheduler_can_help(sandbox, inputs, kind):
+    assert type(after_waiting(sandbox, **inputs)) is kind
+
+
+def test_unbound_pod_is_marked_once_and_bound_when_there_is_room():
+    pod = an_unbound_pod()
+
+    assert after_waiting(pod=pod).mark is pod
+    assert after_waiting(pod=an_unbound_pod(MARKED)).mark is None
+    assert action(fleet=a_full_fleet(), pod=pod, may_bind=True, waited_seconds=600.0).mark is None
+    assert type(after_waiting(fleet=a_fleet(), pod=pod)) is Bind
+
+
+def test_no_node_is_asked_for_while_the_pod_waits_for_a_gate_or_for_others_to_start():
+    gated = after_waiting(pod=an_unbound_pod(schedulingGates=[{"name": "example.com/queue"}]))
+    assert (gated.reason, gated.mark) == (PlacedReason.SCHEDULING_GATED, None)
+
+    sandbox, fleet = a_sandbox(), a_fleet()
+    fleet.set_settings(fleet.by_name("node-a").facts.uid, NodeSettings(max_starting=0))
+    inputs = SandboxInputs(requirements=requirements_of(sandbox.spec), waited_seconds=2.0, may_bind=True)
+    wait = decide(sandbox, inputs, ClusterInputs(fleet, Parameters(starting_cap=1), ASKING, Random(0), NOW_S))
+    assert (wait.until, wait.retry_seconds) == (Until.ROOM, 10.0)
+
+
+def test_unbound_pod_is_replaced_if_its_namespace_now_demands_a_closed_network():
+    assert type(action(pod=an_unbound_pod(), may_bind=True, network=Network.ISOLATED)) is Replace
+
+
+@pytest.mark.parametrize(("where", "kind"), [("pod", Bind), ("dry_run_pod", Create)])
+def test_sandbox_is_placed_by_the_pod_that_admission_has_made(where, kind):
+    fleet = a_fleet(a_node("node-a"), a_node("node-b", labels={"team": "blue"}), a_node("node-c"))
+    admitted = {where: an_unbound_pod(nodeSelector={"team": "blue"})}
+
+    actions = [action(fleet=fleet, seed=seed, may_bind=where == "pod", **admitted) for seed in range(10)]
+
+    assert {(type(each), each.node.facts.name) for each in actions} == {(kind, "node-b")}

@@ -385,12 +385,13 @@ async def test_sandbox_is_placed_even_if_the_operator_is_forbidden_to_read_its_v
     assert chosen(harness) in {"node-a", "node-b"}
 
 
-# --- Sandboxes that fit no node for a long time and are handed to kube-scheduler ---
+# --- Sandboxes that fit no node for a long time and are handed to kube-scheduler, because the operator may not bind ---
 
 
 def without_capacity(after: float | None) -> Harness:
     harness = Harness(a_fleet(a_node("node-a", cordoned=True)))
     harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=after)
+    harness.api.may_bind = False
     return harness
 
 

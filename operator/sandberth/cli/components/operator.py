@@ -112,8 +112,8 @@ def run_operator(
         typer.Option(
             envvar="SANDBERTH_SCHEDULER_AFTER",
             min=1,
-            help="Seconds after which a Sandbox without an eligible node is left to kube-scheduler, where a cluster "
-            "autoscaler sees it; default: never.",
+            help="Seconds after which a Sandbox or a pool without an eligible node gets a Pod that makes a node "
+            "autoscaler add one; default: never.",
         ),
     ] = None,
     unschedulable_after: Annotated[

@@ -9,8 +9,10 @@ from random import Random
 import msgspec
 
 from sandberth.control.api import Api
+from sandberth.control.cache.admissionhistory import AdmissionHistory
 from sandberth.control.cache.networks import Networks
 from sandberth.control.cache.stores import Stores
+from sandberth.control.cache.unboundpods import UnboundPods
 from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.decisions import DecisionLog
@@ -44,10 +46,14 @@ class State:
     wall_s: Callable[[], float] = time.time
     warm: WarmPods = field(init=False)
     networks: Networks = field(init=False)
+    unbound: UnboundPods = field(init=False)
+    admission: AdmissionHistory = field(init=False)
 
     def __post_init__(self) -> None:
         self.warm = WarmPods(self.fleet.ledger)
         self.networks = Networks(lambda: self.settings, self.now_s)
+        self.unbound = UnboundPods(self.api, self.now_s)
+        self.admission = AdmissionHistory(self.now_s)
 
     async def read_namespace(self, name: str) -> None:
         """Read a namespace into the cache. Raises ApiError or Unreachable."""

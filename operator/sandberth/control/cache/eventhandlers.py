@@ -79,6 +79,7 @@ class EventHandlers:
         stores.nodes.subscribe(self.apply_node)
         stores.capacities.subscribe(lambda _, new: self.apply_capacity(new))
         stores.pods.subscribe(self.apply_pod)
+        stores.pods.subscribe(self._state.unbound.apply_pod)
         stores.sandboxes.subscribe(self.apply_sandbox)
         stores.sandboxes.subscribe(self._state.warm.apply_sandbox)
         stores.pools.subscribe(self._state.warm.apply_pool)

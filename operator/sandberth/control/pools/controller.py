@@ -14,8 +14,9 @@ from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
 from sandberth.control.pools.inventory import Inventory, problem_of, take_inventory
 from sandberth.control.pools.memory import PoolMemory, Problem
 from sandberth.control.pools.preemption import Preemption, WaitingSandboxes
-from sandberth.control.pools.refill import Refill, Template
+from sandberth.control.pools.refill import Refill
 from sandberth.control.pools.status import write_status
+from sandberth.control.pools.template import Template
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.scheduling.binder import Binder
@@ -244,7 +245,7 @@ class PoolController:
             return verdict.message or "it is nested too deeply, or has a number that is too large"
         if pool.spec.on_claim and verdict.requirements.constraints.operating_system == "windows":
             return "it asks for Windows, but OnClaim needs Linux; set the pool's spec.start to AtOnce"
-        requirements = replace(verdict.requirements, warm=True)
+        requirements = replace(self._state.admission.within_limit_range(verdict.requirements), warm=True)
         return unsupported_field(pool.sandbox, pool.spec) or Template(pool, shape.digest, requirements, version.network)
 
     async def _delete(self, memory: PoolMemory, pods: Iterable[PodFacts]) -> None:

@@ -23,6 +23,7 @@ class Inventory:
     wanted: int
     ready: list[PodFacts] = field(default_factory=list)
     starting: list[PodFacts] = field(default_factory=list)
+    unbound: list[PodFacts] = field(default_factory=list)  # They still count as missing.
     # Ready warm Pods that are too old, or were built from an earlier template of the pool.
     outdated: list[PodFacts] = field(default_factory=list)
     # Warm Pods that have ended, did not become ready before their start deadline, or should try another node.
@@ -40,13 +41,17 @@ class Inventory:
 
     @property
     def missing(self) -> int:
-        """How many Pods to create now."""
+        """How many Pods to give a node now."""
         current = len(self.ready) + len(self.starting)
         return max(0, self.wanted - current - max(0, len(self.outdated) - self.surge))
 
+    @property
+    def bindable(self) -> list[PodFacts]:
+        return [pod for pod in self.unbound if pod.unbound is not None and not pod.unbound.gates]
+
     def take_surplus(self) -> list[PodFacts]:
         """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
-        surplus: list[PodFacts] = []
+        surplus, self.unbound = self.unbound[self.missing :], self.unbound[: self.missing]
         lacking = max(0, self.wanted - len(self.ready))
         for pods, kept in ((self.starting, lacking), (self.outdated, lacking), (self.ready, self.wanted)):
             count = max(0, len(pods) - kept)
@@ -68,20 +73,23 @@ def take_inventory(
         if is_ready(pod)
     }
     memory.created_s = {pod.uid: memory.created_s.get(pod.uid) or _created_s(state, pod) for pod in pods}
+    memory.created_s |= {pod.uid: now_s for pod in pods if pod.unbound}  # The start deadline begins with the binding.
     memory.last_slot = max(memory.last_slot, pool.status.last_slot, *map(slot_of, pods[-1:]))
     inventory = Inventory(pool.spec.ready)
     for pod in pods:
         if warm.is_held(pod.uid):
             continue
         age, is_current = now_s - memory.created_s[pod.uid], pod.warm is not None and pod.warm.digest == digest
+        is_renewed = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
         if pod.deleting:
             # A pool does not delete more Pods to make room while some are still terminating. Do not count a terminating
             # Pod on an unusable node, because it may never disappear.
             inventory.terminating += _has_usable_node(state, pod, None)
+        elif pod.unbound is not None and is_current and pod.attempt_id and pod.uid not in warm.discarded:
+            (inventory.unbound if is_renewed else inventory.useless).append(pod)
         elif pod.uid in warm.discarded or not _has_usable_node(state, pod, requirements if is_current else None):
             inventory.useless.append(pod)
         elif is_ready(pod):
-            is_renewed = pod.warm is not None and pod.warm.restarted_at == pool.restarted_at
             is_fresh = is_current and is_renewed and now_s - memory.ready_s[pod.uid] < max_age
             (inventory.ready if is_fresh else inventory.outdated).append(pod)
         elif not is_current:

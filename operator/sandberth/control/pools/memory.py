@@ -65,7 +65,7 @@ class PoolMemory:
     generation: int = 0
     backoff: PoolBackoff = field(default_factory=PoolBackoff)
     last_slot: int = 0
-    creates: list[Attempts] = field(default_factory=list)  # The Pod create requests whose outcome is unknown.
+    creates: list[Attempts] = field(default_factory=list)  # The creates and bindings whose outcome is unknown.
     created_s: dict[str, float] = field(default_factory=dict)
     ready_s: dict[str, float] = field(default_factory=dict)  # maxAge counts from the time when a Pod became ready.
     # The resourceVersion at which each warm Pod was deleted, kept so that the same delete is not sent twice.
@@ -75,6 +75,7 @@ class PoolMemory:
     moves: int = 0  # How often stuck Pods were replaced since the pool last had a ready one.
     # After Pod Security has rejected a root Pod of the pool, the pool creates non-root Pods until this time.
     non_root_until_s: float = -inf
+    lacks_nodes_since_s: float = inf
     launcher_checked_s: float = -inf
     status_written_s: float = -inf
     errors: int = 0  # Counts the pool's consecutive failed reconciles.

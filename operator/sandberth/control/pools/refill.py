@@ -2,28 +2,34 @@
 
 import asyncio
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import chain
+from math import inf
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.pools.asking import ask_for_nodes
 from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory, Problem
 from sandberth.control.pools.preemption import Preemption
+from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.admission import RECHECK_SECONDS
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.core.constraints import ARCHITECTURE_LABEL, Rejection
+from sandberth.core.eligibility import admits
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.placement import NodeChoice, place
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import Outcome, outcome_of, pause_after
-from sandberth.kube.names import Network, PlacedReason, PoolReason, RunAs
+from sandberth.kube.names import PlacedReason, PoolReason
 from sandberth.kube.podbuilding import launcher
-from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
+from sandberth.kube.podbuilding.admitted import as_admitted
+from sandberth.kube.podbuilding.unbound import binding
+from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandboxpool import SandboxPool
 
@@ -34,16 +40,8 @@ _LOW_DIVISOR = 4
 _NO_NODE_RETRY_SECONDS = 1.0
 _LAUNCHER_CHECK_SECONDS = 30.0
 _GIVING_WAY = Problem(PoolReason.GIVING_WAY, "other Pods wait for the capacity or the quota")
-
-
-@dataclass(frozen=True, slots=True)
-class Template:
-    """Holds what every Pod of a valid pool has in common."""
-
-    pool: SandboxPool
-    digest: str
-    requirements: Requirements
-    network: Network
+_TAKEN_OVER = Problem(PlacedReason.NO_ELIGIBLE_NODE, "it cannot ask for nodes, because admission changes schedulerName")
+_TAKEN_OVER_SECONDS = 60.0
 
 
 class Refill:
@@ -62,7 +60,16 @@ class Refill:
         memory.backoff.problem = None
         if pool.spec.on_claim and (inventory.missing or inventory.starting):
             await self._ensure_launcher(pool, memory)
+        if not inventory.missing:
+            memory.lacks_nodes_since_s = inf
         if memory.backoff.problem is not None or not inventory.missing:
+            return
+        if inventory.unbound and not await self._state.unbound.is_permitted():
+            for pod in inventory.unbound:
+                self._state.warm.discard(pod.uid)
+            return
+        if len(inventory.unbound) >= inventory.missing and not inventory.bindable:
+            self._wait(memory, Problem(PlacedReason.SCHEDULING_GATED, "admission gave its Pods a scheduling gate"))
             return
         if obstacle := self._state.networks.prepare(pool.metadata.namespace, template.network):
             reason = PoolReason.FILLING if obstacle.is_brief else obstacle.reason
@@ -71,11 +78,14 @@ class Refill:
         if self._preemption.needs_quota(pool.metadata.namespace) or self._preemption.conflicts.is_paused(pool.uid):
             self._wait(memory, _GIVING_WAY)
             return
-        self._place(template, memory, inventory)
+        if (decision := self._place(template, memory, inventory)) is not None:
+            self._wait(memory, problem := self._no_node(template, decision))
+            if problem is not _GIVING_WAY and Rejection.STARTING not in decision.rejected:
+                await ask_for_nodes(self._state, template, memory, inventory)
         await self.send(pool.uid, memory)
 
     async def send(self, uid: str, memory: PoolMemory) -> None:
-        """Send the pool's Pod create requests. Those that get no response are kept for a retry."""
+        """Send the pool's creates and bindings. Those that get no response are kept for a retry."""
         results = await asyncio.gather(*(self._send(uid, memory, create) for create in memory.creates))
         memory.creates = [create for create in memory.creates if create.attempt is not None]
         if (error := next(filter(None, results), None)) is None:
@@ -93,8 +103,10 @@ class Refill:
             return None
         except (Rejected, Unanswered) as failure:
             return failure.error
-        memory.deleted_blocking = 0
-        if pod is not None:
+        if pod is not None and not pod.node_name and pod.unbound is None and not pod.deleting:
+            self._wait(memory, _TAKEN_OVER, _TAKEN_OVER_SECONDS)
+        elif pod is not None and pod.unbound is None:
+            memory.deleted_blocking = 0
             memory.created_s[pod.uid] = self._state.now_s()
         return None
 
@@ -107,7 +119,8 @@ class Refill:
         is_busy = self._state.api.creates.in_flight or claims.is_claiming(now_s)
         return 1 if memory.backoff.rejections or (is_busy and not is_low) else min(inventory.missing, _CREATES_AT_ONCE)
 
-    def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> None:
+    def _place(self, template: Template, memory: PoolMemory, inventory: Inventory) -> NodeChoice | None:
+        """Reserve nodes for some Pods, the unbound ones first. Return the decision if there is no node for any."""
         state, pool = self._state, template.pool
         starting = Counter(pod.node_uid for pod in inventory.starting if pod.phase == "Pending")
         unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(pool)
@@ -115,30 +128,33 @@ class Refill:
         # size.
         example = next(chain(reversed(inventory.starting), reversed(inventory.ready)), None)
         requirements = template.requirements if example is None else self._as_admitted(template.requirements, example)
-        for _ in range(1 if example is None else self._batch_size(memory, inventory)):
-            slot = memory.last_slot + 1
-            while state.stores.pods.by_name(pool.metadata.namespace, slot_name(pool, slot)) is not None:
-                slot += 1
+        count = 1 if example is None else self._batch_size(memory, inventory)
+        pods: list[PodFacts | None] = [*inventory.bindable[:count]]
+        if pods:  # Admission may allow more nodes, but a pool keeps its Pods only on those that its template allows.
+            unusable |= {uid for uid, node in state.fleet.nodes.items() if not admits(node, requirements)}
+        pods += [None] * min(count - len(pods), inventory.missing - len(inventory.unbound))
+        for pod in pods:
+            slot = template.next_slot(state, memory) if pod is None else slot_of(pod)
+            needs = requirements if pod is None else as_admitted(requirements, pod)
             busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
             decision = place(
                 state.fleet,
                 pool.attempt_id(slot),
-                requirements,
+                needs,
                 excluded=frozenset(unusable | busy | self._preemption.kept),
-                keep_for_another=partial(self._preemption.keep_from_pool, requirements),
+                keep_for_another=partial(self._preemption.keep_from_pool, needs),
                 parameters=state.flags.parameters,
                 rng=state.rng,
                 now_s=state.now_s(),
             )
             if decision.chosen is None:
-                if not busy and not memory.creates:
-                    self._wait(memory, self._no_node(template, decision))
-                return
+                return None if busy or memory.creates else decision
             if decision.presence is not None:
                 state.metrics.count_image(decision.presence)
-            memory.last_slot = slot
+            memory.last_slot = max(slot, memory.last_slot)
             starting[decision.chosen.node.facts.uid] += 1
-            memory.creates.append(self._create(template, memory, decision.chosen.node))
+            memory.creates.append(self._request(template, memory, decision.chosen.node, pod))
+        return None
 
     def _as_admitted(self, requirements: Requirements, example: PodFacts) -> Requirements:
         """Return a template's requirements with the requests of one of its Pods, if admission has changed them."""
@@ -156,20 +172,12 @@ class Refill:
         nodes, supported = self._state.fleet.nodes if pool.spec.on_claim else {}, launcher.ARCHITECTURES
         return {uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) not in supported}
 
-    def _create(self, template: Template, memory: PoolMemory, node: Node) -> Attempts:
-        state, pool, slot = self._state, template.pool, memory.last_slot
-        run_as = RunAs(pool.spec.template.spec.run_as or state.settings.run_as)
-        body = build_warm_pod(
-            pool,
-            slot,
-            template.requirements,
-            digest=template.digest,
-            node=node.facts,
-            network=template.network,
-            overcommit_percent=node.overcommit_percent(state.flags.best_of_k_max_overcommit),
-            run_as=RunAs.NON_ROOT if state.now_s() < memory.non_root_until_s and run_as is RunAs.ROOT else run_as,
-        )
-        return Attempts(state.now_s(), Attempt(slot, pool.attempt_id(slot), node.facts.name, body))
+    def _request(self, template: Template, memory: PoolMemory, node: Node, pod: PodFacts | None) -> Attempts:
+        state, slot = self._state, memory.last_slot if pod is None else slot_of(pod)
+        percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
+        body = template.build(state, memory, node.facts, percent) if pod is None else binding(pod, node.facts)
+        attempt_id, pod_uid = template.pool.attempt_id(slot), "" if pod is None else pod.uid
+        return Attempts(state.now_s(), Attempt(slot, attempt_id, node.facts.name, body, binds_pod_uid=pod_uid))
 
     def _no_node(self, template: Template, decision: NodeChoice) -> Problem:
         if self._preemption.kept or Rejection.KEPT in decision.rejected:
@@ -193,8 +201,8 @@ class Refill:
         else:
             memory.launcher_checked_s = self._state.now_s()
 
-    def _wait(self, memory: PoolMemory, problem: Problem) -> None:
-        memory.backoff.wait(problem, self._state.now_s() + _NO_NODE_RETRY_SECONDS)
+    def _wait(self, memory: PoolMemory, problem: Problem, seconds: float = _NO_NODE_RETRY_SECONDS) -> None:
+        memory.backoff.wait(problem, self._state.now_s() + seconds)
 
     def _back_off(self, memory: PoolMemory, error: SandberthError) -> None:
         memory.backoff.rejections += 1

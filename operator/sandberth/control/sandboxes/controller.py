@@ -2,7 +2,7 @@
 
 A reconcile reads the cached Sandbox and Pod and takes one step. The status is written only if it differs, so a repeated
 reconcile changes nothing. An attempt is one try to give a Sandbox a Pod. It is open while the outcome of its create
-request is unknown, and the next attempt starts only after the status records its end.
+or binding is unknown, and the next attempt starts only after the status records its end.
 
 The next reconcile of a Sandbox is triggered by:
 - a change of the Sandbox, its Pod or its node, or by freed capacity if it waits (the `handle_*` methods);
@@ -73,7 +73,7 @@ class SandboxController:
         self._binder = Binder(state, waits.retry_without_node)
         self._claims = Claims(state, reader, writer, waits)
         creates = Creates(state, reader, self._binder, writer, waits)
-        self._placer = Placer(state, reader, writer, waits, self._claims, creates)
+        self._placer = Placer(state, reader, writer, remover, waits, self._claims, creates)
         self._lifetime = Lifetime(state, reader, writer, remover, waits)
         self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
         self._ended = EndedPods(state)
@@ -122,7 +122,8 @@ class SandboxController:
 
     def _queued(self) -> Iterator[Work]:
         for seen in self._state.stores.sandboxes:
-            if seen.waits_for in QUEUED and self._state.pod_of(seen.uid) is None:
+            pod = self._state.pod_of(seen.uid)
+            if seen.waits_for in QUEUED and (pod is None or pod.unbound is not None):
                 with suppress(ValidationError):
                     yield self._begin_work(seen)
 
@@ -131,7 +132,7 @@ class SandboxController:
         seen, pod = self._state.stores.sandboxes.get(uid), self._state.pod_of(uid)
         if seen is None:
             return _DELETES, "" if pod is None else pod.namespace
-        if pod is None:
+        if pod is None or pod.unbound is not None:
             return _CLAIMS if seen.claimed_pod else _CREATES, seen.namespace
         starts = pod.bound and pod.phase == "Pending" and not pod.deleting
         return _STARTS if starts else _STATUSES, seen.namespace
@@ -186,7 +187,7 @@ class SandboxController:
             pod, result = await self._settle_create(uid, work.memory.attempts, pod)
             return min(result, await self._lifetime.clean_up(work, pod))
 
-        # 6. If the program has been seen to end, that counts, whatever has become of its Pod. Otherwise a create
+        # 6. If the program has been seen to end, that counts, whatever has become of its Pod. Otherwise a request
         #    without a response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
         if (ended := self._ended.recall(work, pod)) is not None:
             self._binder.adopt(work.memory.attempts, ended)
@@ -208,20 +209,23 @@ class SandboxController:
             return await self._lifetime.expire(work, pod)
 
         # 10. The Sandbox has a Pod, so its status follows that Pod. An evicted Pod is treated like a missing one
-        #     (step 11), and one that its node cannot start is given up.
-        if pod is not None:
+        #     (step 11), and one that its node cannot start is given up. An unbound Pod goes on to step 12.
+        if pod is not None and not transitions.awaits_binding(work, pod):
             return min(await self._follow(work, pod), await self._claims.remind_kubelet(work, pod))
 
         # 11. The Sandbox's Pod is missing. Once the API server confirms that, a Sandbox that had a node and has
         #     `recovery: Never` fails. Any other Sandbox becomes Pending and is placed again (step 12).
-        if transitions.expects_pod(work):
+        if pod is None and transitions.expects_pod(work):
             if not await self._reader.confirm_pod_gone(work):
                 return DONE
             outcome = transitions.after_missing_pod(sandbox, work.memory.pod.taken_by)
             return await self._pods.end_attempt(work, outcome, None)
 
-        # 12. The Sandbox needs a Pod. placing/decision.py says whether it takes a warm one, gets a node, or waits.
-        placed = await self._placer.place(work)
+        # 12. The Sandbox needs a node. placing/decision.py says whether it takes a warm Pod, gets a node, or waits.
+        #     A binding without a response is repeated first.
+        if work.memory.attempts.attempt is not None:
+            return await self._repeat_create(work, work.memory.attempts.attempt)
+        placed = await self._placer.place(work, pod)
         return placed if isinstance(placed, Result) else await self._pods.follow(work, placed)
 
     async def _follow(self, work: Work, pod: PodFacts) -> Result:
@@ -267,7 +271,7 @@ class SandboxController:
         return None if newest is None else self._binder.adopt(attempts, newest)
 
     async def _repeat_create(self, work: Work, attempt: Attempt) -> Result:
-        """Repeat a create whose outcome is unknown, respecting Retry-After."""
+        """Repeat a create or binding whose outcome is unknown, respecting Retry-After."""
         if self._lifetime.has_expired(work, None):
             return await self._lifetime.expire(work, None)
         if (seconds_left := attempt.not_before_s - work.now_s) > 0:
@@ -288,7 +292,7 @@ class SandboxController:
             if isinstance(created := await self._placer.create(work), Result):
                 return created
             pod = created
-        if pod is None or work.sandbox.is_orphaning:
+        if pod is None or (work.sandbox.is_orphaning and pod.unbound is None):  # Nobody would bind an orphan.
             return DONE
         result = await self._remover.remove(work, pod)
         if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
@@ -298,11 +302,14 @@ class SandboxController:
     async def _settle_create(
         self, uid: str, attempts: Attempts, pod: PodFacts | None
     ) -> tuple[PodFacts | None, Result]:
-        """Repeat the unanswered create of a Sandbox that needs no Pod any more, to learn what must be cleaned up."""
+        """Repeat the unanswered create of a Sandbox that needs no Pod any more, to learn what must be cleaned up.
+
+        An unanswered binding is not repeated while its Pod exists. Deleting that Pod settles it.
+        """
         try:
             if pod is not None and attempts.attempt is not None:
                 pod = await self._adopt_cached_pod(uid, attempts, pod)
-            return pod if attempts.attempt is None else await self._binder.send(uid, attempts), DONE
+            return pod if pod is not None or attempts.attempt is None else await self._binder.send(uid, attempts), DONE
         except (Rejected, NameTaken):
             return None, DONE
         except Unanswered as error:
@@ -313,7 +320,7 @@ class SandboxController:
         memory, pod = self.memories.get(uid), self._state.pod_of(uid)
         if memory is not None:
             pod, result = await self._settle_create(uid, memory.attempts, pod)
-            if memory.attempts.attempt is not None:
+            if pod is None and memory.attempts.attempt is not None:
                 return result
         if pod is None:
             self.waits.forget(uid)

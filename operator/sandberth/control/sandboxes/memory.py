@@ -10,6 +10,7 @@ from sandberth.control.queue.backoff import Backoff, ExcludedNodes
 from sandberth.control.scheduling.attempt import Attempts, PodTimer
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.fit import Requirements
+from sandberth.kube.resources.pods import PodFacts
 
 
 @dataclass(slots=True)
@@ -19,15 +20,20 @@ class PlacingMemory:
     # The Sandbox's generation and spec hash at the time when its last Pod was built.
     made_from: tuple[int, int] | None = None
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
+    has_adapted: bool = False  # True once its Pod was built again at once, after a rejection that may be avoidable.
     waits_since_s: float | None = None
+    dry_run: tuple[str, PodFacts | None] | None = None  # What its Pod was made from, and what admission made of it.
 
     def requirements_for(self, generation: int) -> Requirements | None:
         """Return the cached node requirements, or None if they were computed for another generation of the Sandbox."""
         return self.requirements if self.checked_generation == generation else None
 
+    def waited_seconds(self, now_s: float) -> float:
+        return 0.0 if self.waits_since_s is None else now_s - self.waits_since_s
+
     def forget_requirements(self) -> None:
         """Drop the requirements, which are large and are needed only until there is a Pod."""
-        self.requirements = None
+        self.requirements = self.dry_run = None
 
 
 @dataclass(slots=True)

@@ -129,7 +129,7 @@ class Pods:
         if pod.node_name:
             return await self._follow_pinned(work, pod)
         if pod.deleting:
-            message = "the Pod is being deleted before kube-scheduler bound it; a new one follows"
+            message = "the Pod is being deleted before it was bound; a new one follows"
             return await self._writer.write_waiting(work, PlacedReason.POD_LOST, message)
         return await self._report_no_node(work, pod)
 

@@ -135,6 +135,11 @@ def expects_pod(work: Work) -> bool:
     return work.status.node_name is not None or work.memory.attempts.last_number > work.stored_attempt
 
 
+def awaits_binding(work: Work, pod: PodFacts) -> bool:
+    """Return whether a Pod is unbound and still wanted, so that the Sandbox is placed as if it had none."""
+    return pod.unbound is not None and not work.has_stored_end_of(pod) and not is_outdated(work, pod)
+
+
 def is_given_up(work: Work, pod: PodFacts) -> bool:
     """Return whether the status says that this Pod's node did not run it, so that the Sandbox needs another."""
     return work.has_stored_end_of(pod) and work.seen.waits_for == PlacedReason.NODES_REFUSED

@@ -22,6 +22,7 @@ from sandberth.core.keeping import KeptRoom, Waiter
 from sandberth.core.preemption import Demand
 from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
+from sandberth.kube.podbuilding.admitted import as_admitted
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import PodSpecError
 
@@ -63,6 +64,8 @@ class Waits:
                 requirements = requirements_of(work.sandbox.spec, namespace=work.sandbox.namespace)
             except PodSpecError:
                 continue
+            if (pod := self._state.pod_of(work.uid)) is not None:
+                requirements = as_admitted(requirements, pod)
             classes.add(requirements.priority_class)
             placed = work.status.condition(SandboxCondition.PLACED)
             if placed is not None and placed.reason == PlacedReason.QUOTA_EXCEEDED:
@@ -75,7 +78,7 @@ class Waits:
     def _last_placements(self) -> dict[str, tuple[float, int]]:
         newest: dict[str, tuple[str, int]] = {}
         for pod in self._state.stores.pods:
-            if pod.owner_uid is not None:
+            if pod.owner_uid is not None and pod.unbound is None:
                 newest[pod.namespace] = max((pod.created_at, pod.resource_version), newest.get(pod.namespace, ("", 0)))
         times = ((namespace, moment(text), version) for namespace, (text, version) in newest.items())
         return {namespace: (time.timestamp(), version) for namespace, time, version in times if time is not None}

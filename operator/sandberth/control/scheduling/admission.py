@@ -7,6 +7,7 @@ is therefore checked again every ten seconds.
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import Admitted
 from sandberth.control.scheduling.quota import is_already_exceeded, is_quota_error
@@ -37,19 +38,30 @@ def needs_non_root(sandbox: Sandbox, run_as: RunAs, error: SandberthError) -> bo
     return sandbox.spec.image is not None and run_as is RunAs.ROOT and "violates PodSecurity" in str(error)
 
 
-async def dry_run(state: State, sandbox: Sandbox, build: Callable[[RunAs], dict[str, Any] | None]) -> DryRun:
-    """Try the Pod that `build` returns, as non-root if root is forbidden. Raises if there is no definite answer."""
+async def dry_run(
+    state: State, sandbox: Sandbox, build: Callable[[RunAs], dict[str, Any] | None], asked: Requirements | None = None
+) -> DryRun:
+    """Try the Pod that `build` returns, as non-root if root is forbidden. Raises if there is no definite answer.
+
+    If `asked` is given, the operator remembers whether admission changes those requirements.
+    """
     run_as = RunAs(sandbox.spec.run_as or state.settings.run_as)
     is_non_root = False if sandbox.spec.image is not None and run_as is RunAs.ROOT else None
     while (pod := build(run_as)) is not None:
         try:
-            return DryRun(convert_pod(await state.api.try_pod(pod)), None, is_non_root)
+            stored = await state.api.try_pod(pod)
         except ApiError as error:
             if outcome_of(error) is Outcome.UNKNOWN:
                 raise
+            state.admission.learn_from_rejection(sandbox.namespace, error.message)
             if not needs_non_root(sandbox, run_as, error):
                 return DryRun(None, None if error.already_exists else error, is_non_root)
             run_as, is_non_root = RunAs.NON_ROOT, True
+        else:
+            admitted = convert_pod(stored)
+            if asked is not None:
+                state.admission.learn_from_pod(asked, pod, stored, admitted)
+            return DryRun(admitted, None, is_non_root)
     return DryRun(None, None, is_non_root)
 
 
@@ -78,6 +90,7 @@ async def check_admission(state: State, hit: Hit, sandbox: Sandbox, requirements
             result = await dry_run(state, sandbox, build)
             admitted = _admitted(result, state.now_s())
             is_temporary = admitted.is_over_quota or (result.error is not None and result.error.webhook_failed)
+            is_temporary |= is_avoidable(admitted.rejection)
             recent = {key: each for key, each in cached.admitted.items() if asked_s - each.checked_s < RECHECK_SECONDS}
             cached.admitted = recent | {hit.digest: admitted}
             for pod in tuple(state.warm.by_pool.get(cached.pool.uid, {}).values()):

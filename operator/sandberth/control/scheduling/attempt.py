@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+from sandberth.core.fit import Requirements
 from sandberth.kube.resources.sandbox import Decision
 
 _OVERDUE_TRIES = 3
@@ -11,7 +12,7 @@ _OVERDUE_SECONDS = 0.75
 
 @dataclass(slots=True)
 class Attempt:
-    """Holds a request to create a Pod, which is repeated unchanged until its outcome is known.
+    """Holds a request to create or to bind a Pod, which is repeated unchanged until its outcome is known.
 
     `node_name` is the node that the Pod is bound or pinned to; "" for any. `tries` counts the requests without a
     definite response. Each of them may have succeeded.
@@ -21,6 +22,8 @@ class Attempt:
     attempt_id: str
     node_name: str
     body: dict[str, Any]
+    requirements: Requirements | None = None  # What the Pod was built from, to notice what admission changes.
+    binds_pod_uid: str = ""  # If this is set, `body` is a Binding.
     tries: int = 0
     began_s: float | None = None
     not_before_s: float = 0.0  # The earliest time to repeat the request, from the API server's Retry-After header.

@@ -1,12 +1,13 @@
-"""Sends one request to create a Pod, and records the result in the ledger of node allocations.
+"""Sends one request to create or to bind a Pod, and records the result in the ledger of node allocations.
 
 An attempt with an unknown outcome is repeated unchanged until the API server answers. No other one starts meanwhile.
-The Pod's name is fixed, so a repeated create cannot make a second one.
+The Pod's name is fixed, so a repeated create cannot make a second one, and a Pod can be bound only once.
 """
 
 from collections.abc import Callable
 
 from sandberth.control.cache.accounting import allocation_of
+from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.quota import is_quota_error
@@ -21,7 +22,7 @@ _POLICY_SIGNS = ("ValidatingAdmissionPolicy", "admission webhook")
 
 
 class Rejected(SandberthError):  # noqa: N818 - The name describes an expected outcome.
-    """The server definitely rejected the create. The reservation is released."""
+    """The server definitely rejected the request. The reservation is released."""
 
     def __init__(self, error: ApiError) -> None:
         super().__init__(error.message)
@@ -33,7 +34,7 @@ class NameTaken(SandberthError):  # noqa: N818 - The name describes an expected 
 
 
 class Unanswered(SandberthError):  # noqa: N818 - The name describes an expected outcome.
-    """It is unknown whether the Pod was created, so the request must be repeated."""
+    """It is unknown whether the Pod was created or bound, so the request must be repeated."""
 
     def __init__(self, error: SandberthError) -> None:
         super().__init__(str(error))
@@ -46,26 +47,64 @@ class Binder:
         self._on_release = on_release
 
     async def send(self, uid: str, attempts: Attempts) -> PodFacts | None:
-        """Send the create request once and record the response. Return the Pod, or None if it is already deleted.
+        """Send the request once and record the response. Return the Pod, or None if it is already deleted.
 
         Raises Rejected, NameTaken or Unanswered. Unanswered keeps the attempt and its reservation.
         """
         attempt = attempts.attempt
         if attempt is None:
             raise RuntimeError("no attempt to send")
+        if attempt.binds_pod_uid:
+            return await self._bind(attempts, attempt)
         try:
             created, attempts.warnings = await self._state.api.create_pod(attempt.body)
             pod = convert_pod(created)
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
+            if is_avoidable(str(error)):
+                self._state.admission.learn_from_rejection(attempt.body["metadata"]["namespace"], str(error))
             return await self._resolve_error(uid, attempts, attempt, error, outcome)
         self._state.metrics.creates.labels(Outcome.CREATED.value).inc()
+        if attempt.requirements is not None:
+            self._state.admission.learn_from_pod(attempt.requirements, attempt.body, created, pod)
+        if pod.unbound is None:
+            self._start_timing(attempts, attempt, pod)
+        return self._record_pod(attempts, attempt, pod)
+
+    async def _bind(self, attempts: Attempts, attempt: Attempt) -> PodFacts | None:
+        """The response to a binding does not contain the Pod, so a read follows whatever it says."""
+        state, metadata, rejection = self._state, attempt.body["metadata"], None
+        try:
+            try:
+                await state.api.bind_pod(attempt.body)
+            except ApiError as error:
+                if outcome_of(error) is Outcome.UNKNOWN and not error.conflict:
+                    raise
+                rejection = error
+            found = await state.api.get(pod_path(metadata["namespace"], metadata["name"]))
+        except SandberthError as error:
+            attempt.tries += 1
+            raise Unanswered(error) from error
+        pod = None if found is None else convert_pod(found)
+        if pod is None or pod.uid != attempt.binds_pod_uid:
+            self._release(attempts, attempt)
+            if (cached := state.stores.pods.get(attempt.binds_pod_uid)) is not None:
+                state.stores.pods.observe(cached, deleted=True, in_stream=False)
+            return None
+        if pod.unbound is not None and rejection is not None:
+            self._release(attempts, attempt)
+            state.unbound.doubt_permission()
+            raise Rejected(rejection)
+        if pod.bound:
+            self._start_timing(attempts, attempt, pod)
+        return self.adopt(attempts, pod)
+
+    def _start_timing(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> None:
         now_s = self._state.now_s()
         attempts.pod_age.start(pod.uid, now_s)
         if attempt.number == 1 and pod.warm is None:
             self._state.metrics.placing_seconds.observe(now_s - attempts.first_seen_s)
-        return self._record_pod(attempts, attempt, pod)
 
     async def _resolve_error(
         self, uid: str, attempts: Attempts, attempt: Attempt, error: SandberthError, outcome: Outcome
@@ -98,9 +137,9 @@ class Binder:
         return self.adopt(attempts, pod)
 
     def adopt(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
-        """Accept an existing Pod as the result of a create request that got no response."""
+        """Accept an existing Pod as the result of the open request. A binding stays open while it could succeed."""
         attempt = attempts.attempt
-        if attempt is None:
+        if attempt is None or (pod.uid == attempt.binds_pod_uid and pod.unbound is not None):
             return pod
         if pod.attempt_id != attempt.attempt_id:
             self._state.ledger.release(attempt.attempt_id)
@@ -116,7 +155,7 @@ class Binder:
         if pod.terminal:
             ledger.release(attempt.attempt_id)
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
-        elif not pod.node_name:  # Release the reservation, because kube-scheduler may choose any node.
+        elif not pod.node_name:  # Release the reservation, because the Pod may yet go to any node.
             ledger.release(attempt.attempt_id)
         else:
             ledger.pods_passed(pods.resource_version)

@@ -1,6 +1,6 @@
 """Looks up the values of PriorityClasses, which order the Sandboxes that wait for a node.
 
-The classes are listed only when a Sandbox names one, because otherwise all Sandboxes have the same priority.
+The classes are listed only when a Sandbox names one or gets an unbound Pod, because they do not matter otherwise.
 """
 
 import logging
@@ -14,6 +14,7 @@ from sandberth.kube.api.paths import priority_class_path
 
 LOG = logging.getLogger(__name__)
 _REFRESH_SECONDS = 10.0
+_RECOUNT_SECONDS = 1.0
 _FORBIDDEN = (
     "priorityClassName does not order waiting Sandboxes, because the operator may not list "
     "priorityclasses.scheduling.k8s.io: apply the manifests or the chart of this version"
@@ -28,16 +29,33 @@ class Priorities:
         self._state = state
         self._values: dict[str, int] = {}
         self._default = 0
+        self._never_preempting: set[str] = set()
+        self._lowest_running, self._lowest_running_s = 0, -inf
         self._read_s = -inf
 
     def value(self, name: str) -> int:
         """Return the priority of a class, or the cluster's default priority if the name is empty or unknown."""
         return self._values.get(name, self._default)
 
+    async def can_preempt(self, name: str) -> bool:
+        """Return whether kube-scheduler could evict other Pods for one of this class. Raises like `refresh`."""
+        await self._read_if_outdated(name)
+        if self.problem:
+            return bool(name)
+        if self._state.now_s() - self._lowest_running_s >= _RECOUNT_SECONDS:
+            running = (pod for pod in self._state.stores.pods if pod.bound and not pod.terminal and pod.warm is None)
+            self._lowest_running = min((pod.priority for pod in running), default=self._default)
+            self._lowest_running_s = self._state.now_s()
+        return name not in self._never_preempting and self.value(name) > min(self._default, self._lowest_running)
+
     async def refresh(self, name: str) -> None:
         """Read the classes again if `name` is new or they are outdated. Raises ApiError or Unreachable."""
+        if name:
+            await self._read_if_outdated(name)
+
+    async def _read_if_outdated(self, name: str) -> None:
         is_recent = self._state.now_s() - self._read_s < _REFRESH_SECONDS
-        if not name or (is_recent and (name in self._values or self.problem)):
+        if is_recent and (not name or name in self._values or self.problem):
             return
         self._read_s = self._state.now_s()
         try:
@@ -53,3 +71,6 @@ class Priorities:
         self._values = {each["metadata"]["name"]: each["value"] for each in classes}
         # If several PriorityClasses are marked as the default, the API server uses the one with the lowest value.
         self._default = min((each["value"] for each in classes if each.get("globalDefault")), default=0)
+        never = [each for each in classes if each.get("preemptionPolicy") == "Never"]
+        self._never_preempting = {each["metadata"]["name"] for each in never}
+        self._never_preempting |= {"" for each in never if each.get("globalDefault")}

@@ -10,6 +10,7 @@ from sandberth.kube import names
 JSON: Final = "application/json"
 MERGE_PATCH: Final = "application/merge-patch+json"
 JSON_PATCH: Final = "application/json-patch+json"
+STRATEGIC_MERGE_PATCH: Final = "application/strategic-merge-patch+json"
 _NEEDS_NO_QUOTING: Final = re.compile(r"[a-z0-9.-]*")
 
 
@@ -72,8 +73,8 @@ def capacity_path(name: str | None = None, subresource: str | None = None) -> st
     return path_of(names.GROUP, names.VERSION, names.NODECAPACITIES, name=name, subresource=subresource)
 
 
-def pod_path(namespace: str | None = None, name: str | None = None) -> str:
-    return path_of("", "v1", "pods", namespace=namespace, name=name)
+def pod_path(namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
+    return path_of("", "v1", "pods", namespace=namespace, name=name, subresource=subresource)
 
 
 def node_path(name: str | None = None) -> str:

@@ -71,6 +71,10 @@ class PodSpec(Slim):
     service_account_name: str | None = None
     security_context: Any = None
     affinity: Any = None
+    node_selector: Any = None
+    tolerations: Any = None
+    os: Any = None
+    scheduling_gates: Any = None
     image_pull_secrets: Any = None
 
 

@@ -89,6 +89,15 @@ class Claimed(msgspec.Struct, frozen=True):
     needs_resync: bool
 
 
+class Unbound(msgspec.Struct, frozen=True):
+    """The cached details of a Pod that waits for the operator to bind it, as admission has made them."""
+
+    node_rules: dict[str, Any]  # The fields of its spec that select nodes.
+    gates: tuple[str, ...]
+    source: str
+    asks_for_node: bool  # Whether it is marked as unschedulable.
+
+
 class PodFacts(msgspec.Struct, frozen=True):
     """The cached fields of one version of a Pod. A missing string is "", or None where its absence matters.
 
@@ -139,6 +148,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     unschedulable: str | None = None  # kube-scheduler's message if it found no node for the Pod.
     warm: Warm | None = None
     claimed: Claimed | None = None
+    unbound: Unbound | None = None
     spec_digest: str = ""  # A digest of the Sandbox spec that this Pod was built from.
     images: tuple[str, ...] = ()
     priority: int = 0
@@ -182,7 +192,13 @@ class PodFacts(msgspec.Struct, frozen=True):
     def disowned(self) -> "PodFacts":
         node_name = self.node_name if self.bound else ""
         return msgspec.structs.replace(
-            self, owner_uid=None, attempt_id=None, nominal=self.requests.size, node_name=node_name, claimed=None
+            self,
+            owner_uid=None,
+            attempt_id=None,
+            nominal=self.requests.size,
+            node_name=node_name,
+            claimed=None,
+            unbound=None,
         )
 
 
@@ -240,6 +256,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         owner_uid=None if warm else controller_uid,
         warm=warm,
         claimed=claimed,
+        unbound=None if bound_to or controller_uid is None else _unbound(pod, conditions.get("PodScheduled")),
         nominal=requests.size if controller_uid is None else nominal_of(annotations, requests.size),
         generation=_whole_number(annotations.get(names.GENERATION_ANNOTATION)),
         spec_digest=annotations.get(names.SPEC_ANNOTATION, ""),
@@ -278,6 +295,20 @@ def pod_facts(pod: Pod) -> PodFacts:
         network=network_of(metadata.labels or {}),
         ip_versions=() if spec.host_network else tuple(6 if ":" in each.ip else 4 for each in status.pod_ips or ()),
         nominated_node="" if bound_to or status.nominated_node_name == chosen else status.nominated_node_name,
+    )
+
+
+def _unbound(pod: Pod, scheduled: Condition | None) -> Unbound | None:
+    metadata, spec = pod.metadata, pod.spec
+    has_ended = metadata.deletion_timestamp is not None or pod.status.phase in _TERMINAL
+    if spec.scheduler_name != names.UNBOUND_SCHEDULER_NAME or has_ended:
+        return None
+    rules = {"nodeSelector": spec.node_selector, "affinity": spec.affinity, "tolerations": spec.tolerations}
+    return Unbound(
+        node_rules={**rules, "os": spec.os},
+        gates=tuple(gate["name"] for gate in spec.scheduling_gates or ()),
+        source=(metadata.annotations or {}).get(names.SOURCE_ANNOTATION, ""),
+        asks_for_node=scheduled is not None and scheduled.reason == "Unschedulable",
     )
 
 

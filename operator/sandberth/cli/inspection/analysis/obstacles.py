@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
 from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
-from sandberth.core.fit import Requirements, divided_cpu
+from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.parameters import Parameters
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
@@ -87,12 +87,7 @@ def _overcommit(node: Node, requirements: Requirements, parameters: Parameters) 
 
 
 def _cpu(node: Node, requirements: Requirements, parameters: Parameters) -> Lack:
-    percent = node.overcommit_percent(parameters.overcommit_percent)
-    cpu = (
-        divided_cpu(requirements.nominal.cpu_millicores, percent)
-        if requirements.divides_cpu
-        else requirements.requests.cpu_millicores
-    )
+    cpu = requirements.cpu_request_at(node.overcommit_percent(parameters.overcommit_percent))
     limit = node.facts.allocatable.cpu_millicores
     return _amount(node.account.requested.cpu, cpu, limit, _CORES, "CPU by requests")
 

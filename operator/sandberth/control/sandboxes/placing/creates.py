@@ -1,4 +1,4 @@
-"""Sends the request that creates a Sandbox's Pod, and reports a missing response in the status."""
+"""Sends the request that creates or binds a Sandbox's Pod, and reports a missing response in the status."""
 
 import asyncio
 from contextlib import suppress
@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from pydantic import ValidationError
 
+from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes.placing.decision import Wait, rejected
 from sandberth.control.sandboxes.reads import Reader
@@ -17,6 +18,7 @@ from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import needs_non_root
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.core.errors import SandberthError
+from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.pods import PodFacts
 
@@ -33,25 +35,37 @@ class Creates:
     _waits: Waits
 
     async def send(self, work: Work) -> PodFacts | Wait | Result:
-        """Return the Pod if it was created and the Sandbox is unchanged, and a Wait if it was rejected."""
+        """Return the Pod if it has been placed and the Sandbox is unchanged, and a Wait if it was rejected."""
         try:
             pod = await self._send_once(work)
         except Rejected as answer:
-            if needs_non_root(work.sandbox, run_as(work, self._state.settings.run_as), answer.error):
-                work.memory.placing.root_is_forbidden = True
+            if self._adapt(work, answer.error):
                 return REQUEUE
             return rejected(rejection_reason(answer.error), answer.error.message, work.memory.placing.requirements)
         except NameTaken as taken:
             return rejected(PlacedReason.POD_NAME_TAKEN, str(taken), work.memory.placing.requirements)
         except Unanswered as error:
+            self._waits.forget(work.uid)
             attempt = work.memory.attempts.attempt
             result = Result(self._waits.pause_after_create(attempt, error.error))
             if attempt is None or not attempt.is_overdue(self._state.now_s()):
                 return result
-            message = f"the create is not answered, the same one is sent again: {error}"
+            message = f"the {_request_of(work)} is not answered, the same one is sent again: {error}"
             return min(result, await self._report_unanswered(work, message))
         work.memory.backoff.forget_rejections()
-        return pod if pod is not None and self._reader.is_unchanged(work) else REQUEUE
+        self._waits.for_quota.remove(work.uid)
+        return pod if pod is not None and pod.unbound is None and self._reader.is_unchanged(work) else REQUEUE
+
+    def _adapt(self, work: Work, error: ApiError) -> bool:
+        """Return whether the next Pod is built in another way, so that it need not wait for a backoff."""
+        memory = work.memory.placing
+        if needs_non_root(work.sandbox, run_as(work, self._state.settings.run_as), error):
+            memory.root_is_forbidden = True
+            return True
+        if is_avoidable(error.message) and not memory.has_adapted:
+            memory.has_adapted = True
+            return True
+        return False
 
     async def _send_once(self, work: Work) -> PodFacts | None:
         """Send the request to create the Pod, and report in the status if the response is slow."""
@@ -66,7 +80,7 @@ class Creates:
             if not done and not work.memory.backoff.rejections:
                 # A failure to report the slow create in the status must not stop the wait for the create's response.
                 with suppress(SandberthError):
-                    await self._report_unanswered(work, "the create is not answered yet")
+                    await self._report_unanswered(work, f"the {_request_of(work)} is not answered yet")
             return await sending
         finally:
             sending.cancel()
@@ -89,3 +103,8 @@ class Creates:
             return
         if sandbox.generation == work.sandbox.generation and sandbox.deletion_timestamp is None:
             work.seen, work.sandbox = newest, sandbox
+
+
+def _request_of(work: Work) -> str:
+    attempt = work.memory.attempts.attempt
+    return "binding" if attempt is not None and attempt.binds_pod_uid else "create"

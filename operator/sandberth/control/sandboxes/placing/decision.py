@@ -1,4 +1,7 @@
-"""Decides what a Sandbox that needs a Pod gets: a warm Pod, a node, or a reason to wait.
+"""Decides what a Sandbox without a node gets: a warm Pod, a node, or a reason to wait.
+
+Usually the Pod is created on its node, in one write. An unbound Pod is created first and bound later: to show an
+autoscaler that a node is missing, or to see what admission makes of it.
 
 `decide` sends no request and reserves nothing. `placer.py` gathers its inputs and carries out the action that it
 returns. To add a reason to wait, return another `Wait` here, and list the reason in `PlacedReason` and in
@@ -13,6 +16,7 @@ from random import Random
 from typing import Any
 
 from sandberth.control.cache.networks import NetworkObstacle
+from sandberth.control.scheduling.autoscalers import autoscaler_note
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.control.settings import Settings
@@ -22,9 +26,11 @@ from sandberth.core.fleet import Fleet, Node
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import NodeChoice, choose_unless_kept
 from sandberth.kube.names import WAITS_FOR_NODE, MissReason, Network, PlacedReason, RunAs, SandboxCondition
+from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
 from sandberth.kube.podbuilding.template import scheduler_features
-from sandberth.kube.resources.pods import PodSpecError
+from sandberth.kube.podbuilding.unbound import as_unbound, source_of
+from sandberth.kube.resources.pods import PodFacts, PodSpecError
 from sandberth.kube.resources.sandbox import Sandbox
 
 _SHORTAGES = frozenset(
@@ -37,6 +43,8 @@ _SHORTAGES = frozenset(
         Rejection.EPHEMERAL_STORAGE,
     }
 )
+_TOO_MANY = "it gets a Pod once its namespace has fewer unbound Pods"
+_LIMIT_SECONDS = 10.0  # How often a Sandbox tries again that a limit keeps from asking for a node.
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +73,13 @@ class SandboxInputs:
     spec_problem: str = ""
     requirements: Requirements | None = None  # Of its last valid spec.
     webhook_failure: str = ""
+
+    pod: PodFacts | None = None  # Its unbound Pod.
+    may_bind: bool = False  # Whether the operator has the permissions. Like the next, it is looked up only if needed.
+    can_preempt: bool = False
+    has_too_many_unbound: bool = False  # It has none, and its namespace has reached a limit.
+    admission_changes_placement: bool = False
+    dry_run_pod: PodFacts | None = None  # Stands in for the unbound Pod if admission matters but it can have none.
 
     warm_pod: Hit | Miss | None = None  # None if no pool selects it, or its status already records a cold start.
     quota_rejection: str | None = None  # What the API server told the Sandboxes that are ahead of it.
@@ -103,6 +118,31 @@ class Create:
 
 
 @dataclass(frozen=True, slots=True)
+class CreateUnbound:
+    """Create the Pod without a node and without a reservation. Then decide again."""
+
+    pod: dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Bind:
+    """Reserve room on the chosen node, and bind the unbound Pod to it."""
+
+    node: Node
+    pod: PodFacts
+    requirements: Requirements
+    choice: NodeChoice
+
+
+@dataclass(frozen=True, slots=True)
+class Replace:
+    """Delete the unbound Pod. The next attempt makes another."""
+
+    pod: PodFacts
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
 class Delegate:
     """Create the Pod without a node, so that kube-scheduler chooses one."""
 
@@ -131,9 +171,10 @@ class Wait:
     retry_seconds: float = 10.0
     requirements: Requirements | None = None
     choice: NodeChoice | None = None
+    mark: PodFacts | None = None  # The unbound Pod to mark as unschedulable, so that an autoscaler adds a node.
 
 
-Action = Claim | RecordColdStart | Create | Delegate | Wait
+Action = Claim | RecordColdStart | Create | CreateUnbound | Bind | Replace | Delegate | Wait
 
 
 def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> Action:  # noqa: C901, PLR0911, PLR0912 - Each rule returns.
@@ -149,14 +190,20 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
         reason = None if obstacle.is_brief else obstacle.reason
         return Wait(reason, obstacle.message, retry_seconds=obstacle.retry_seconds)
 
-    # 3. A Pod that the API server would reject must not take room from others.
+    # 3. An unbound Pod is bound only if a new one would be the same.
+    if inputs.pod is not None and not _is_current(inputs.pod, sandbox, inputs):
+        return Replace(inputs.pod, "the Sandbox or its network had changed")
+    if inputs.pod is not None and not inputs.may_bind:
+        return Replace(inputs.pod, "the operator may not bind Pods")
+
+    # 4. A Pod that the API server would reject must not take room from others.
     requirements = inputs.requirements
     if inputs.spec_problem or requirements is None:
         return rejected(PlacedReason.INVALID_POD, inputs.spec_problem, requirements)
     if inputs.webhook_failure:
         return rejected(PlacedReason.REFUSED_BY_POLICY, inputs.webhook_failure, requirements)
 
-    # 4. A warm Pod already has its room and its quota, so taking one overtakes nobody. If a pool could have served the
+    # 5. A warm Pod already has its room and its quota, so taking one overtakes nobody. If a pool could have served the
     #    Sandbox but has no Pod for it, the cold start is recorded first.
     match inputs.warm_pod:
         case Hit() as hit:
@@ -164,35 +211,81 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
         case Miss(reason=MissReason.NO_READY_POD | MissReason.CLAIM_REJECTED):
             return RecordColdStart()
 
-    # 5. Those that already wait for the namespace's quota go first.
+    # 6. Those that already wait for the namespace's quota go first.
     if inputs.quota_rejection is not None:
         if inputs.waits_for == PlacedReason.QUOTA_EXCEEDED:
             return _as_before(sandbox, Until.QUOTA)
         message = f"other Sandboxes are ahead of it: {''.join(inputs.quota_rejection.partition('exceeded quota')[1:])}"
         return Wait(PlacedReason.QUOTA_EXCEEDED, message, Until.QUOTA, inf, requirements)
 
-    # 6. A Pod that needs kube-scheduler anyway goes to the one that places by load, if that is installed.
+    # 7. A Pod that needs kube-scheduler anyway goes to the one that places by load, if that is installed.
     if _suits_our_scheduler(sandbox, requirements, inputs, cluster) and (pod := unplaced_pod(sandbox, inputs, cluster)):
         return _delegate(pod, None, cluster)
 
-    # 7. Best-of-K chooses a node, unless a Sandbox just like this one is ahead of it and has found none.
-    keeps_its_place = inputs.is_behind_its_like and inputs.waits_for in WAITS_FOR_NODE
+    # 8. Where admission changes what matters for placement, the Pod that it has made is placed.
+    if inputs.admission_changes_placement and (unbound := _create_unbound(sandbox, requirements, inputs, cluster)):
+        return unbound
+
+    # 9. A Pod with a scheduling gate must not get a node.
+    if gates := _gates_of(inputs.pod or inputs.dry_run_pod):
+        return _await_gates(gates, sandbox, requirements, inputs, cluster)
+
+    return _find_node(sandbox, admitted_requirements(requirements, inputs), inputs, cluster)
+
+
+def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> Action:
+    seconds_left = seconds_until_asking(requirements, inputs, cluster)
+    is_ours = _operator_binds(sandbox, requirements, inputs, cluster)
+    has_asked = inputs.pod is not None and inputs.pod.unbound is not None and inputs.pod.unbound.asks_for_node
+    asks = seconds_left <= 0 and not has_asked and not (is_ours and inputs.has_too_many_unbound)
+
+    # 10. Best-of-K chooses a node, unless a Sandbox just like this one is ahead of it and has found none. One that is
+    #     about to ask for a new node looks for itself.
+    keeps_its_place = inputs.is_behind_its_like and inputs.waits_for in WAITS_FOR_NODE and not (asks and is_ours)
     choice = None if keeps_its_place else _choose(requirements, inputs, cluster)
     if choice is not None and choice.chosen is not None:
         node = choice.chosen.node
+        if inputs.pod is not None:
+            return Bind(node, inputs.pod, requirements, choice)
         return Create(node, _pod_on(node, sandbox, requirements, inputs, cluster), requirements, choice)
 
-    # 8. No node has room. After `--scheduler-after`, kube-scheduler gets the Pod, so that autoscalers see it.
-    seconds_left = _patience_seconds(requirements, cluster) - inputs.waited_seconds
-    if seconds_left <= 0 and (pod := unplaced_pod(sandbox, inputs, cluster)):
+    # 11. No node has room. After `--scheduler-after` the Sandbox asks for one, with a Pod that autoscalers see. It does
+    #     not ask while a node only lets other Pods start first.
+    if is_ours and choice is not None and Rejection.STARTING in choice.rejected:
+        asks = False
+    if asks and (unbound := _create_unbound(sandbox, requirements, inputs, cluster)):
+        return unbound
+    if asks and not is_ours and (pod := unplaced_pod(sandbox, inputs, cluster)):
         return _delegate(pod, choice, cluster)
 
-    # 9. Until then the Sandbox waits for a node.
-    retry_seconds = min(inputs.recheck_seconds, seconds_left if seconds_left > 0 else inf)
+    # 12. The Sandbox waits for a node.
+    if seconds_left <= 0:
+        seconds_left = inf if asks or has_asked else _LIMIT_SECONDS
+    retry_seconds = min(inputs.recheck_seconds, seconds_left)
     if choice is None:
         return _as_before(sandbox, Until.ITS_TURN, retry_seconds)
     reason, message = _why_no_node(choice, requirements, inputs, cluster)
-    return Wait(reason, message, Until.ROOM, retry_seconds, requirements, choice)
+    return Wait(reason, message, Until.ROOM, retry_seconds, requirements, choice, inputs.pod if asks else None)
+
+
+def admitted_requirements(requirements: Requirements, inputs: SandboxInputs) -> Requirements:
+    if inputs.pod is not None:
+        return as_admitted(requirements, inputs.pod)
+    return requirements if inputs.dry_run_pod is None else with_admitted_nodes(requirements, inputs.dry_run_pod)
+
+
+def may_create_unbound(
+    sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
+) -> bool:
+    return _operator_binds(sandbox, requirements, inputs, cluster) and not inputs.has_too_many_unbound
+
+
+def seconds_until_asking(requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> float:
+    """Return how much longer to wait before asking for a node. Waiting is useless for a resource that no node lists."""
+    if cluster.fleet.unlisted(requirements.requests):
+        return 0.0
+    after = cluster.settings.scheduler_after_seconds
+    return inf if after is None else after - inputs.waited_seconds
 
 
 def rejected(reason: PlacedReason, message: str, requirements: Requirements | None) -> Wait:
@@ -215,6 +308,50 @@ def unplaced_pod(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs
         )
     except PodSpecError:
         return None
+
+
+def unbound_pod(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> dict[str, Any] | None:
+    pod = unplaced_pod(sandbox, inputs, cluster)
+    return pod and as_unbound(pod, source_of(sandbox, inputs.network))
+
+
+def _operator_binds(
+    sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
+) -> bool:
+    """Return False if only kube-scheduler can help. A resource that no node lists may come from a DRA driver."""
+    return inputs.pod is not None or (
+        inputs.may_bind
+        and not inputs.can_preempt
+        and not scheduler_features(sandbox.spec)
+        and not cluster.fleet.unlisted(requirements.requests)
+    )
+
+
+def _is_current(pod: PodFacts, sandbox: Sandbox, inputs: SandboxInputs) -> bool:
+    is_same = pod.unbound is not None and pod.unbound.source == source_of(sandbox, inputs.network)
+    return is_same and pod.attempt_id == sandbox.attempt_id(inputs.attempt)
+
+
+def _gates_of(pod: PodFacts | None) -> str:
+    return "" if pod is None or pod.unbound is None else ", ".join(pod.unbound.gates)
+
+
+def _await_gates(
+    gates: str, sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
+) -> Wait | Delegate:
+    if not _operator_binds(sandbox, requirements, inputs, cluster) and (pod := unplaced_pod(sandbox, inputs, cluster)):
+        return _delegate(pod, None, cluster)
+    message, retry_seconds = f"its Pod has the scheduling gate {gates}", inf
+    if inputs.pod is None:
+        message, retry_seconds = f"its Pod would have the scheduling gate {gates}; {_TOO_MANY}", _LIMIT_SECONDS
+    return Wait(PlacedReason.SCHEDULING_GATED, message, retry_seconds=retry_seconds, requirements=requirements)
+
+
+def _create_unbound(
+    sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
+) -> CreateUnbound | None:
+    is_allowed = inputs.pod is None and may_create_unbound(sandbox, requirements, inputs, cluster)
+    return CreateUnbound(pod) if is_allowed and (pod := unbound_pod(sandbox, inputs, cluster)) else None
 
 
 def _delegate(pod: dict[str, Any], choice: NodeChoice | None, cluster: ClusterInputs) -> Delegate:
@@ -277,14 +414,6 @@ def _pod_on(
     )
 
 
-def _patience_seconds(requirements: Requirements, cluster: ClusterInputs) -> float:
-    """Return how long to wait for a node. Only kube-scheduler can help with a resource that no node lists."""
-    if cluster.fleet.unlisted(requirements.requests):
-        return 0.0
-    after = cluster.settings.scheduler_after_seconds
-    return inf if after is None else after
-
-
 def _why_no_node(
     choice: NodeChoice, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> tuple[PlacedReason, str]:
@@ -293,6 +422,9 @@ def _why_no_node(
         message += f"; the last was {inputs.last_node_failure}"
     if cluster.settings.scheduler_after_seconds is None and not _SHORTAGES.isdisjoint(choice.rejected):
         message += "; an autoscaler sees a waiting Sandbox only if the operator has --scheduler-after"
+    if cluster.settings.scheduler_after_seconds is not None:
+        message += autoscaler_note(choice, requirements, inputs.excluded, cluster.fleet, cluster.parameters)
+        message += f"; {_TOO_MANY}" if inputs.has_too_many_unbound else ""
     if requirements.priority_class and inputs.priority_problem:
         message += f"; {inputs.priority_problem}"
     if inputs.was_unschedulable:

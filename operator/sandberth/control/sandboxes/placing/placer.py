@@ -8,20 +8,27 @@ from math import inf
 from typing import Any
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.decision import (
+    Bind,
     Claim,
     ClusterInputs,
     Create,
+    CreateUnbound,
     Delegate,
     RecordColdStart,
+    Replace,
     SandboxInputs,
     Until,
     Wait,
+    admitted_requirements,
     decide,
+    may_create_unbound,
     rejected,
-    unplaced_pod,
+    seconds_until_asking,
+    unbound_pod,
 )
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
@@ -30,18 +37,20 @@ from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.admission import dry_run
+from sandberth.control.scheduling.admission import DryRun, dry_run
 from sandberth.control.scheduling.attempt import Attempt, Record
+from sandberth.control.scheduling.autoscalers import ask_for_node
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scheduling.requirements import Validator
+from sandberth.control.scheduling.warmstart import Hit
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import NodeChoice, reserve
-from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.podbuilding.template import ignored_preferences, scheduler_features
+from sandberth.kube.podbuilding.unbound import binding, source_of
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision
@@ -56,14 +65,15 @@ class Placer:
     _state: State
     _reader: Reader
     _writer: StatusWriter
+    _remover: Remover
     _waits: Waits
     _claims: Claims
     _creates: Creates
     _asking: set[str] = field(default_factory=set)  # The namespaces in which a dry run is testing a failing webhook.
 
-    async def place(self, work: Work) -> PodFacts | Result:
-        """Take the next step towards a Pod. Return the Pod if one was created."""
-        inputs = await self._gather(work)
+    async def place(self, work: Work, unbound: PodFacts | None) -> PodFacts | Result:  # noqa: PLR0911 - One for each action.
+        """Take the next step towards a node. Return the Pod if it was placed, or left to kube-scheduler."""
+        inputs = await self._gather(work, unbound)
         if inputs is None:
             return REQUEUE
         # Nothing is awaited from here until the room or the warm Pod is reserved, so no other Sandbox can take it.
@@ -75,33 +85,50 @@ class Placer:
                 await self._claims.claim(work, hit, requirements)
             case RecordColdStart():
                 await self._claims.record_cold_start(work)
-            case Create():
-                self._reserve(work, action, seconds)
+            case Create(node, pod):
+                record = self._reserve(work, inputs, action, seconds)
+                _open_attempt(work, inputs, node.facts.name, pod, record)
                 return await self.create(work)
+            case CreateUnbound(pod):
+                _open_attempt(work, inputs, "", pod, None)
+                return await self.create(work)
+            case Bind(node, facts):
+                record = self._reserve(work, inputs, action, seconds)
+                _open_attempt(work, inputs, node.facts.name, binding(facts, node.facts), record)
+                return await self.create(work)
+            case Replace(facts, why):
+                work.memory.pod.taken_by = why
+                self._waits.forget(work.uid)
+                return await self._remover.remove(work, facts, only_if_unchanged=True)
             case Delegate(pod, choice):
                 self._count(choice, seconds)
                 self._waits.for_node.remove(work.uid)
-                _open_attempt(work, "", pod, None)
+                _open_attempt(work, inputs, "", pod, None)
                 return await self.create(work)
             case Wait():
                 self._count(action.choice, seconds)
                 if action.until in {Until.ROOM, Until.ITS_TURN} and work.memory.placing.waits_since_s is None:
                     work.memory.placing.waits_since_s = work.now_s
-                return await self._wait(work, await self._unless_rejected(work, inputs, action), inputs.excluded)
+                return await self._wait(work, await self._after_dry_run(work, inputs, action), inputs.excluded)
         self._waits.stop_waiting(work)
         return REQUEUE
 
     async def create(self, work: Work) -> PodFacts | Result:
         """Send the request of the open attempt, for the first time or again."""
-        answer = await self._creates.send(work)
+        with self._state.admission.creating(work.sandbox.namespace):
+            answer = await self._creates.send(work)
         return await self._wait(work, answer) if isinstance(answer, Wait) else answer
 
     # --- gathering ---
 
-    async def _gather(self, work: Work) -> SandboxInputs | None:  # noqa: PLR0911 - Each read may end it.
+    async def _gather(self, work: Work, unbound: PodFacts | None) -> SandboxInputs | None:  # noqa: PLR0911 - Each read may end it.
         """Return None if the Sandbox has changed meanwhile. Stop early if it must wait anyway, to save requests."""
         state, sandbox, memory = self._state, work.sandbox, work.memory
         inputs = SandboxInputs(work.next_attempt, run_as(work, state.settings.run_as), work.seen.waits_for)
+        if unbound is not None:
+            inputs.pod, inputs.attempt = unbound, work.number_of(unbound)
+            memory.attempts.count(inputs.attempt)
+            inputs.may_bind = await state.unbound.is_permitted()
         inputs.backoff_seconds = memory.backoff.seconds_left(work.now_s, sandbox.spec)
         if inputs.backoff_seconds > 0:
             is_rejected = memory.backoff.is_rejected(work.now_s, sandbox.spec)
@@ -117,7 +144,8 @@ class Placer:
         inputs.requirements, inputs.spec_problem = await self._validate(work)
         if inputs.spec_problem or inputs.requirements is None:
             return inputs
-        inputs.webhook_failure = await self._ask_failing_webhook(work, inputs)
+        inputs.requirements = state.admission.within_limit_range(inputs.requirements)
+        inputs.webhook_failure = "" if unbound else await self._ask_failing_webhook(work, inputs)
         if inputs.webhook_failure:
             return inputs
 
@@ -128,25 +156,47 @@ class Placer:
         if memory.excluded.failed_starts:
             # A Sandbox has only a few Pods, so it must not spend another on the try of a failing node.
             inputs.excluded |= failing_nodes(state, sandbox.namespace)
-        closed = inputs.excluded | self._waits.kept_for_others(work.uid)
-        inputs.warm_pod = await self._claims.find(work, inputs.requirements, closed)
-        if not self._reader.is_unchanged(work):
+        if unbound is None:
+            closed = inputs.excluded | self._waits.kept_for_others(work.uid)
+            inputs.warm_pod = await self._claims.find(work, inputs.requirements, closed)
+            if not isinstance(inputs.warm_pod, Hit):
+                await state.admission.wait_for_first_answer(sandbox.namespace)
+                await self._gather_for_unbound_pod(work, inputs, inputs.requirements)
+        if not self._reader.is_unchanged(work) or (unbound is not None and state.pod_of(work.uid) is not unbound):
             return None
         self._gather_for_cold_start(work, inputs, inputs.requirements)
         return inputs
+
+    async def _gather_for_unbound_pod(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
+        state, sandbox, memory = self._state, work.sandbox, work.memory.placing
+        inputs.admission_changes_placement = state.admission.changes_placement(sandbox.namespace)
+        inputs.waited_seconds = memory.waited_seconds(work.now_s)
+        if not inputs.admission_changes_placement and seconds_until_asking(requirements, inputs, self._cluster()) > 0:
+            return
+        inputs.may_bind = await state.unbound.is_permitted()
+        if inputs.may_bind and state.settings.scheduler_after_seconds is not None:
+            inputs.can_preempt = await self._waits.priorities.can_preempt(requirements.priority_class)
+        inputs.has_too_many_unbound = not state.unbound.allowance(sandbox.namespace, requirements.nominal)
+        if inputs.admission_changes_placement and not may_create_unbound(
+            sandbox, requirements, inputs, self._cluster()
+        ):
+            source = source_of(sandbox, inputs.network)
+            if memory.dry_run is None or memory.dry_run[0] != source or memory.dry_run[1] is None:
+                memory.dry_run = source, (await self._dry_run(work, inputs)).pod
+            inputs.dry_run_pod = memory.dry_run[1]
 
     def _gather_for_cold_start(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
         waits, memory = self._waits, work.memory
         if (cleared := self._claims.cleared_node(work)) is not None:
             inputs.requirements = requirements = replace(requirements, preferred_node=cleared)
-        inputs.quota_rejection = waits.quota_rejection_ahead(work)
+        requirements = admitted_requirements(requirements, inputs)
+        inputs.quota_rejection = None if inputs.pod else waits.quota_rejection_ahead(work)
         inputs.last_node_failure = memory.excluded.last_message
         inputs.was_unschedulable = memory.excluded.has_unbindable
         inputs.is_behind_its_like = waits.for_node.must_wait(work.uid, waits.group_of(requirements, inputs.excluded))
         inputs.keep_for_another = partial(waits.keep_for_another, work.ticket, requirements)
         inputs.priority_problem = waits.priorities.problem
-        if memory.placing.waits_since_s is not None:
-            inputs.waited_seconds = work.now_s - memory.placing.waits_since_s
+        inputs.waited_seconds = memory.placing.waited_seconds(work.now_s)
         inputs.recheck_seconds = memory.excluded.next_end_s(work.now_s) - work.now_s
         if memory.placing.requirements_for(work.sandbox.generation) is None:
             inputs.recheck_seconds = min(inputs.recheck_seconds, _RECHECK_SECONDS)
@@ -176,21 +226,21 @@ class Placer:
             return failure
         self._asking.add(namespace)
         try:
-            error = await self._dry_run(work, inputs)
+            error = (await self._dry_run(work, inputs)).error
         finally:
             self._asking.remove(namespace)
         return error.message if error is not None and error.webhook_failed else ""
 
-    async def _dry_run(self, work: Work, inputs: SandboxInputs) -> ApiError | None:
+    async def _dry_run(self, work: Work, inputs: SandboxInputs) -> DryRun:
         def build(user: RunAs) -> dict[str, Any] | None:
-            return unplaced_pod(work.sandbox, replace(inputs, run_as=user), self._cluster())
+            return unbound_pod(work.sandbox, replace(inputs, run_as=user), self._cluster())
 
-        return (await dry_run(self._state, work.sandbox, build)).error
+        return await dry_run(self._state, work.sandbox, build, inputs.requirements)
 
     # --- acting ---
 
-    def _reserve(self, work: Work, create: Create, seconds: float) -> None:
-        state, sandbox, number = self._state, work.sandbox, work.next_attempt
+    def _reserve(self, work: Work, inputs: SandboxInputs, create: Create | Bind, seconds: float) -> Record:
+        state, sandbox, number = self._state, work.sandbox, inputs.attempt
         parameters, node_name, attempt_id = state.flags.parameters, create.node.facts.name, sandbox.attempt_id(number)
         choice = reserve(
             state.fleet, attempt_id, create.requirements, create.choice, parameters=parameters, now_s=state.now_s()
@@ -202,22 +252,34 @@ class Placer:
         ignored, left_to_scheduler = ignored_preferences(sandbox.spec), scheduler_features(sandbox.spec)
         message = placed_message(choice, parameters, create.requirements, ignored, left_to_scheduler)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
-        _open_attempt(work, node_name, create.pod, Record.encode(number, record, message))
         work.memory.backoff.end()
         self._waits.for_node.remove_placed(work.ticket)
+        return Record.encode(number, record, message)
 
     def _count(self, choice: NodeChoice | None, seconds: float) -> None:
         if choice is not None:
             self._state.metrics.placement_seconds.observe(seconds)
             self._state.metrics.count_decision(self._state.flags.parameters.mode, choice)
 
-    async def _unless_rejected(self, work: Work, inputs: SandboxInputs, wait: Wait) -> Wait:
-        """Warm Pods give way to a Sandbox in the queue for nodes, so try its Pod with a dry run before it joins."""
-        if wait.until is not Until.ROOM or work.uid in self._waits.for_node or not self._claims.has_warm_pods():
+    async def _after_dry_run(self, work: Work, inputs: SandboxInputs, wait: Wait) -> Wait:
+        """Try the Pod of a Sandbox that has found no node, if the result can change anything.
+
+        Warm Pods must not give way to a Pod that would be rejected, and admission may add the toleration that it lacks.
+        """
+        admission, requirements = self._state.admission, inputs.requirements
+        if wait.until is not Until.ROOM or inputs.pod is not None or requirements is None:
             return wait
-        error = await self._dry_run(work, inputs)
+        displaces = work.uid not in self._waits.for_node and self._claims.has_warm_pods()
+        is_tainted = wait.choice is not None and Rejection.TAINTED in wait.choice.rejected
+        if not displaces and not (
+            is_tainted and not inputs.admission_changes_placement and admission.take_dry_run(requirements)
+        ):
+            return wait
+        error = (await self._dry_run(work, inputs)).error
         self._waits.retry_without_node()  # Capacity may have been freed during the dry run.
-        if error is None or self._claims.could_free_quota(work, error.message):
+        if admission.changes_placement(work.sandbox.namespace) and not inputs.admission_changes_placement:
+            return replace(wait, reason=None, retry_seconds=0.0)
+        if error is None or not displaces or self._claims.could_free_quota(work, error.message):
             return wait
         return rejected(rejection_reason(error), error.message, wait.requirements)
 
@@ -244,6 +306,8 @@ class Placer:
             written = await self._writer.write_waiting(
                 work, wait.reason, wait.message, record=record, requirements=wait.requirements
             )
+        if wait.mark is not None:
+            await ask_for_node(self._state, wait.mark)
         return min(Result(wait.retry_seconds), Result(pause), written)
 
     def _record_no_node(self, work: Work, choice: NodeChoice, message: str) -> Decision:
@@ -253,7 +317,12 @@ class Placer:
         return record
 
 
-def _open_attempt(work: Work, node_name: str, pod: dict[str, Any], record: Record | None) -> None:
-    sandbox, number, attempts = work.sandbox, work.next_attempt, work.memory.attempts
-    attempts.attempt, attempts.record = Attempt(number, sandbox.attempt_id(number), node_name, pod), record
-    work.memory.placing.made_from = (sandbox.generation, sandbox.spec.fingerprint)
+def _open_attempt(
+    work: Work, inputs: SandboxInputs, node_name: str, body: dict[str, Any], record: Record | None
+) -> None:
+    sandbox, number, attempts = work.sandbox, inputs.attempt, work.memory.attempts
+    binds_pod_uid = "" if inputs.pod is None else inputs.pod.uid
+    attempts.attempt = Attempt(number, sandbox.attempt_id(number), node_name, body, inputs.requirements, binds_pod_uid)
+    attempts.record = record
+    if inputs.pod is None:
+        work.memory.placing.made_from = (sandbox.generation, sandbox.spec.fingerprint)

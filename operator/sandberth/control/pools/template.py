@@ -1,0 +1,40 @@
+"""Holds what every Pod of a valid pool has in common, and builds the next one."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.pools.memory import PoolMemory
+from sandberth.core.fit import Requirements
+from sandberth.core.node import NodeFacts
+from sandberth.kube.names import Network, RunAs
+from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
+from sandberth.kube.resources.sandboxpool import SandboxPool
+
+
+@dataclass(frozen=True, slots=True)
+class Template:
+    pool: SandboxPool
+    digest: str
+    requirements: Requirements
+    network: Network
+
+    def next_slot(self, state: State, memory: PoolMemory) -> int:
+        slot = memory.last_slot + 1
+        while state.stores.pods.by_name(self.pool.metadata.namespace, slot_name(self.pool, slot)) is not None:
+            slot += 1
+        return slot
+
+    def build(self, state: State, memory: PoolMemory, node: NodeFacts, overcommit_percent: int) -> dict[str, Any]:
+        """Return the Pod for `memory.last_slot`."""
+        run_as = RunAs(self.pool.spec.template.spec.run_as or state.settings.run_as)
+        return build_warm_pod(
+            self.pool,
+            memory.last_slot,
+            self.requirements,
+            digest=self.digest,
+            node=node,
+            network=self.network,
+            overcommit_percent=overcommit_percent,
+            run_as=RunAs.NON_ROOT if state.now_s() < memory.non_root_until_s and run_as is RunAs.ROOT else run_as,
+        )

@@ -1,0 +1,50 @@
+"""Asks node autoscalers for a node, and says when they will see no need for one."""
+
+from sandberth.control.cache.cluster import State
+from sandberth.core.constraints import Rejection
+from sandberth.core.eligibility import rejection
+from sandberth.core.fit import Requirements
+from sandberth.core.fleet import Fleet
+from sandberth.core.parameters import Parameters
+from sandberth.core.placement import NodeChoice
+from sandberth.core.preemption import fits_by_requests
+from sandberth.kube.podbuilding.unbound import unschedulable_patch
+from sandberth.kube.resources.objects import utc
+from sandberth.kube.resources.pods import PodFacts, convert_pod
+
+# A node can be rejected for these reasons although the Pod's requests fit.
+_OWN_RULES = frozenset(
+    {
+        Rejection.DISABLED,
+        Rejection.EXCLUDED,
+        Rejection.MAX_SANDBOXES,
+        Rejection.MEMORY,
+        Rejection.OVERCOMMIT,
+        Rejection.STARTS_FAILING,
+    }
+)
+
+
+async def ask_for_node(state: State, pod: PodFacts) -> None:
+    """Mark this version of an unbound Pod as unschedulable. Raises ApiError or Unreachable."""
+    marked = convert_pod(await state.api.patch_pod_status(pod, unschedulable_patch(pod, utc(state.wall_s()))))
+    with state.suppress_requeue(pod.owner_uid or ""):
+        state.stores.pods.observe(marked, in_stream=False)
+
+
+def autoscaler_note(
+    choice: NodeChoice, requirements: Requirements, excluded: frozenset[str], fleet: Fleet, parameters: Parameters
+) -> str:
+    """Return an addition to the message of a wait if an autoscaler, which judges by requests, finds room. Else ""."""
+    requests = requirements.requests_at(parameters.overcommit_percent)
+    as_pod = Requirements(requests.size, requests, constraints=requirements.constraints)
+    for node in () if _OWN_RULES.isdisjoint(choice.rejected) else fleet.nodes.values():
+        if (
+            fits_by_requests(node, as_pod)
+            and (why := rejection(node, requirements, excluded, parameters)) in _OWN_RULES
+        ):
+            return (
+                f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "
+                f"and only Sandberth's rule {why} keeps it off"
+            )
+    return ""

@@ -1,0 +1,52 @@
+"""Turns a Pod into an unbound Pod, which only the operator binds, and builds the requests that mark and bind it."""
+
+import hashlib
+import json
+from datetime import datetime
+from typing import Any
+
+from sandberth.core.node import NodeFacts
+from sandberth.kube import names
+from sandberth.kube.names import Network
+from sandberth.kube.podbuilding.building import pod_metadata
+from sandberth.kube.resources.pods import PodFacts
+from sandberth.kube.resources.sandbox import Sandbox
+
+
+def as_unbound(pod: dict[str, Any], source: str) -> dict[str, Any]:
+    """Return a Pod without a node, under a scheduler name that no kube-scheduler serves."""
+    spec = {key: value for key, value in pod["spec"].items() if key != "nodeName"}
+    annotations = {**pod["metadata"]["annotations"], names.SOURCE_ANNOTATION: source}
+    annotations.pop(names.NODE_UID_ANNOTATION, None)
+    metadata = {**pod["metadata"], "annotations": annotations}
+    return {**pod, "metadata": metadata, "spec": {**spec, "schedulerName": names.UNBOUND_SCHEDULER_NAME}}
+
+
+def source_of(sandbox: Sandbox, network: Network) -> str:
+    """Return a digest of all that a Sandbox's Pod is made from. Labels and annotations change no generation."""
+    source = json.dumps([sandbox.spec.digest, pod_metadata(sandbox), network], sort_keys=True)
+    return hashlib.sha256(source.encode()).hexdigest()[:16]
+
+
+def unschedulable_patch(pod: PodFacts, now: datetime) -> dict[str, Any]:
+    """Return the strategic merge patch for the status that makes autoscalers look for a node."""
+    condition = {
+        "type": "PodScheduled",
+        "status": "False",
+        "reason": "Unschedulable",
+        "message": "no node has room; Sandberth binds this Pod as soon as one has",
+        "lastTransitionTime": now.strftime("%Y-%m-%dT%H:%M:%SZ"),
+    }
+    metadata = {"uid": pod.uid, "resourceVersion": str(pod.resource_version)}
+    return {"metadata": metadata, "status": {"conditions": [condition]}}
+
+
+def binding(pod: PodFacts, node: NodeFacts) -> dict[str, Any]:
+    """Return the Binding of a Pod to a node. The UID is a precondition, and the annotation is copied to the Pod."""
+    metadata = {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid}
+    return {
+        "apiVersion": "v1",
+        "kind": "Binding",
+        "metadata": {**metadata, "annotations": {names.NODE_UID_ANNOTATION: node.uid}},
+        "target": {"apiVersion": "v1", "kind": "Node", "name": node.name},
+    }

@@ -1,0 +1,132 @@
+"""Tests what an autoscaler sees of waiting Sandboxes and pools, and what happens when its nodes arrive."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from tests.integration.support.applying import an_image_spec
+from tests.integration.support.harness import wait_for
+from tests.integration.support.node_group import a_sized_template, condition
+from tests.integration.support.pools import Pool
+from tests.integration.support.sandboxes import wait_until_views_match_pods
+
+pytestmark = pytest.mark.integration
+OURS = "sandberth-operator"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _asking(operator):
+    usual = operator.command
+    operator.stop()
+    operator.command = [*usual, "--scheduler-after", "1"]
+    operator.restart()
+    yield
+    operator.stop()
+    operator.command = usual
+    operator.restart()
+
+
+def asking_pods(objects, namespace, count):
+    def marked():
+        pods = objects.list("Pod", namespace)
+        found = [pod for pod in pods if condition(pod["status"], "PodScheduled").get("reason") == "Unschedulable"]
+        return len(found) == count and {pod["metadata"]["name"]: pod for pod in found}
+
+    return wait_for(marked, what=f"{count} Pods are marked as unschedulable")
+
+
+@pytest.mark.versions
+def test_pods_that_asked_for_a_node_are_bound_in_order_and_within_its_limits_also_after_a_restart(
+    node_group, objects, namespace, operator
+):
+    names = [f"box-{number}" for number in range(6)]
+    for name in names:
+        # By their requests all would fit, so kube-scheduler would overfill the node.
+        node_group.apply(name, a_sized_template({"cpu": "10m"}) | {"resources": {"cpu": "1"}})
+    pods = asking_pods(objects, namespace, 6)
+    assert {pod["spec"]["schedulerName"] for pod in pods.values()} == {OURS}
+    operator.kill()
+    operator.restart()
+
+    node = node_group.add_node(cpu="1")
+
+    status = node_group.running(*names[:4])
+    assert (status["nodeName"], status["placement"]["attempt"]) == (node, 1)
+    assert all(node_group.pod(name)["metadata"]["uid"] == pods[name]["metadata"]["uid"] for name in names)
+    node_group.refused("box-4", text=f"requests fit on {node} and only Sandberth's rule OvercommitLimit keeps it off")
+    assert list(asking_pods(objects, namespace, 2)) == names[4:]
+    node_group.delete("box-0")
+    node_group.running("box-4")
+    node_group.delete("box-5")
+    wait_for(lambda: objects.get("Pod", "box-5", namespace) is None, what="the unbound Pod is deleted")
+    wait_until_views_match_pods(objects)
+
+
+def test_small_sandboxes_do_not_overtake_a_large_one_that_has_an_unbound_pod(node_group, objects, namespace):
+    node_group.add_node(memory="4Gi")
+    node_group.apply("first", an_image_spec("1", "4Gi"))
+    node_group.running("first")
+    node_group.apply("large", an_image_spec("1", "4Gi"))
+    for number in range(3):
+        node_group.apply(f"small-{number}")
+    asking_pods(objects, namespace, 4)
+
+    node_group.delete("first")
+
+    node_group.running("large")
+    assert len(asking_pods(objects, namespace, 3)) == 3
+
+
+def test_sandbox_that_is_corrected_while_it_waits_runs_in_a_new_pod(node_group, objects, namespace):
+    node_group.add_node()
+    node_group.apply("box", an_image_spec("1", "1Ti"))
+    first = asking_pods(objects, namespace, 1)["box"]
+
+    node_group.patch_spec("box", resources={"memory": "1Gi"})
+
+    node_group.running("box")
+    assert node_group.pod("box")["metadata"]["uid"] != first["metadata"]["uid"]
+
+
+@pytest.mark.parametrize("start", ["AtOnce", "OnClaim"])
+def test_pool_without_nodes_asks_for_them_and_fills_with_the_same_pods(node_group, objects, namespace, start):
+    template = an_image_spec() | {"command": ["sleep", "1d"]}
+    pool = Pool(
+        objects, namespace, template | {"placement": {"nodeSelector": node_group.selector}}, ready=7, start=start
+    )
+    asking_pods(objects, namespace, 7)
+    pool.shows(reason="NoEligibleNode", ready=0, starting=0).patch(ready=5)
+    pods = asking_pods(objects, namespace, 5)
+
+    node_group.add_node()
+
+    assert pool.full().pods().keys() == pods.keys()
+    node_group.apply("box", template)
+    assert node_group.running("box")["podName"] in pods
+    pool.full()
+    wait_until_views_match_pods(objects)
+
+
+@contextmanager
+def without_permission_to_bind(objects):
+    rules = objects.get("ClusterRole", OURS)["rules"]
+    others = [rule for rule in rules if "pods/binding" not in rule["resources"]]
+    objects.patch("ClusterRole", OURS, {"rules": others})
+    try:
+        yield
+    finally:
+        objects.patch("ClusterRole", OURS, {"rules": rules})
+
+
+def test_kube_scheduler_gets_the_pod_once_the_operator_has_lost_the_permission_to_bind(node_group, objects, namespace):
+    node_group.apply("box")
+    node_group.apply("never", an_image_spec("1", "1Ti"))
+    asking_pods(objects, namespace, 2)
+
+    with without_permission_to_bind(objects):
+        node_group.add_node()
+        node_group.running("box")
+        node_group.apply("large", an_image_spec("1", "2Ti"))
+        pod = wait_for(lambda: objects.get("Pod", "large", namespace), what="its Pod")
+
+    assert pod["spec"]["schedulerName"] == "default-scheduler"

@@ -1,0 +1,209 @@
+"""Tests the Pods that the operator creates without a node and binds later, under faults that a cluster cannot give."""
+
+from dataclasses import replace
+
+import pytest
+
+from sandberth.control.cache import unboundpods
+from sandberth.kube.api.errors import ApiError
+from tests.builders import a_fleet, a_node
+from tests.unit.fake_api import LOST_RESPONSE, Harness
+
+BUSY = ApiError(503, "ServiceUnavailable", "later")
+
+
+def held(harness):
+    return {account.node_name: account.held_cpu for account in harness.state.ledger.accounts() if account.held_cpu}
+
+
+def placed(harness, name="box"):
+    return next(each for each in harness.status(name)["conditions"] if each["type"] == "Placed")
+
+
+def without_room():
+    harness = Harness(a_fleet(a_node("node-a", cordoned=True)))
+    harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=1.0)
+    return harness
+
+
+async def ask(harness, name="box", **spec):
+    uid = harness.apply(name, **spec)
+    await harness.step(uid)
+    harness.now_s += 2
+    await harness.step(uid, times=2)
+    return uid
+
+
+async def asking_beside_a_new_node():
+    harness = without_room()
+    uid = await ask(harness)
+    harness.state.fleet.observe_node(a_node("node-new"))
+    harness.api.calls.clear()
+    return harness, uid
+
+
+async def test_waiting_sandbox_gets_a_marked_pod_and_keeps_its_place_until_it_is_bound():
+    harness = without_room()
+    uid = await ask(harness)
+    await harness.step(uid, times=2)
+
+    assert harness.api.verbs() == ["status", "create", "mark"]
+    assert harness.pod()["spec"]["schedulerName"] == "sandberth-operator"
+    assert uid in harness.reconciler.waits.for_node
+    assert held(harness) == {}
+
+    harness.state.fleet.observe_node(a_node("node-new"))
+    await harness.step(uid, times=2)
+
+    assert harness.api.verbs()[3:] == ["bind", "status"]
+    assert (harness.status()["nodeName"], harness.status()["placement"]["attempt"]) == ("node-new", 1)
+    assert held(harness) == {"node-new": 1000}
+    assert uid not in harness.reconciler.waits.for_node
+
+
+@pytest.mark.parametrize("failure", [LOST_RESPONSE, BUSY])
+async def test_unanswered_binding_keeps_its_room_and_its_node(failure):
+    harness, uid = await asking_beside_a_new_node()
+    harness.api.refusals = [failure]
+
+    await harness.step(uid)
+    assert held(harness) == {"node-new": 1000}
+    harness.state.fleet.observe_node(a_node("node-other"))
+    await harness.step(uid, times=2)
+
+    assert {body["target"]["name"] for verb, body in harness.api.calls if verb == "bind"} == {"node-new"}
+    assert harness.status()["nodeName"] == "node-new"
+    assert held(harness) == {"node-new": 1000}
+
+
+async def test_room_moves_to_the_node_on_which_another_leader_has_bound_the_pod():
+    harness, uid = await asking_beside_a_new_node()
+    harness.pod()["spec"]["nodeName"] = "node-a"
+    harness.pod()["metadata"]["resourceVersion"] = harness.api.next_version()
+
+    await harness.step(uid, times=2)
+
+    assert harness.status()["nodeName"] == "node-a"
+    assert held(harness) == {"node-a": 1000}
+
+
+async def test_binding_of_a_pod_that_is_gone_frees_the_room_and_is_not_repeated():
+    harness, uid = await asking_beside_a_new_node()
+    del harness.api.objects["/api/v1/namespaces/team/pods/box"]
+
+    await harness.step(uid, times=2)
+
+    assert harness.api.verbs().count("bind") == 1
+    assert placed(harness)["reason"] == "PodLost"
+    assert held(harness) == {}
+
+
+async def test_rejected_binding_frees_the_room_and_says_why():
+    harness, uid = await asking_beside_a_new_node()
+    harness.api.refusals = [ApiError(403, "Forbidden", "ValidatingAdmissionPolicy 'closed' denied request")]
+
+    await harness.step(uid, times=2)
+
+    assert harness.api.verbs() == ["bind", "status"]
+    assert placed(harness)["reason"] == "RefusedByPolicy"
+    assert held(harness) == {}
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        Harness.delete,
+        lambda harness: harness.edit(suspended=True),
+        lambda harness: harness.edit(image="corrected"),
+    ],
+)
+async def test_unanswered_binding_is_not_repeated_for_a_sandbox_that_no_longer_wants_its_pod(end):
+    harness, uid = await asking_beside_a_new_node()
+    harness.api.refusals = [BUSY]
+    await harness.step(uid)
+
+    end(harness)
+    await harness.step(uid, times=2)
+    assert harness.api.verbs().count("bind") == harness.api.verbs().count("delete") == 1
+    assert held(harness) == {"node-new": 1000}, "the first request may still arrive"
+
+    harness.remove_pod()
+    await harness.step(uid)
+    assert held(harness) == {}
+
+
+def relabel(harness):
+    harness.sandbox()["metadata"]["labels"] = {"team": "blue"}
+    harness.put_sandbox(harness.sandbox())
+
+
+def revoke(harness):
+    harness.api.may_bind = False
+    harness.now_s += 60
+
+
+@pytest.mark.parametrize("change", [relabel, revoke, lambda harness: harness.edit(image="corrected")])
+async def test_unbound_pod_is_replaced_and_never_bound_after_a_change(change):
+    harness, uid = await asking_beside_a_new_node()
+    first = harness.pod()["metadata"]["uid"]
+
+    change(harness)
+    await harness.step(uid, times=2)
+    harness.remove_pod()
+    for _ in range(3):
+        harness.now_s += 5
+        await harness.step(uid)
+
+    assert "bind" not in harness.api.verbs()
+    assert harness.pod()["metadata"]["uid"] != first
+    assert harness.status()["nodeName"] == "node-new"
+
+
+async def test_renewed_lifetime_keeps_the_unbound_pod():
+    harness, uid = await asking_beside_a_new_node()
+
+    harness.edit(lifetime={"shutdownTime": "2999-01-01T00:00:00Z"})
+    await harness.step(uid, times=2)
+
+    assert harness.api.verbs() == ["bind", "status"]
+
+
+async def test_number_of_unbound_pods_is_limited_for_each_size_and_in_all(monkeypatch):
+    monkeypatch.setattr(unboundpods, "MOST_OF_ONE_SIZE", 2)
+    monkeypatch.setattr(unboundpods, "MOST_IN_ALL", 3)
+    harness = without_room()
+    sizes = {"a": "1", "b": "1", "c": "1", "d": "2", "e": "3"}
+    for name, cpu in sizes.items():
+        await ask(harness, name, resources={"cpu": cpu, "memory": "1Gi"})
+
+    def created():
+        return [body["metadata"]["name"] for verb, body in harness.api.calls if verb == "create"]
+
+    assert created() == ["a", "b", "d"]
+    harness.remove_pod("a")
+    await harness.step("uid-c")
+    assert created() == ["a", "b", "d", "c"]
+
+
+@pytest.mark.parametrize(("policy", "scheduler"), [("PreemptLowerPriority", None), ("Never", "sandberth-operator")])
+async def test_only_a_sandbox_that_can_preempt_is_left_to_kube_scheduler(policy, scheduler):
+    harness = without_room()
+    harness.api.priority_classes = [{"metadata": {"name": "high"}, "value": 1000, "preemptionPolicy": policy}]
+    pod = {"priorityClassName": "high", "containers": [{"name": "main", "image": "busybox"}]}
+
+    await ask(harness, image=None, podTemplate={"spec": pod})
+
+    assert harness.pod()["spec"].get("schedulerName") == scheduler
+
+
+async def test_direct_create_is_trusted_again_after_admission_has_long_changed_nothing():
+    harness = Harness(a_fleet(a_node("node-a"), a_node("node-b")))
+    small = {"resources": {"cpu": "10m", "memory": "1Mi"}}
+    harness.api.admit = lambda pod: pod["spec"]["containers"][0].update(image="mirror/busybox")
+    await harness.step(harness.apply("changed", **small))
+    harness.api.admit = lambda _: None
+
+    for number in range(105):
+        await harness.step(harness.apply(f"box-{number}", **small), times=2)
+
+    assert harness.api.verbs().count("bind") == 100
