@@ -7,6 +7,7 @@ import yaml
 
 from sandberth.kube import names
 from sandberth.kube.podbuilding import launcher
+from sandberth.kube.podbuilding.building import DO_NOT_DISRUPT, SAFE_TO_EVICT
 from tests.integration.conftest import ROOT
 from tests.integration.support.applying import a_template_spec, an_image_spec, refusal
 from tests.integration.support.harness import wait_for
@@ -41,8 +42,8 @@ def test_a_matching_sandbox_gets_a_warm_pod_and_the_pool_refills(sandboxes, audi
     metadata = sandboxes.pod(name)["metadata"]
     assert name in warm
     assert metadata["labels"] == {"job": "7", names.POOL_LABEL: "pool", names.ATTEMPT_LABEL: f"{uid}.1"}
-    assert "safe-to-evict" in str(warm[name]["metadata"]["annotations"])
-    assert "safe-to-evict" not in str(metadata["annotations"])
+    assert [warm[name]["metadata"]["annotations"].get(key) for key in (DO_NOT_DISRUPT, SAFE_TO_EVICT)] == [None, "true"]
+    assert [metadata["annotations"].get(key) for key in (DO_NOT_DISRUPT, SAFE_TO_EVICT)] == ["true", "false"]
     assert metadata["annotations"].get(names.PROGRAM_ANNOTATION) == ("A3:run." if start == "OnClaim" else None)
     assert sandboxes.message("Placed").startswith("warm start from pool pool")
     writes = Counter(write.resource for write in audit.writes(since) if write.name in {"box", name})

@@ -121,6 +121,8 @@ def test_sandbox_labels_and_annotations_are_copied_to_the_pod_except_those_of_ku
     assert metadata["annotations"] == {
         "note": "pod",
         "owner": "me",
+        "karpenter.sh/do-not-disrupt": "true",
+        "cluster-autoscaler.kubernetes.io/safe-to-evict": "false",
         names.GENERATION_ANNOTATION: str(sandbox["generation"]),
         names.NODE_UID_ANNOTATION: node_group.node(node)["metadata"]["uid"],
     }

@@ -37,6 +37,8 @@ def test_pod_built_for_a_sandbox_has_the_sandbox_as_its_owner_and_is_bound_to_th
         "namespace": "home",
         "labels": {names.ATTEMPT_LABEL: "u-1.2"},
         "annotations": {
+            "karpenter.sh/do-not-disrupt": "true",
+            "cluster-autoscaler.kubernetes.io/safe-to-evict": "false",
             names.NOMINAL_CPU_ANNOTATION: "1500m",
             names.NOMINAL_MEMORY_ANNOTATION: "1Gi",
             names.NODE_UID_ANNOTATION: "n-1",

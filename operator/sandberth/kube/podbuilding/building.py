@@ -19,6 +19,8 @@ from sandberth.kube.resources.pods import PodSpecError
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 CONTAINER = "sandbox"
+DO_NOT_DISRUPT = "karpenter.sh/do-not-disrupt"
+SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 _NOT_PASSED_ON = ("kubectl.kubernetes.io/last-applied-configuration", names.REQUIRES_NETWORK_ANNOTATION)
 _USERS: Mapping[RunAs, Mapping[str, Any]] = {
     RunAs.ROOT: {"capabilities": {"add": list(names.ROOT_CAPABILITIES)}},
@@ -131,7 +133,7 @@ def _pod(
             "namespace": sandbox.namespace,
             "labels": {**given["labels"], names.ATTEMPT_LABEL: sandbox.attempt_id(attempt)},
             "annotations": {
-                **given["annotations"],
+                **with_protection(given["annotations"]),
                 **_nominal_annotations(sandbox.spec, requirements),
                 **annotations,
                 names.GENERATION_ANNOTATION: str(sandbox.generation),
@@ -150,6 +152,15 @@ def pod_metadata(sandbox: Sandbox) -> dict[str, dict[str, str]]:
         "labels": {**sandbox.labels, **(template.metadata.labels if template else {})},
         "annotations": {**annotations, **(template.metadata.annotations if template else {})},
     }
+
+
+def with_protection(annotations: Mapping[str, str]) -> dict[str, str]:
+    """Add the annotations that keep autoscalers from evicting a Pod to save a node, unless they are already set."""
+    # Cluster Autoscaler needs its annotation only if it runs with --skip-nodes-with-custom-controller-pods=false.
+    protected = {DO_NOT_DISRUPT: "true", SAFE_TO_EVICT: "false", **annotations}
+    if protected[DO_NOT_DISRUPT] == "false":
+        del protected[DO_NOT_DISRUPT]  # Karpenter accepts only "true" or a duration, and warns about other values.
+    return protected
 
 
 def controlled_by(kind: str, owner: ApiObject) -> dict[str, Any]:

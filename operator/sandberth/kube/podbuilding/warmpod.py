@@ -8,12 +8,20 @@ from sandberth.core.node import NodeFacts
 from sandberth.kube import names
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.podbuilding import launcher
-from sandberth.kube.podbuilding.building import add_default_home, base_pod_spec, build_pod, controlled_by, pod_metadata
+from sandberth.kube.podbuilding.building import (
+    DO_NOT_DISRUPT,
+    SAFE_TO_EVICT,
+    add_default_home,
+    base_pod_spec,
+    build_pod,
+    controlled_by,
+    pod_metadata,
+    with_protection,
+)
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 from sandberth.kube.resources.sandboxpool import SandboxPool
 
-_SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 # A warm Pod's name includes at most this many characters of the pool's name, because a host name is limited to 63.
 _NAME_PREFIX_LENGTH = 39
 
@@ -63,11 +71,13 @@ def build_warm_pod(
     metadata = pod["metadata"]
     for part, entries in pod_metadata(template).items():
         for key in filter(pool.spec.is_free, entries):
-            del metadata[part][key]
+            metadata[part].pop(key, None)
     metadata["name"] = slot_name(pool, slot)
     metadata["ownerReferences"] = [controlled_by(names.SANDBOXPOOL_KIND, pool)]
     metadata["labels"] |= {names.POOL_LABEL: pool.name, names.WARM_LABEL: digest}
-    metadata["annotations"][_SAFE_TO_EVICT] = "true"
+    # An idle Pod must not keep its node alive. The claim protects it.
+    metadata["annotations"].pop(DO_NOT_DISRUPT, None)
+    metadata["annotations"][SAFE_TO_EVICT] = "true"
     if pool.restarted_at:
         metadata["annotations"][names.RESTARTED_ANNOTATION] = pool.restarted_at
     if pool.spec.on_claim:
@@ -94,8 +104,7 @@ def claim_patch(sandbox: Sandbox, attempt: int, pod: PodFacts) -> dict[str, Any]
     """Return the merge patch that hands this version of a warm Pod to a Sandbox. Raises launcher.ProgramError."""
     given = pod_metadata(sandbox)
     annotations = {
-        _SAFE_TO_EVICT: None,
-        **given["annotations"],
+        **with_protection(given["annotations"]),
         names.CLAIMED_ANNOTATION: pod.uid,
         names.GENERATION_ANNOTATION: str(sandbox.generation),
     }
