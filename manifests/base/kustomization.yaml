@@ -15,6 +15,7 @@ resources:
 - admission-network.yaml
 - admission-pools.yaml
 - admission-reports.yaml
+- admission-unbound.yaml
 - operator.yaml
 - reporter.yaml
 labels:

@@ -27,7 +27,7 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [sandberth-launcher-v1], verbs: [get]}
 # foreign pods fill nodes too, so it reads those of all namespaces
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, create, delete]}
-# to bind a Pod that it created without a node, and to show it to autoscalers until then
+# to bind its own unbound Pods, and to show them to autoscalers until then; admission-unbound.yaml narrows both writes
 - {apiGroups: [""], resources: [pods/binding], verbs: [create]}
 - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}

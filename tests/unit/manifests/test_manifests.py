@@ -223,12 +223,12 @@ def test_flag_values_shipped_in_an_annotation_equal_those_shipped_in_the_install
     assert dict(line.split("=") for line in lines.splitlines()) == configmaps[names.INSTALLED_FLAGS_CONFIGMAP]["data"]
 
 
-def test_every_admission_policy_with_parameters_takes_them_from_a_namespace_object() -> None:
+def test_every_admission_policy_with_parameters_takes_a_kind_that_the_api_server_always_watches() -> None:
     policies = base_objects("ValidatingAdmissionPolicy").values()
 
     kinds = {policy["spec"]["paramKind"]["kind"] for policy in policies if "paramKind" in policy["spec"]}
 
-    assert kinds == {"Namespace"}
+    assert kinds == {"Namespace", "Pod"}
 
 
 def test_admission_policy_has_a_rule_for_every_pod_feature_that_gives_access_to_the_host() -> None:
@@ -345,7 +345,8 @@ def test_reporter_daemonset_reads_node_allocatable_through_the_downward_api() ->
 @pytest.mark.parametrize("program", [reporter, operator], ids=["reporter", "operator"])
 def test_every_environment_variable_in_the_manifests_is_a_known_option(program: Any) -> None:
     paths = [*BASE.glob("*.yaml"), *BASE.parent.glob("components/*/*.yaml")]
-    text = "".join(path.read_text() for path in paths if (path.parent.name == "scheduler") == (program is operator))
+    for_operator = {"scheduler", "node-autoscaler"}
+    text = "".join(path.read_text() for path in paths if (path.parent.name in for_operator) == (program is operator))
     variables = set(re.findall(r"SANDBERTH_[A-Z_]+", text))
 
     known = set(re.findall(r'envvar="(SANDBERTH_[A-Z_]+)"', inspect.getsource(program)))

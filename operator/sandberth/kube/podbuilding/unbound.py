@@ -43,7 +43,9 @@ def unschedulable_patch(pod: PodFacts, now: datetime) -> dict[str, Any]:
 
 def binding(pod: PodFacts, node: NodeFacts) -> dict[str, Any]:
     """Return the Binding of a Pod to a node. The UID is a precondition, and the annotation is copied to the Pod."""
-    metadata = {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid}
+    # The admission policy that guards foreign Pods selects the operator's Bindings by this label.
+    labels = {names.ATTEMPT_LABEL: pod.attempt_id}
+    metadata = {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid, "labels": labels}
     return {
         "apiVersion": "v1",
         "kind": "Binding",

@@ -422,3 +422,12 @@ def test_doctor_gives_a_warning_instead_of_an_error_if_the_operator_may_not_list
     [found] = findings(rights=rights_without("list events"))
 
     assert (found.severity, "may count as Succeeded" in found.message) == (Severity.WARNING, True)
+
+
+@pytest.mark.parametrize("right", ["create pods/binding", "patch pods/status"])
+def test_doctor_only_warns_if_the_permissions_or_a_policy_for_unbound_pods_are_missing(right: str) -> None:
+    found = findings(policies=without(POLICIES, "foreignpods.sandberth.dev", ABSENT), rights=rights_without(right))
+
+    assert [each.check for each in found] == ["admission", "rights"]
+    assert all(each.severity is Severity.WARNING and "unbound Pods" in each.message for each in found)
+    assert f"may not {right}, so" in found[1].message

@@ -8,6 +8,7 @@ from sandberth.cli.doctor.checks.shipped import (
     NETWORK_ADMISSION,
     POOL_CRD,
     POOL_POLICY,
+    UNBOUND_ADMISSION,
     Shipped,
     contained,
     effect_of_lacking,
@@ -21,6 +22,7 @@ _APPLY_CRDS = "kubectl apply -k crds (docs/install.md)"
 _OPTIONAL_POLICIES = {
     POOL_POLICY: "; it limits the permissions that the operator gets for warm pools",
     **dict.fromkeys(NETWORK_ADMISSION, "; it protects the network of closed Sandboxes"),
+    **dict.fromkeys(UNBOUND_ADMISSION, "; it limits the permissions that the operator gets for unbound Pods"),
 }
 _INSPECTOR = "have an administrator bind the ClusterRole sandberth-inspector to you (docs/security.md)"
 

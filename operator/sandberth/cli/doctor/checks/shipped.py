@@ -13,6 +13,7 @@ from sandberth.lab.cluster.assets import assets_directory
 POOL_CRD = f"{names.SANDBOXPOOLS}.{names.GROUP}"
 POOL_POLICY = f"pools.{names.GROUP}"
 NETWORK_ADMISSION = tuple(f"network{name}.{names.GROUP}" for name in ("policies", "label", "minimum"))
+UNBOUND_ADMISSION = tuple(f"{name}.{names.GROUP}" for name in ("podstatus", "podbinding", "foreignpods"))
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _FILES = (
     "crds/sandboxes.sandberth.dev.yaml",
@@ -23,6 +24,7 @@ _FILES = (
     "manifests/base/admission-reports.yaml",
     "manifests/base/admission-pools.yaml",
     "manifests/base/admission-network.yaml",
+    "manifests/base/admission-unbound.yaml",
     "manifests/base/rbac-operator.yaml",
     "manifests/base/rbac-reporter.yaml",
     "manifests/components/api-reporter/rbac.yaml",
@@ -86,6 +88,8 @@ def effect_of_lacking(right: Right) -> str:
         return "the flags in force are not published"
     if right.resource in {"namespaces", names.NETWORK_POLICIES}:
         return "closed Sandboxes do not start"
+    if right.resource == "pods" and right.subresource in {"binding", "status"}:
+        return "it cannot use unbound Pods, and --scheduler-after leaves waiting Sandboxes to kube-scheduler"
     if effect := _EFFECTS.get((right.verb, right.subresource or right.resource)):
         return effect
     is_for_pools = (
