@@ -48,7 +48,7 @@ def test_pods_that_asked_for_a_node_are_bound_in_order_and_within_its_limits_als
     operator.kill()
     operator.restart()
 
-    node = node_group.add_node(cpu="1")
+    node = node_group.add_node(cpu="1100m")
 
     status = node_group.running(*names[:4])
     assert (status["nodeName"], status["placement"]["attempt"]) == (node, 1)

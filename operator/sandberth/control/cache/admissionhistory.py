@@ -25,7 +25,7 @@ _MOST_TRIES = 100
 _LIMIT_RANGE_SECONDS = 600.0
 _LEAST_CPU = re.compile(r"minimum cpu usage per \w+ is ([0-9]{1,9}m?),")
 _MOST_RATIO = re.compile(r"cpu max limit to request ratio per \w+ is ([1-9][0-9]{0,8}m?),")
-_GATED = "nodeName cannot be set until all schedulingGates have been cleared"
+_GATED = "cannot be set until all schedulingGates have been cleared"
 
 
 @dataclass(slots=True)
@@ -110,7 +110,8 @@ class AdmissionHistory:
             known.least_cpu, known.most_ratio = 0, inf
 
     def _of(self, namespace: str) -> _Namespace:
-        known = self._namespaces[namespace] = self._namespaces.pop(namespace, None) or _Namespace()
+        known = self._namespaces.pop(namespace, None) or _Namespace()
+        self._namespaces[namespace] = known
         if len(self._namespaces) > _MOST_NAMESPACES:
             del self._namespaces[next(iter(self._namespaces))]
         return known
