@@ -37,6 +37,7 @@ def a_node(
     ready: bool = True,
     cordoned: bool = False,
     allocatable: Allocatable | None = None,
+    created_at: str = "",
 ) -> NodeFacts:
     return NodeFacts(
         uid=uid or f"uid-of-{name}",
@@ -46,6 +47,7 @@ def a_node(
         ready=ready,
         cordoned=cordoned,
         allocatable=allocatable or an_allocatable(),
+        created_at=created_at,
     )
 
 

@@ -22,6 +22,7 @@ metadata:
       best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even)
       best-of-k-projected-usage  # switch: project a node's usage between reports; its installed value is inactive while the first two flags are both off
       best-of-k-image-locality  # switch: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
+      best-of-k-target-load  # fill the oldest nodes to this percentage, so that an autoscaler can remove the others; 0 is off
 ---
 # The same values as in the annotation above. They apply if sandberth-flags is deleted, or replaced without it.
 apiVersion: v1

@@ -106,6 +106,9 @@ class Flags(BaseModel):
     )
     best_of_k_projected_usage: Switch = Field(False, description="project the usage between two reports")
     best_of_k_image_locality: Switch = Field(False, description="prefer nodes that have the image or are pulling it")
+    best_of_k_target_load: Percent = Field(
+        0, ge=0, le=100, description="fill the oldest nodes to this percentage, and let the others run empty; 0 is off"
+    )
 
     @property
     def mode(self) -> AccountingMode:
@@ -128,6 +131,7 @@ class Flags(BaseModel):
             sampler=Sampler(self.best_of_k_sampler),
             projected_usage=self.best_of_k_projected_usage,
             image_locality=self.best_of_k_image_locality and self.mode is not AccountingMode.METRICS,
+            target_load_percent=self.best_of_k_target_load,
         )
 
     def by_key(self) -> dict[str, str]:

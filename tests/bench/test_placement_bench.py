@@ -67,6 +67,16 @@ def test_speed_of_placing_one_sandbox_if_one_node_in_a_hundred_is_eligible(
     benchmark(place_and_release, fleet, requirements, Random(0), parameters_of(sampler))
 
 
+@pytest.mark.parametrize("node_count", [10, 1_000, 10_000])
+def test_speed_of_placing_100_sandboxes_with_a_target_load(benchmark: Benchmark, node_count: int) -> None:
+    """Compare the means, because a large cluster orders its nodes only now and then."""
+    fleet, rng = a_loaded_fleet(node_count, labelled=0), Random(0)
+    requirements = some_requirements(divides_cpu=True)
+    parameters = replace(parameters_of(Sampler.UNIFORM), target_load_percent=75)
+
+    benchmark(lambda: [place_and_release(fleet, requirements, rng, parameters) for _ in range(100)])
+
+
 def test_speed_of_placing_one_sandbox_if_all_nodes_are_compared(benchmark: Benchmark) -> None:
     fleet = a_loaded_fleet(10_000, labelled=10_000)
 

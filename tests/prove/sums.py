@@ -16,6 +16,8 @@ RUNNING_SUMS = (
     "optimistic.in_progress_cpu",
     "optimistic.in_progress_memory",
     "requested",
+    "placed",
+    "others",
 )
 
 

@@ -23,6 +23,7 @@ CAP = "max-starting-instances-per-node"
 SAMPLER = "best-of-k-sampler"
 PROJECTED = "best-of-k-projected-usage"
 IMAGES = "best-of-k-image-locality"
+TARGET = "best-of-k-target-load"
 
 DESIGN_DEFAULTS = {
     OPTIMISTIC: "false",
@@ -35,6 +36,7 @@ DESIGN_DEFAULTS = {
     SAMPLER: "uniform",
     PROJECTED: "false",
     IMAGES: "false",
+    TARGET: "0",
 }
 UNUSUAL = Flags(
     sandbox_placement_optimistic_resource_accounting=True,
@@ -47,6 +49,7 @@ UNUSUAL = Flags(
     best_of_k_sampler="deck",
     best_of_k_projected_usage=True,
     best_of_k_image_locality=True,
+    best_of_k_target_load=75,
 )
 
 
@@ -242,7 +245,15 @@ def test_combination_of_the_two_accounting_flags_selects_the_accounting_mode(
 def test_flags_convert_to_placement_parameters(flags: Flags) -> None:
     assert flags.parameters == Parameters(3, 400, 50, AccountingMode.METRICS, None)
     assert UNUSUAL.parameters == Parameters(
-        None, 150, 7, AccountingMode.RECONCILED, 9, Sampler.DECK, projected_usage=True, image_locality=True
+        None,
+        150,
+        7,
+        AccountingMode.RECONCILED,
+        9,
+        Sampler.DECK,
+        projected_usage=True,
+        image_locality=True,
+        target_load_percent=75,
     )
 
 

@@ -66,6 +66,7 @@ class Allocation:
     created_version: int = 0
     optimistically_removed: bool = False
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
+    by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
 
     @property
     def create_is_unanswered(self) -> bool:
@@ -140,6 +141,22 @@ class ScoreSums:
 
 
 @dataclass(slots=True)
+class LoadSums:
+    """Adds up the amounts by which some of a node's Pods count towards the target load."""
+
+    nominal_cpu: int = 0
+    requested_cpu: int = 0
+    memory: int = 0
+    pods: int = 0
+
+    def count(self, allocation: Allocation, sign: int) -> None:
+        self.nominal_cpu += sign * allocation.nominal.cpu_millicores
+        self.requested_cpu += sign * allocation.requests.cpu_millicores
+        self.memory += sign * max(allocation.nominal.memory_bytes, allocation.requests.memory_bytes)
+        self.pods += sign
+
+
+@dataclass(slots=True)
 class OptimisticSums:
     """Adds up what the last report cannot know yet. The accounting mode decides how much of it counts."""
 
@@ -199,6 +216,9 @@ class Account:
     requested: RequestSums = field(default_factory=RequestSums)
     score: ScoreSums = field(default_factory=ScoreSums)
     optimistic: OptimisticSums = field(default_factory=OptimisticSums)
+    # The Pods whose node Sandberth chose, and all others.
+    placed: LoadSums = field(default_factory=LoadSums)
+    others: LoadSums = field(default_factory=LoadSums)
 
     # The sandboxes that the last complete report lists, but that have no allocation.
     reported_only: dict[str, Resources] = field(default_factory=dict)
@@ -402,6 +422,8 @@ class Account:
         self.held_cpu += sign * allocation.nominal.cpu_millicores
         self.held_memory += sign * allocation.nominal.memory_bytes
         self.requested.count(allocation.requests, sign)
+        is_placed = allocation.attempt_id is not None or allocation.by_extender
+        (self.placed if is_placed else self.others).count(allocation, sign)
         if allocation.attempt_id is not None:
             self.score.count(allocation, sign)
             if allocation.warm:

@@ -69,9 +69,14 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters)
 
 def tier_of(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Tier:
     """Return how willingly an eligible node is used for a Sandbox."""
-    if lacks_unused_memory(node, requirements, parameters, now_s) or (
-        node.restricted and requirements.constraints.avoided_taints(node.facts)
-    ):
+    if lacks_unused_memory(node, requirements, parameters, now_s):
+        return Tier.LAST_RESORT
+    return lasting_tier(node, requirements, now_s)
+
+
+def lasting_tier(node: Node, requirements: Requirements, now_s: float) -> Tier:
+    """Return a node's tier without regard to its memory use, which can change with every placement."""
+    if node.restricted and requirements.constraints.avoided_taints(node.facts):
         return Tier.LAST_RESORT
     return Tier.FALLBACK if node.account.report_expired(now_s) else Tier.FRESH
 

@@ -6,7 +6,7 @@ needed.
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, replace
 
 from sandberth.core.account import Account, Allocation
@@ -14,6 +14,7 @@ from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.health import Health, StartHistory
 from sandberth.core.images import Images
 from sandberth.core.ledger import Ledger
+from sandberth.core.lineup import Lineup
 from sandberth.core.node import NodeFacts, NodeSettings
 from sandberth.core.report import Report
 from sandberth.core.resources import Requests
@@ -62,6 +63,7 @@ class Fleet:
         self.fresh: NodeSet[Node] = NodeSet()
         self.fallback: NodeSet[Node] = NodeSet()
         self.unschedulable: Counter[Rejection] = Counter()
+        self.lineups: dict[Hashable, Lineup[Node]] = {}  # The cache of `spare.divide`, least recently used first.
         self._by_name: dict[str, Node] = {}
 
     def by_name(self, name: str) -> Node | None:

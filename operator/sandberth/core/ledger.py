@@ -50,6 +50,7 @@ class PodAllocation:
     nominal: Resources
     requests: Requests
     starting: bool = False
+    by_extender: bool = False
 
 
 class Ledger:
@@ -315,6 +316,7 @@ class Ledger:
             state = AllocationState.OBSERVED if from_cache else AllocationState.RESERVED
             key = attempt_id or pod.pod_uid
             allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
+            allocation.by_extender = pod.by_extender
             if attempt_id is not None:
                 self._attempts[attempt_id] = allocation
             self._add_to_node(allocation)

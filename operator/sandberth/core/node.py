@@ -33,6 +33,7 @@ class NodeFacts:
     ready: bool
     cordoned: bool
     allocatable: Allocatable
+    created_at: str = ""  # The API server's timestamp, which sorts as text.
 
 
 @dataclass(frozen=True, slots=True)

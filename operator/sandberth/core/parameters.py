@@ -18,3 +18,4 @@ class Parameters:
     sampler: Sampler = Sampler.UNIFORM
     projected_usage: bool = False
     image_locality: bool = False
+    target_load_percent: int = 0  # With 0, no node is spare.

@@ -2,17 +2,19 @@
 
 The algorithm is E2B's (e2b-dev/infra, placement_best_of_K), with a fit check that no flag can switch off.
 If the best node lacks the Sandbox's image, a second draw looks among the nodes that have it or are pulling it.
+With a target load, both draws leave out the spare nodes, and one of those is used only if no other can serve.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from operator import itemgetter
 from random import Random
 from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.constraints import Rejection
-from sandberth.core.eligibility import Tier, lacks_unused_memory, rejection, tier_of
+from sandberth.core.eligibility import Tier, lacks_unused_memory, lasting_tier, rejection, tier_of
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.images import Presence
@@ -20,6 +22,7 @@ from sandberth.core.locality import LARGEST_SHARE_OF_A_NODE, Search, searches
 from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
 from sandberth.core.sampling import Sampler, shuffled
+from sandberth.core.spare import Division, divide
 
 MAX_CANDIDATES = 10
 # A node that has the image is preferred even with more load than the first choice, up to a limit. This factor widens
@@ -71,6 +74,7 @@ class NodeChoice(NamedTuple):
     preferred_rejection: Rejection | None = None
     lacks_memory: bool = False  # The chosen node's reported memory use leaves no room for the Sandbox.
     by_image: ImageChoice | None = None
+    spare: bool = False  # The chosen node is spare.
     # Whether the chosen node had, was pulling or lacked the Sandbox's images before this placement. `reserve` sets it.
     presence: Presence | None = None
 
@@ -161,12 +165,23 @@ def choose(
     if preferred is not None and preferred_rejection is None:
         return _choice_of([preferred], fleet, requirements, parameters, now_s)._replace(preferred=True)
     rejected = {why: count for why, count in fleet.unschedulable.items() if count}
-    compared = _draw(fleet, requirements, why_not, rejected, parameters=parameters, rng=rng, now_s=now_s)
+    division = divide(fleet, requirements, parameters, now_s)
+    # A reused lineup lacks the newest nodes, so only the ordinary draw can tell that no node is eligible.
+    compared = _draw_from_lineup(
+        division, requirements, why_not, rejected, parameters=parameters, rng=rng, now_s=now_s
+    ) or _draw(fleet, requirements, why_not, rejected, parameters=parameters, rng=rng, now_s=now_s)
     choice = _choice_of(compared, fleet, requirements, parameters, now_s)
     if parameters.sampler is Sampler.DECK and len(compared) > 1 and (node_set := compared[0].node_set) is not None:
         node_set.remember(choice.candidates[1].node, len(compared))
-    choice = _prefer_image(
-        choice, fleet, requirements, lambda node: not why_not(node), parameters=parameters, rng=rng, now_s=now_s
+    choice = _finish(
+        choice,
+        fleet,
+        requirements,
+        division,
+        lambda node: not why_not(node),
+        parameters=parameters,
+        rng=rng,
+        now_s=now_s,
     )
     got_preferred = None if requirements.preferred_node is None else False
     return choice._replace(rejected=rejected, preferred=got_preferred, preferred_rejection=preferred_rejection)
@@ -187,14 +202,90 @@ def choose_among(
     def is_usable(node: Node) -> bool:
         return node.facts.name in node_names and node.facts.allocatable.cpu_millicores > 0 and usable(node)
 
-    tiers: list[list[Node]] = [[] for _ in Tier]
-    for node in filter(is_usable, _in_random_order(fleet, node_names, rng)):
-        tiers[tier_of(node, requirements, parameters, now_s)].append(node)
-        if len(tiers[Tier.FRESH]) == parameters.sample_size:
-            break
-    compared = next(filter(None, tiers), [])[: parameters.sample_size]
+    division = divide(fleet, requirements, parameters, now_s)
+    needed = filterfalse(division.is_spare, _in_random_order(fleet, node_names, rng))
+    spare = division.spare_among(filter(None, map(fleet.by_name, node_names)))
+    compared = _sample(division, needed, spare, requirements, is_usable, parameters=parameters, now_s=now_s)
     choice = _choice_of(compared, fleet, requirements, parameters, now_s)
-    return _prefer_image(choice, fleet, requirements, is_usable, parameters=parameters, rng=rng, now_s=now_s)
+    return _finish(choice, fleet, requirements, division, is_usable, parameters=parameters, rng=rng, now_s=now_s)
+
+
+def _draw_from_lineup(
+    division: Division,
+    requirements: Requirements,
+    why_not: Callable[[Node], Rejection | None],
+    rejected: dict[Rejection, int],
+    *,
+    parameters: Parameters,
+    rng: Random,
+    now_s: float,
+) -> list[Node]:
+    """Like `_draw`, but spare nodes come last. Return no node and count none if no node is spare or eligible."""
+    if not division.has_spare:
+        return []
+    reasons: dict[Node, Rejection | None] = {}
+
+    def is_eligible(node: Node) -> bool:
+        return reasons.setdefault(node, why_not(node)) is None
+
+    needed, spare = division.needed_nodes(rng), division.spare_nodes()
+    compared = _sample(division, needed, spare, requirements, is_eligible, parameters=parameters, now_s=now_s)
+    if compared:
+        rejected |= Counter(filter(None, reasons.values()))
+    return compared
+
+
+def _sample(
+    division: Division,
+    needed: Iterable[Node],
+    spare: Iterable[Node],
+    requirements: Requirements,
+    is_eligible: Callable[[Node], bool],
+    *,
+    parameters: Parameters,
+    now_s: float,
+) -> list[Node]:
+    """Return the first K needed nodes of the best tier that has an eligible node, or else its first spare node."""
+    # The lineup is sorted by tier, so looking for a better one than that of its first node would be in vain.
+    best = lasting_tier(division.lineup.nodes[0], requirements, now_s) if division.has_spare else Tier.FRESH
+    tiers: list[list[Node]] = [[] for _ in Tier]
+    for node in filter(is_eligible, needed):
+        tiers[tier_of(node, requirements, parameters, now_s)].append(node)
+        if len(tiers[best]) == parameters.sample_size:
+            break
+    if not any(tiers[: best + 1]):
+        for node in filter(is_eligible, spare):
+            tier = tier_of(node, requirements, parameters, now_s)
+            tiers[tier] = tiers[tier] or [node]
+            if tier <= best:
+                break
+    newest = division.relief_for(tiers[best], parameters)
+    if newest is not None and is_eligible(newest) and tier_of(newest, requirements, parameters, now_s) is best:
+        tiers[best][-1] = newest
+    return next(filter(None, tiers), [])[: parameters.sample_size]
+
+
+def _finish(
+    choice: NodeChoice,
+    fleet: Fleet,
+    requirements: Requirements,
+    division: Division,
+    is_eligible: Callable[[Node], bool],
+    *,
+    parameters: Parameters,
+    rng: Random,
+    now_s: float,
+) -> NodeChoice:
+    """Let a needed node that has the image replace the chosen one, and count the Sandbox towards the target load."""
+    if choice.chosen is not None and parameters.target_load_percent:
+        division.count_placement()
+        if division.is_spare(choice.chosen.node):
+            return choice._replace(spare=True)
+
+    def is_suitable(node: Node) -> bool:
+        return not division.is_spare(node) and is_eligible(node)
+
+    return _prefer_image(choice, fleet, requirements, is_suitable, parameters=parameters, rng=rng, now_s=now_s)
 
 
 def _draw(
@@ -311,15 +402,23 @@ def evaluate_all(
     parameters: Parameters,
     now_s: float,
 ) -> tuple[tuple[ScoredNode, ...], dict[Rejection, list[Node]]]:
-    """Return all eligible nodes sorted by tier and score, and the other nodes by the reason for their rejection."""
-    tiers: list[list[Node]] = [[] for _ in Tier]
+    """Return all eligible nodes in order of preference, and the other nodes by the reason for their rejection.
+
+    Within each tier the needed nodes come first, by score, and then the spare nodes, by age.
+    """
+    division = divide(fleet, requirements, parameters, now_s)
+    spare_ranks = {node: rank for rank, node in enumerate(division.spare_nodes(), start=1)}
+    groups: dict[tuple[Tier, int], list[Node]] = {}
     rejected: dict[Rejection, list[Node]] = {}
     for node in fleet.nodes.values():
         if (why := rejection(node, requirements, frozenset(), parameters)) is None:
-            tiers[tier_of(node, requirements, parameters, now_s)].append(node)
+            tier = tier_of(node, requirements, parameters, now_s)
+            groups.setdefault((tier, spare_ranks.get(node, 0)), []).append(node)
         else:
             rejected.setdefault(why, []).append(node)
-    ranked = (_best(nodes, fleet, requirements, parameters, now_s, most=len(nodes)) for nodes in tiers)
+    ranked = (
+        _best(groups[key], fleet, requirements, parameters, now_s, most=len(groups[key])) for key in sorted(groups)
+    )
     return tuple(chain.from_iterable(ranked)), rejected
 
 

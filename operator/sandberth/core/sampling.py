@@ -45,6 +45,15 @@ def shuffled(names: Iterable[str], rng: Random) -> Iterator[str]:
         yield left.pop()
 
 
+def shuffled_range(count: int, rng: Random) -> Iterator[int]:
+    """Yield the numbers below `count` in uniformly random order, each in constant time."""
+    moved: dict[int, int] = {}
+    for last in reversed(range(count)):
+        drawn = int(rng.random() * (last + 1))
+        yield moved.get(drawn, drawn)
+        moved[drawn] = moved.get(last, last)
+
+
 class NodeSet(Generic[N]):
     """Holds nodes to be sampled without replacement. Adding and removing a node take constant time."""
 

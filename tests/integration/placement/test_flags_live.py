@@ -53,6 +53,24 @@ def _in_force(operator: OperatorProgram) -> dict[str, str]:
 # --- changes apply to the next placement ---
 
 
+def test_target_load_keeps_the_newest_node_empty_until_the_flag_is_turned_off(
+    node_group: NodeGroup, flags: Flags
+) -> None:
+    # Each node holds 8 Sandboxes, so 4 reach the target.
+    oldest, middle, newest = (node_group.add_node(cpu="2") for _ in range(3))
+
+    def nodes_of(sandboxes: str) -> list[str]:
+        for name in sandboxes:
+            node_group.apply(name)
+        return sorted(wait_for(lambda name=name: node_group.status(name).get("nodeName")) for name in sandboxes)
+
+    flags(best_of_k_target_load="50")
+    assert nodes_of("abcdefg") == 4 * [oldest] + 3 * [middle]
+
+    flags(best_of_k_target_load="0")
+    assert nodes_of("h") == [newest]
+
+
 def test_flag_change_takes_effect_with_the_next_placement(node_group: NodeGroup, flags: Flags) -> None:
     node_group.add_nodes(3)
     optimistic = "sandbox_placement_optimistic_resource_accounting"

@@ -17,6 +17,7 @@ from sandberth.control.scores.server import ExtenderServer
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.node import Taint
+from sandberth.flags import Flags
 from sandberth.kube import names
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size
 from tests.prove.sums import verify_sums
@@ -69,6 +70,24 @@ def test_scheduler_extender_balances_a_burst_of_pods_without_requests_by_real_us
     chosen = Counter(node for number in range(40) for node in cluster.ask(a_pod(f"pod-{number}"), "abt"))
 
     assert chosen == {"a": 10, "b": 30}
+
+
+def test_scheduler_extender_with_a_target_load_fills_the_oldest_nodes_that_the_pod_selects(cluster):
+    for name in "wxyz":
+        cluster.state.fleet.observe_node(a_node(name, labels={"pool": "jobs"}))
+        cluster.state.fleet.accept_report(a_report(f"uid-of-{name}"), NOW_S)
+    cluster.state.flags = Flags(best_of_k_target_load=75)
+    cluster.scorer.handle_flags_change()
+    spec = {"nodeSelector": {"pool": "jobs"}, "containers": [{"name": "main", "resources": {"requests": {"cpu": "1"}}}]}
+    chosen = Counter()
+
+    for number in range(12):
+        (node,) = cluster.ask(a_pod(f"pod-{number}", 10 + number, **spec), "zyxw")
+        cluster.show(a_pod(f"pod-{number}", 11 + number, nodeName=node, **spec))
+        chosen[node] += 1
+
+    assert chosen == {"w": 6, "x": 6}
+    assert cluster.state.fleet.by_name("x").account.placed.pods == 6
 
 
 def test_scheduler_extender_counts_a_pod_once_from_scoring_until_deletion(cluster):

@@ -203,13 +203,18 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
         print_starts(now.starts, now.giving_way, "  ")
     shown = now.candidates if wide else now.candidates[:_SHOWN]
     if shown:
+        marked = {name: f"{name} (spare)" for name in now.spare}
+        labels = (marked.get(c.node.facts.name, c.node.facts.name) for c in shown)
         rows = [
-            _row(c.node.facts.name, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
-            for c in shown
+            _row(label, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
+            for label, c in zip(labels, shown, strict=True)
         ]
         print_table(_CANDIDATES, rows)
     if len(now.candidates) > len(shown):
         typer.echo(f"  ... and {len(now.candidates) - len(shown)} more (--output wide)")
+    if now.spare:
+        target = snapshot.parameters.target_load_percent
+        typer.echo(f"  {len(now.spare)} spare at the target load of {target}%: used only if no other node can serve")
     if now.by_image is not None:
         node, choice = now.by_image
         typer.echo(printable(f"  {node} would come first, because it {choice.reason} {choice.image}"))
@@ -254,6 +259,7 @@ def _now_entry(now: "Now") -> dict[str, Any]:
                 "score": round(each.score, 6),
                 "accounted": format_cpu(each.accounted_cpu),
                 "inProgress": each.in_progress,
+                "spare": each.node.facts.name in now.spare,
                 "reportAgeSeconds": None if each.report_age_seconds is None else round(each.report_age_seconds, 1),
             }
             for each in now.candidates

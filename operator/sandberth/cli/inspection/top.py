@@ -93,7 +93,7 @@ def show_top(
     ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
     since then. IN-PROGRESS counts creates without a response, and can be ten seconds old. The lowest SCORE wins; a node
     that cannot take the Sandbox shows why instead. If there are pools, they are listed, and WARM counts their
-    unclaimed Pods.
+    unclaimed Pods. With a target load, STATUS marks the spare nodes, which are used only if no other can serve.
 
     Example: sandberth top --cpu 2 --memory 4Gi --sort score
 
@@ -210,7 +210,7 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
     status_style = "" if row.reason == "Schedulable" else "yellow" if row.is_schedulable else "red"
     return (
         row.name,
-        Styled(row.reason, status_style),
+        Styled(f"{row.reason},Spare" if row.is_spare else row.reason, status_style),
         str(row.sandboxes),
         *((str(row.warm), cores_text(row.warm_cpu_millicores)) if warm else ()),
         Styled(row.rejection or "", "red") if row.score is None else f"{row.score:.4f}",
@@ -252,6 +252,7 @@ def _summary(rows: "list[NodeRow]") -> dict[str, Any]:
     return {
         "nodes": len(rows),
         "schedulable": sum(row.is_schedulable for row in rows),
+        "spare": sum(row.is_spare for row in rows),
         "sandboxes": sum(counts),
         "warm": sum(row.warm for row in rows),
         "unconfirmed": sum(row.unconfirmed_count for row in rows),
@@ -264,8 +265,9 @@ def _summary(rows: "list[NodeRow]") -> dict[str, Any]:
 
 def _summary_line(rows: "list[NodeRow]") -> str:
     found = _summary(rows)
+    spare = f", {found['spare']} spare" if found["spare"] else ""
     return (
-        f"{counted(found['nodes'], 'node')}, {found['schedulable']} schedulable; "
+        f"{counted(found['nodes'], 'node')}, {found['schedulable']} schedulable{spare}; "
         f"{counted(found['sandboxes'], 'Sandbox', 'Sandboxes')}, at most {found['mostSandboxes']} on a node, "
         f"CV {found['cvSandboxes']:.3f}; share of CPU accounted: "
         f"CV {found['cvAccounted']:.3f}, max/mean {found['maxOverMeanAccounted']:.2f}"
@@ -278,7 +280,7 @@ def _flags_line(snapshot: "ClusterSnapshot") -> str:
     return (
         f"{parameters.mode.value} mode, K={k} ({parameters.sampler.value}), R={parameters.overcommit_percent}%, "
         f"alpha={parameters.alpha_percent}%"
-    )
+    ) + (f", target load {parameters.target_load_percent}%" if parameters.target_load_percent else "")
 
 
 def _entry(row: "NodeRow") -> dict[str, Any]:
@@ -293,6 +295,7 @@ def _entry(row: "NodeRow") -> dict[str, Any]:
         "name": row.name,
         "schedulable": row.is_schedulable,
         "reason": row.reason,
+        "spare": row.is_spare,
         "allocatable": {**(amounts(row.allocatable) or {}), "pods": row.allocatable_pods},
         "overcommitPercent": row.overcommit_percent,
         "reported": amounts(row.reported),

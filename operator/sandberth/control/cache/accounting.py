@@ -31,6 +31,7 @@ def allocation_of(pod: PodFacts) -> PodAllocation:
         nominal=pod.nominal,
         requests=pod.requests,
         starting=own and pod.phase == "Pending",
+        by_extender=pod.by_extender,
     )
 
 

@@ -218,6 +218,8 @@ class PoolController:
             *inventory.take_surplus(),
             *_take_blocking(memory, inventory),
         ]
+        if isinstance(template, Template):
+            unwanted += self._refill.take_from_spare_nodes(template, memory, inventory)
         await self._delete(memory, unwanted)
         if isinstance(template, Template):
             await self._refill.fill(template, memory, inventory)

@@ -68,6 +68,7 @@ class PoolMemory:
     creates: list[Attempts] = field(default_factory=list)  # The creates and bindings whose outcome is unknown.
     created_s: dict[str, float] = field(default_factory=dict)
     ready_s: dict[str, float] = field(default_factory=dict)  # maxAge counts from the time when a Pod became ready.
+    spare_since_s: dict[str, float] = field(default_factory=dict)  # Since when each ready Pod's node has been spare.
     # The resourceVersion at which each warm Pod was deleted, kept so that the same delete is not sent twice.
     deleted: dict[str, int] = field(default_factory=dict)
     # How many outdated warm Pods the pool has deleted to make room. The count restarts when the pool creates a Pod.
@@ -76,6 +77,7 @@ class PoolMemory:
     # After Pod Security has rejected a root Pod of the pool, the pool creates non-root Pods until this time.
     non_root_until_s: float = -inf
     lacks_nodes_since_s: float = inf
+    left_spare_s: float = -inf  # When Pods were last taken off spare nodes.
     launcher_checked_s: float = -inf
     status_written_s: float = -inf
     errors: int = 0  # Counts the pool's consecutive failed reconciles.

@@ -8,6 +8,7 @@ from itertools import chain
 from math import inf
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.pools import sparenodes
 from sandberth.control.pools.asking import ask_for_nodes
 from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory, Problem
@@ -95,6 +96,16 @@ class Refill:
         else:
             self._back_off(memory, error)
 
+    def take_from_spare_nodes(self, template: Template, memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
+        """Remove and return the ready Pods that should be replaced on nodes that the target load needs."""
+        state = self._state
+        if not state.flags.best_of_k_target_load or not inventory.ready:
+            memory.spare_since_s = {}
+            return []
+        requirements = self._as_admitted(template.requirements, inventory.ready[-1])
+        unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(template.pool)
+        return sparenodes.take_pods(state, requirements, memory, inventory, frozenset(unusable))
+
     async def _send(self, uid: str, memory: PoolMemory, create: Attempts) -> SandberthError | None:
         try:
             pod = await self._binder.send(uid, create)
@@ -137,6 +148,8 @@ class Refill:
             slot = template.next_slot(state, memory) if pod is None else slot_of(pod)
             needs = requirements if pod is None else as_admitted(requirements, pod)
             busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
+            if busy:  # Wait for the busy nodes rather than keep a spare one alive.
+                busy |= sparenodes.uids(state, needs)
             decision = place(
                 state.fleet,
                 pool.attempt_id(slot),

@@ -70,6 +70,8 @@ def placed_message(
     if decision.preferred is False:
         why = decision.preferred_rejection or "there is no such node"
         parts.append(f"the preferred node {requirements.preferred_node} was not eligible: {why}")
+    if decision.spare:
+        parts.append("it is a spare node, because none of the nodes that the target load needs could serve")
     if decision.fallback:
         parts.append("it has no fresh report, and no node that has one was eligible")
     if left_to_scheduler:

@@ -44,7 +44,7 @@ class Scorer:
         self.handle_flags_change()
 
     def handle_flags_change(self) -> None:
-        """Apply the flags for sample size, overcommitment and images. The other placement parameters are fixed."""
+        """Apply the flags for sample size, overcommitment, images and target load. The other parameters are fixed."""
         self.parameters = replace(
             self._state.flags.parameters,
             mode=AccountingMode.RECONCILED,
@@ -66,7 +66,7 @@ class Scorer:
             return "other-scheduler", encode_scores(request.node_names)
         try:
             pod = _sized(request.pod)
-            constraints = _parse_tolerations(msgspec.json.encode(request.spec.get("tolerations")))
+            constraints = self._constraints(request)
             preferred = most_preferred(request.spec, request.node_names, self._state.fleet)
         except (SandberthError, ValueError, TypeError, RecursionError) as error:
             raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
@@ -89,6 +89,13 @@ class Scorer:
         base = MAX_SCORE - _TIE_BREAK_SCORE if len(working) < len(request.node_names) else 0
         scores = dict.fromkeys(working, base) | {node.name: base + _TIE_BREAK_SCORE}
         return "scored", encode_scores(request.node_names, scores)
+
+    def _constraints(self, request: Request) -> Constraints:
+        """kube-scheduler has filtered the nodes, so the selectors matter only for finding the spare ones."""
+        fields = (
+            ("tolerations", "nodeSelector", "affinity") if self.parameters.target_load_percent else ("tolerations",)
+        )
+        return _parse_constraints(msgspec.json.encode({field: request.spec.get(field) for field in fields}))
 
     def _working(self, offered: list[str], pod: PodFacts) -> dict[str, None]:
         """Return the offered nodes without those on which the Pod would fail to start, unless that leaves none.
@@ -131,9 +138,9 @@ class Scorer:
 
 
 @lru_cache(maxsize=16)
-def _parse_tolerations(tolerations: bytes) -> Constraints:
-    """Parse a Pod's tolerations. The result is cached, because most Pods have the same ones."""
-    return constraints_of({"tolerations": msgspec.json.decode(tolerations)})
+def _parse_constraints(spec: bytes) -> Constraints:
+    """Parse some fields of a Pod's spec. The result is cached, because most Pods have the same ones."""
+    return constraints_of(msgspec.json.decode(spec))
 
 
 def _sized(pod: Pod) -> PodFacts:
@@ -142,4 +149,4 @@ def _sized(pod: Pod) -> PodFacts:
     least = Resources(requested.cpu_millicores, max(requested.memory_bytes, SMALLEST.memory_bytes))
     size = nominal_of(pod.metadata.annotations or {}, least)
     cpu = max(size.cpu_millicores, SMALLEST.cpu_millicores)
-    return msgspec.structs.replace(facts, nominal=Resources(cpu, size.memory_bytes))
+    return msgspec.structs.replace(facts, nominal=Resources(cpu, size.memory_bytes), by_extender=True)

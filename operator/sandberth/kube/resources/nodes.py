@@ -17,6 +17,7 @@ class Metadata(Slim):
     name: str
     uid: str
     resource_version: str = "0"
+    creation_timestamp: str | None = None
     labels: dict[str, str] | None = None
 
 
@@ -92,6 +93,7 @@ def node_facts(node: NodeObject) -> NodeFacts:
         ),
         cordoned=bool(node.spec.unschedulable),
         allocatable=_allocatable(node.status.allocatable or {}),
+        created_at=node.metadata.creation_timestamp or "",
     )
 
 

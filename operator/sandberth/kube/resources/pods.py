@@ -163,6 +163,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     start_hash: int = 0  # A hash of what decides whether the Pod can start, or 0 if it uses the host's network.
     exits: tuple[tuple[str, Terminated], ...] = ()  # The containers that have ended while another has not, by name.
     ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
+    by_extender: bool = False  # Whether the Pod belongs to the scheduler that asks the extender.
 
     @property
     def controller_uid(self) -> str | None:
@@ -290,6 +291,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         images=_images(spec),
         priority=spec.priority or 0,
         repelled_keys=_repelled_keys(spec),
+        by_extender=spec.scheduler_name == names.SCHEDULER_NAME,
         is_ownerless_warm=not metadata.owner_references
         and {names.POOL_LABEL, names.WARM_LABEL} <= (metadata.labels or {}).keys(),
         network=network_of(metadata.labels or {}),

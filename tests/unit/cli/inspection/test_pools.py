@@ -17,7 +17,7 @@ from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Miss, find_warm_pod
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.api.paths import configmap_path, node_path, pod_path, pool_path, sandbox_path
 from sandberth.kube.manifest import sandbox_of
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.matching import shape_of
@@ -109,6 +109,25 @@ def test_top_command_counts_warm_pods_separately_and_lists_pools(cluster: Cluste
     assert "SANDBOXES WARM WARM-CPU SCORE" in text
     assert "DESIRED READY STARTING USED HITS MISSES REASON team python 4 3 1 5 6 7 Full" in text
     assert (node["sandboxes"], node["starting"], node["warm"]) == (0, 0, {"count": 4, "cpu": "4"})
+
+
+def test_top_and_explain_mark_spare_nodes_only_with_a_target_load(cluster: Cluster) -> None:
+    older = cluster.content[node_path()][0]
+    newer = an_object("node-0", "", status=older["status"])
+    older["metadata"]["creationTimestamp"], newer["metadata"]["creationTimestamp"] = "2026-01-01", "2026-01-02"
+    cluster.content |= {node_path(): [newer, older], pod_path(): [], pool_path(): []}
+    cluster.content[sandbox_path("team", "box")] = an_object("box", spec=SPEC)
+    assert "spare" not in (run("top") + run("explain box")).lower()
+
+    cluster.content[configmap_path(names.NAMESPACE, names.FLAGS_CONFIGMAP)] = an_object(
+        "flags", data={"best-of-k-target-load": "75"}
+    )
+
+    assert [node["spare"] for node in json.loads(run("top -o json"))["nodes"]] == [True, False]
+    assert all(text in run("top") for text in (",Spare", "2 schedulable, 1 spare", "target load 75%"))
+    candidates = json.loads(run("explain box -o json"))["now"]["candidates"]
+    assert [(each["node"], each["spare"]) for each in candidates] == [("node-a", False), ("node-0", True)]
+    assert "node-0 (spare)" in run("explain box")
 
 
 def test_dashboard_and_metrics_count_warm_pods_separately_from_sandboxes(cluster: Cluster) -> None:

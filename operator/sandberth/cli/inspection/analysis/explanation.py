@@ -13,6 +13,7 @@ from sandberth.control.cache.stores import cached_sandbox
 from sandberth.core.errors import SandberthError
 from sandberth.core.fit import Requirements
 from sandberth.core.placement import ImageChoice, ScoredNode, choose, evaluate_all
+from sandberth.core.spare import divide
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.names import SandboxCondition
@@ -44,6 +45,7 @@ class Now:
     giving_way: int = 0  # The number of warm Pods that would be deleted to make room for the Sandbox.
     # The name of the node that image locality would choose in place of the best-scoring node, and the reason.
     by_image: tuple[str, ImageChoice] | None = None
+    spare: frozenset[str] = frozenset()  # The names of the candidates that are spare nodes.
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,13 +122,15 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     else:
         starts = claim(snapshot, sandbox, verdict.requirements, 1)
     giving_way = len(victims(snapshot, verdict.requirements, 1 - starts.warm))
+    division = divide(snapshot.fleet, verdict.requirements, snapshot.parameters, snapshot.now_s)
+    spare = frozenset(each.node.facts.name for each in candidates if division.is_spare(each.node))
     all_nodes = replace(snapshot.parameters, sample_size=None)
     best = choose(
         snapshot.fleet, verdict.requirements, parameters=all_nodes, rng=snapshot.state.rng, now_s=snapshot.now_s
     )
     by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
     by_scheduler = tuple(scheduler_features(sandbox.spec))
-    return Now(verdict.requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image)
+    return Now(verdict.requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare)
 
 
 async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:

@@ -12,6 +12,7 @@ from sandberth.core.fleet import Node
 from sandberth.core.placement import evaluate_all
 from sandberth.core.report import Freshness
 from sandberth.core.resources import Resources
+from sandberth.core.spare import divide
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,7 @@ class NodeRow:
     freshness: Freshness
     score: float | None
     rejection: Rejection | None
+    is_spare: bool = False
 
     @property
     def load_fraction(self) -> float:
@@ -58,7 +60,11 @@ def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeR
     )
     scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
     reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
-    rows = [_row(snapshot, node, scores.get(uid), reasons.get(uid)) for uid, node in snapshot.fleet.nodes.items()]
+    division = divide(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
+    rows = [
+        _row(snapshot, node, scores.get(uid), reasons.get(uid), is_spare=division.is_spare(node))
+        for uid, node in snapshot.fleet.nodes.items()
+    ]
     return sorted(rows, key=lambda row: natural(row.name))
 
 
@@ -67,7 +73,9 @@ def natural(name: str) -> tuple[tuple[int, int, str], ...]:
     return tuple((0, int(part), "") if part.isdecimal() else (1, 0, part) for part in re.findall(r"\d+|\D+", name))
 
 
-def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: Rejection | None) -> NodeRow:
+def _row(
+    snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: Rejection | None, *, is_spare: bool
+) -> NodeRow:
     account, facts = node.account, node.facts
     default_percent = snapshot.parameters.overcommit_percent
     is_schedulable, reason = schedulable_reason(node, default_percent, snapshot.now_s)
@@ -97,10 +105,14 @@ def _row(snapshot: ClusterSnapshot, node: Node, score: float | None, rejection: 
         freshness=account.freshness(snapshot.now_s),
         score=score,
         rejection=rejection,
+        is_spare=is_spare,
     )
 
 
 def evenness_of(rows: list[NodeRow]) -> Evenness:
-    """Return how evenly load is spread over the nodes that are schedulable or hold Sandboxes or warm Pods."""
-    counted = [row for row in rows if row.is_schedulable or row.sandboxes or row.warm]
+    """Return how evenly load is spread over the nodes that are schedulable or hold Sandboxes or warm Pods.
+
+    Spare nodes are left out, because they are meant to run empty.
+    """
+    counted = [row for row in rows if (row.is_schedulable or row.sandboxes or row.warm) and not row.is_spare]
     return evenness([row.sandboxes for row in counted], [row.load_fraction for row in counted])

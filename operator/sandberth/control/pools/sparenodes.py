@@ -1,0 +1,46 @@
+"""Takes a pool's idle Pods off spare nodes, so that those can run empty. The refill replaces them on needed nodes.
+
+A replacement that landed on a spare node would be deleted in turn. So Pods leave only if their node stays spare with
+the replacements counted, and a needed node has room.
+"""
+
+from sandberth.control.cache.cluster import State
+from sandberth.control.pools.inventory import Inventory
+from sandberth.control.pools.memory import PoolMemory
+from sandberth.core.fit import Requirements
+from sandberth.core.placement import choose
+from sandberth.core.spare import divide
+from sandberth.kube.resources.pods import PodFacts
+
+# The newest needed node becomes spare and needed again as the load wavers. Its Pods should not leave each time.
+SPARE_FOR_SECONDS = 60.0
+_BETWEEN_BATCHES_SECONDS = 10.0
+
+
+def uids(state: State, requirements: Requirements) -> set[str]:
+    """Return the UIDs of the nodes that are spare for one more warm Pod."""
+    division = divide(state.fleet, requirements, state.flags.parameters, state.now_s())
+    return {node.facts.uid for node in division.spare_nodes()}
+
+
+def take_pods(
+    state: State, requirements: Requirements, memory: PoolMemory, inventory: Inventory, unusable: frozenset[str]
+) -> list[PodFacts]:
+    """Remove and return a few ready Pods to replace, if the pool can afford it. It cannot use `unusable` nodes."""
+    fleet, parameters, now_s = state.fleet, state.flags.parameters, state.now_s()
+    if now_s - memory.left_spare_s < _BETWEEN_BATCHES_SECONDS:
+        return []
+    division = divide(fleet, requirements, parameters, now_s, inventory.missing + inventory.surge)
+    spare = {node.facts.name for node in division.spare_nodes()}
+    on_spare = [pod for pod in inventory.ready if pod.node_name in spare]
+    memory.spare_since_s = {pod.uid: memory.spare_since_s.get(pod.uid, now_s) for pod in on_spare}
+    due = [pod for pod in on_spare if now_s - memory.spare_since_s[pod.uid] >= SPARE_FOR_SECONDS][: inventory.surge]
+    if not due or memory.backoff.problem is not None or len(inventory.ready) <= inventory.wanted / 2:
+        return []
+    choice = choose(fleet, requirements, excluded=unusable, parameters=parameters, rng=state.rng, now_s=now_s)
+    if choice.chosen is None or choice.spare or choice.preferred:
+        return []
+    memory.left_spare_s = now_s
+    leaving = {pod.uid for pod in due}
+    inventory.ready = [pod for pod in inventory.ready if pod.uid not in leaving]
+    return due

@@ -1,0 +1,68 @@
+"""A lineup holds nodes in the order in which they are filled, and tells how many of them a load needs.
+
+`spare` builds lineups, and the fleet keeps them for reuse. A load has four amounts, and one node may run out of memory
+first and another out of CPU. So each node's room is expressed as the share of the whole load that it can hold.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import Generic, NamedTuple, TypeVar
+
+N = TypeVar("N")
+
+# Building a lineup takes time in proportion to its nodes, so a large cluster uses each one for longer.
+_NODES_FOR_EACH_REUSE = 16
+_SECONDS_FOR_EACH_NODE = 0.001
+_ROUNDING = 1e-9
+
+
+class Load(NamedTuple):
+    """Holds the amounts that can fill a node. CPU is in millicores, and memory in bytes."""
+
+    nominal_cpu: float
+    requested_cpu: float
+    memory: float
+    pods: float
+
+    def plus(self, size: "Load", count: int = 1) -> "Load":
+        return Load(*(amount + count * more for amount, more in zip(self, size, strict=True)))
+
+    def ratios(self, unit: "Load") -> list[float]:
+        """Return each amount divided by that of `unit`, unless that is zero."""
+        return [amount / each for amount, each in zip(self, unit, strict=True) if each]
+
+
+class Lineup(Generic[N]):
+    """Holds nodes, each with its room below the target load, and the load that they must carry together.
+
+    `unit` has the proportions in which the load is expected to fill a node.
+    """
+
+    def __init__(
+        self, nodes: Sequence[N], rooms: Iterable[Load], load: Load, unit: Load, *, fleet_size: int, now_s: float
+    ) -> None:
+        self.nodes = nodes
+        self._positions = {node: position for position, node in enumerate(nodes)}
+        # How many units the first node holds, the first two, and so on.
+        self._room_sums = list(accumulate(min(room.ratios(unit)) for room in rooms))
+        self._load, self._unit = load, unit
+        self._reuses = fleet_size // _NODES_FOR_EACH_REUSE
+        self._expires_s = now_s + fleet_size * _SECONDS_FOR_EACH_NODE
+
+    def is_outdated(self, now_s: float) -> bool:
+        return self._reuses <= 0 or now_s >= self._expires_s
+
+    def count_placement(self, size: Load) -> None:
+        """Add a Sandbox to the load, so that a burst gets more nodes while the lineup is reused."""
+        self._load = self._load.plus(size)
+        self._reuses -= 1
+
+    def needed(self, size: Load, count: int) -> int:
+        """Return how many nodes, from the first, the load needs with `count` more Sandboxes of this size."""
+        units = max(self._load.plus(size, count).ratios(self._unit))
+        return min(bisect_left(self._room_sums, units - _ROUNDING) + 1, len(self.nodes))
+
+    def position(self, node: N) -> int:
+        """Return a node's index in `nodes`, or -1 if it is not in the lineup."""
+        return self._positions.get(node, -1)
