@@ -37,6 +37,7 @@ class ScenarioName(StrEnum):
     BURST = "burst"
     CHAOS = "chaos"
     EVALUATION = "evaluation"
+    DAY = "day"
 
 
 def _option(panel: str, text: str, **limits: Any) -> Any:
@@ -49,9 +50,14 @@ def simulate(
     scenario: Annotated[
         ScenarioName, typer.Option(metavar="NAME", help="Sets the defaults of all other options; see above.")
     ] = ScenarioName.ARTICLE,
-    duration: Annotated[float | None, _option(_WORK, "Seconds of a run. (article: 25)", min=0.1, max=86_400)] = None,
+    duration: Annotated[
+        float | None, _option(_WORK, "Seconds of a run. (article: 25)", min=0.1, max=options.LONGEST_RUN_SECONDS)
+    ] = None,
     rate: Annotated[str | None, _option(_WORK, "Sandboxes per second: 20, or 2/node. (article: 20)")] = None,
     arrivals: Annotated[Arrivals | None, _option(_WORK, "Arrival pattern. (article: even)")] = None,
+    daily: Annotated[
+        bool | None, _option(_WORK, "The rate peaks at noon and is a fifth at midnight; runs begin at 08:00. (no)")
+    ] = None,
     burst: Annotated[
         int | None,
         _option(_WORK, "Sandboxes at the start, in place of a rate (give --rate to have both).", min=0, max=5_000_000),
@@ -63,6 +69,9 @@ def simulate(
         str | None, _option(_WORK, "CPUs of a sandbox; a list is sampled uniformly: 1,2,4. (article: 1)")
     ] = None,
     lifetime: Annotated[str | None, _option(_WORK, "Time until a sandbox is deleted; 0 = never. (article: 0)")] = None,
+    max_lifetime: Annotated[
+        float | None, _option(_WORK, "Seconds after which any sandbox is deleted. (day: 28800)", min=0.001, max=1e6)
+    ] = None,
     self_exit: Annotated[
         float | None, _option(_WORK, "Share of the sandboxes that end by themselves before that.", min=0, max=1)
     ] = None,
@@ -73,6 +82,10 @@ def simulate(
         float | None, _option(_WORK, "Share of its CPU that a sandbox really uses. (article: 1)", min=0, max=100)
     ] = None,
     nodes: Annotated[int | None, _option(_NODES, "Number of nodes. (article: 10)", min=1, max=100_000)] = None,
+    autoscaler: Annotated[
+        bool | None,
+        _option(_NODES, "Add nodes for waiting sandboxes, up to --nodes, and remove empty ones. (article: no)"),
+    ] = None,
     node_cpu: Annotated[
         str | None, _option(_NODES, "CPUs of a node; several are repeated over the nodes. (article: 192)")
     ] = None,
@@ -107,6 +120,10 @@ def simulate(
     projected_usage: Annotated[
         bool | None,
         _option(_OPERATOR, "Project the usage between two reports. (article: no)"),
+    ] = None,
+    target_load: Annotated[
+        int | None,
+        _option(_OPERATOR, "Target load in percent; --autoscaler compares it with 0. (0, day: 75)", min=0, max=100),
     ] = None,
     too_many_starting: Annotated[
         bool | None, _option(_OPERATOR, "Cap the sandboxes that start on a node at once. (no)")
@@ -164,7 +181,8 @@ def simulate(
     Scenarios: article or BenchmarkPlacementDistribution (500 sandboxes in 25 s on 10 nodes, reports at 20 s),
     no-reports, burst (500 within a second), churn (they come and go), storm (churn with slow creates, late and lost
     reports), unequal (nodes of 48 to 192 CPUs), chaos (two operators, failing nodes, everything at once), evaluation
-    (groups of 8 sandboxes from 400 large images, without and with image locality).
+    (groups of 8 sandboxes from 400 large images, without and with image locality), day (an autoscaler, without and
+    with a target load).
 
     Times are in seconds: X, A-B (uniform), exp:X (mean X) or lognormal:X,S (median X, sigma S).
 
@@ -204,6 +222,10 @@ def simulate(
         "group_size": group_size,
         "pull_seconds": pull_seconds,
         "image_locality": image_locality,
+        "daily": daily,
+        "max_lifetime": max_lifetime,
+        "autoscaler": autoscaler,
+        "target_load": target_load,
     }
     changes = {name: value for name, value in given.items() if value is not None}
     if burst and rate is None:
@@ -252,6 +274,8 @@ def _simulate(
     if settings.pool is None and "claim_latency" in changes:
         raise typer.BadParameter("has no effect without a pool; add --pool", param_hint="'--claim-latency'")
     _check_images(settings, changes)
+    if settings.autoscaler and (settings.pool is not None or settings.images or settings.node_failures):
+        raise typer.BadParameter("an autoscaler cannot be simulated with --pool, --images or --node-failures")
     runs = settings.repeat * len(settings.accounting) * len(settings.variants)
     with interruptible(), progress_bar(f"{scenario}, {counted(runs, 'run')}") as progress:
         outcomes = run_all(settings, workers, progress)
@@ -280,7 +304,10 @@ def _print(results: dict[str, Any]) -> None:
         tables.append((text.pool_table(results["results"]), text.POOL_LEGEND))
     if "images" in results["parameters"]:
         tables.append((text.image_table(results["results"]), text.IMAGE_LEGEND))
-    typer.echo(text.histograms(results["results"]))
+    if "autoscaler" in results["parameters"]:
+        tables = [(text.autoscaler_table(results["results"]), text.AUTOSCALER_LEGEND)]
+    else:
+        typer.echo(text.histograms(results["results"]))
     for table, legend in tables:
         typer.echo("")
         Console(highlight=False, width=text.WIDTH).print(table)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from sandberth.core.evenness import Evenness, evenness
 from sandberth.core.modes import AccountingMode
+from sandberth.lab.sim.autoscaler import SCAN_SECONDS, Autoscaler, Scan
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.lifecycle import Lifecycle
 from sandberth.lab.sim.measures import averaged
@@ -36,11 +37,13 @@ class Outcome:
     # How evenly the nodes were loaded over time. Of repeated simulation runs, only the first records this history.
     history: tuple[Moment, ...] = ()
     image_locality: bool = False
+    target_load: int = 0
+    scans: tuple[Scan, ...] = ()  # Empty without an autoscaler.
 
     @property
     def label(self) -> str:
-        """The name of the run's accounting mode in results, followed by "+locality" if image locality is on."""
-        return f"{self.mode}+locality" if self.image_locality else self.mode.value
+        """The name of the run's accounting mode in results, followed by "+locality" and "+target" if those are on."""
+        return f"{self.mode}{'+locality' if self.image_locality else ''}{'+target' if self.target_load else ''}"
 
 
 def simulate(settings: Settings, mode: AccountingMode, run: int, tick: Tick | None = None) -> Outcome:
@@ -51,8 +54,12 @@ def simulate(settings: Settings, mode: AccountingMode, run: int, tick: Tick | No
     world = World(settings, mode, run)
     lifecycle = Lifecycle(world)
     observer = _Observer(world)
-    NodeEvents(world, lifecycle).start()
+    node_events = NodeEvents(world, lifecycle)
+    autoscaler = Autoscaler(world, lifecycle, node_events.bring_up)
+    node_events.start()
     lifecycle.start()
+    if settings.autoscaler:
+        autoscaler.start()
     observer.start()
 
     def is_busy() -> bool:
@@ -68,23 +75,26 @@ def simulate(settings: Settings, mode: AccountingMode, run: int, tick: Tick | No
         world.tally,
         tuple(observer.history),
         bool(settings.image_locality),
+        settings.target_load,
+        tuple(autoscaler.scans),
     )
 
 
 class _Observer:
-    """Measures how evenly the simulated nodes are loaded, once a second if the plot or the settings need it."""
+    """Measures how evenly the simulated nodes are loaded, regularly if the plot or the settings need it."""
 
     def __init__(self, world: World) -> None:
         self._world = world
+        self._period_us = MICROSECONDS * (SCAN_SECONDS if world.settings.autoscaler else 1)
         self.samples: list[Evenness] = []
         self.history: list[Moment] = []
 
     def start(self) -> None:
         after_s = self._world.settings.measure_after
         if self._world.run == 0:
-            self._world.clock.at(0, self._sample_each_second)
+            self._world.clock.at(0, self._sample_regularly)
         elif after_s is not None:
-            self._world.clock.at(round(after_s * MICROSECONDS), self._sample_each_second)
+            self._world.clock.at(round(after_s * MICROSECONDS), self._sample_regularly)
 
     def sample(self) -> Evenness:
         nodes = [node for node in self._world.nodes if node.is_up]
@@ -94,9 +104,9 @@ class _Observer:
             self.history.append(Moment(self._world.clock.now_s, seen.cv_count, seen.cv_allocated))
         return seen
 
-    def _sample_each_second(self, _: None) -> None:
+    def _sample_regularly(self, _: None) -> None:
         seen = self.sample()
         after_s = self._world.settings.measure_after
         if after_s is not None and self._world.clock.now_s >= after_s:
             self.samples.append(seen)
-        self._world.clock.after(MICROSECONDS, self._sample_each_second)
+        self._world.clock.after(self._period_us, self._sample_regularly)

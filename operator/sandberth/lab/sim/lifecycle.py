@@ -51,6 +51,11 @@ class Lifecycle:
             self.pool.start()
         self._next_request()
 
+    @property
+    def waiting_cpu(self) -> int:
+        """The CPU of the Sandboxes that wait for a node, in millicores."""
+        return sum(request.cpu_millicores for request, _, _ in self._waiting)
+
     # --- placing ---
 
     def _next_request(self) -> None:
@@ -242,6 +247,7 @@ class Lifecycle:
         node = attempt.node
         del node.assigned[attempt.attempt_id]
         node.need_cpu -= attempt.request.cpu_millicores
+        node.used_us = self._clock.now_us
         self._world.compare(node)
 
     # --- what the operator learns and does ---

@@ -50,6 +50,8 @@ class TrueNode:
     incarnation: int = 1
     sequence: int = 0
     is_up: bool = True
+    created_us: int = 0
+    used_us: int = 0  # When a Pod last left the node.
     sandbox_cpu: int = 0
     # The part of `sandbox_cpu` that is idle, because it belongs to Pods that still wait for their image.
     pulling_cpu: int = 0
@@ -81,6 +83,11 @@ class TrueNode:
         return self.noise_millicores + self.sandbox_cpu + self.warm_cpu
 
     @property
+    def full_cpu(self) -> float:
+        """The allocated CPU at which the node is full, in millicores."""
+        return self.cpu_millicores * self.overcommit_percent / 100
+
+    @property
     def allocated_fraction(self) -> float:
         """The allocated fraction of the node's CPU, which exceeds 1 if the node is overcommitted."""
         return self.allocated_cpu / self.cpu_millicores
@@ -89,8 +96,9 @@ class TrueNode:
     def facts(self) -> NodeFacts:
         """The Node as the operator sees it. Its memory and Pod limits are so large that only CPU can run out."""
         memory = self.cpu_millicores * self.overcommit_percent * GIB
+        allocatable = Allocatable(self.cpu_millicores, memory, 0, MANY_PODS)
         return NodeFacts(
-            self.uid, self.name, {}, (), True, False, Allocatable(self.cpu_millicores, memory, 0, MANY_PODS)
+            self.uid, self.name, {}, (), True, False, allocatable, f"{self.created_us:020}/{self.index:06}"
         )
 
     @property

@@ -22,9 +22,10 @@ class NodeEvents:
         self._delays = world.stream("report delays")
 
     def start(self) -> None:
-        """Bring all nodes up, each with one report at the start, and schedule later events."""
+        """Announce the nodes that are up, each with one report at the start, and schedule later events."""
         for node in self._world.nodes:
-            self._appear(node)
+            if node.is_up:
+                self._appear(node)
         heartbeat = self._heartbeat
         if heartbeat is not None and self._settings.heartbeat_phase == "sync":
             self._clock.after(heartbeat.draw(self._intervals), self._report_from_all)
@@ -97,12 +98,14 @@ class NodeEvents:
         for replica in self._world.replicas:
             replica.node_vanished(node)
         node.assigned, node.unseen_ends = {}, {}
-        self._clock.after(round(self._settings.node_repair * MICROSECONDS), self._return, node)
+        self._clock.after(round(self._settings.node_repair * MICROSECONDS), self.bring_up, node)
         self._lifecycle.node_lost(lost)
         if self._lifecycle.pool is not None:
             self._lifecycle.pool.node_lost(node)
 
-    def _return(self, node: TrueNode) -> None:
+    def bring_up(self, node: TrueNode) -> None:
+        """Replace a node that is down with a new, empty Node of the same name."""
+        node.created_us = self._clock.now_us
         node.incarnation += 1
         node.sequence = 0
         node.need_cpu = node.noise_millicores

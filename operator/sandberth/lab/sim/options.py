@@ -5,6 +5,8 @@ import re
 from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.distributions import Distribution, parse_times
 
+LONGEST_RUN_SECONDS = 7 * 86_400
+
 
 def times_or_none(text: str) -> Distribution | None:
     return None if text.strip() == "none" else parse_times(text)
@@ -19,7 +21,7 @@ def period_or_none(text: str) -> Distribution | None:
 
 
 def seconds_or_end(text: str) -> float | None:
-    return None if text.strip() == "end" else _number(text, 0, 86_400)
+    return None if text.strip() == "end" else _number(text, 0, LONGEST_RUN_SECONDS)
 
 
 def rate(text: str) -> tuple[float, bool]:

@@ -1,14 +1,16 @@
-"""Plots a simulation: a histogram for each accounting mode, the load balance over time, and image pulls."""
+"""Plots a simulation: a histogram for each accounting mode, the load balance over time, image pulls or node counts."""
 
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
 from sandberth.core.modes import AccountingMode
 from sandberth.core.wording import counted
+from sandberth.lab.sim.autoscaler import Scan
 from sandberth.lab.sim.engine import Outcome
 from sandberth.lab.sim.figures import AXIS_COLOUR, TEXT_COLOUR, label_bars, saved_figure, style_axes
-from sandberth.lab.sim.runs import image_result
+from sandberth.lab.sim.runs import autoscaler_result, image_result
 from sandberth.lab.sim.settings import Settings
 
 # The Okabe-Ito palette is colour-blind safe.
@@ -18,7 +20,7 @@ _COLOURS = {
     AccountingMode.OPTIMISTIC: "#0072B2",
     AccountingMode.RECONCILED: "#009E73",
 }
-_COLOURS_WITH_LOCALITY = {
+_VARIANT_COLOURS = {
     AccountingMode.METRICS: "#000000",
     AccountingMode.IN_PROGRESS: "#F0E442",
     AccountingMode.OPTIMISTIC: "#CC79A7",
@@ -34,6 +36,11 @@ def save_plot(settings: Settings, outcomes: Sequence[Outcome], path: Path) -> No
     shown = [outcome for outcome in outcomes if outcome.run == 0]
     # Keeping text as text instead of outlines shrinks the SVG to a third.
     style = {"font.size": 9, "svg.fonttype": "none"}
+    if settings.autoscaler:
+        with saved_figure([path], (8.0, 5.4), 120, style) as figure:
+            _draw_scaling(figure.subplots(2, sharex=True, height_ratios=(3, 2)), shown)
+            figure.suptitle(f"{settings.scenario}: nodes that an autoscaler keeps", fontsize=10, color=TEXT_COLOUR)
+        return
     least_width, height, rows = (8.0, 6.6, (0.2 * len(shown), 1.15, 1)) if settings.images else (6.0, 5.4, (1.15, 1))
     with saved_figure([path], (max(least_width, 2.6 * len(shown)), height), 120, style) as figure:
         grid = figure.add_gridspec(len(rows), len(shown), height_ratios=rows)
@@ -57,7 +64,7 @@ def _headline(settings: Settings) -> str:
 
 
 def _colour(outcome: Outcome) -> str:
-    return (_COLOURS_WITH_LOCALITY if outcome.image_locality else _COLOURS)[outcome.mode]
+    return (_VARIANT_COLOURS if outcome.image_locality or outcome.target_load else _COLOURS)[outcome.mode]
 
 
 def _draw_image_results(panels: Any, outcomes: Sequence[Outcome]) -> None:
@@ -75,6 +82,36 @@ def _draw_image_results(panels: Any, outcomes: Sequence[Outcome]) -> None:
         panel.set(xticks=[], xlim=(0, 1.45 * max(values) or 1), frame_on=False)
         panel.tick_params(length=0)
     panels[0].invert_yaxis()
+
+
+def _draw_scaling(panels: Any, outcomes: Sequence[Outcome]) -> None:
+    above, below = panels
+    for outcome in outcomes:
+        result = autoscaler_result([outcome])
+        hours, nodes, load, busiest = _smoothed(outcome.scans)
+        name = f"{outcome.mode}, " + (
+            f"target load {outcome.target_load} %" if outcome.target_load else "no target load"
+        )
+        above.plot(hours, nodes, color=_colour(outcome), label=f"{name}: {result['node_hours']:.0f} node-hours")
+        percent = [100 * each for each in busiest]
+        below.plot(hours, percent, color=_colour(outcome), label=f"mean {100 * result['busiest']:.0f} %")
+    filled = f"filled by Sandboxes: {result['filled_node_hours']:.0f} node-hours"
+    above.fill_between(hours, load, color="#D0D0D0", linewidth=0, label=filled, zorder=1)
+    above.set(ylabel="nodes", ylim=(0, 1.3 * above.get_ylim()[1]))
+    below.set(ylabel="load of the busiest node in %", ylim=(0, 105), xlabel="hours")
+    above.legend(fontsize=8, frameon=False, loc="upper left")
+    below.legend(fontsize=8, frameon=False, loc="lower center", ncols=len(outcomes))
+    for panel in panels:
+        panel.margins(x=0)
+        style_axes(panel)
+
+
+def _smoothed(scans: Sequence[Scan]) -> list[list[float]]:
+    """Return the hours since the first scan and the other fields, as means over a few scans each."""
+    step = 1 + len(scans) // MAX_POINTS
+    parts = [scans[first : first + step] for first in range(0, len(scans), step)]
+    seconds, *others = ([fmean(scan[field] for scan in part) for part in parts] for field in range(len(Scan._fields)))
+    return [[(each - scans[0].seconds) / 3600 for each in seconds], *others]
 
 
 def _draw_counts(panel: Any, outcome: Outcome) -> None:

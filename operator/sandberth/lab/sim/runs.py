@@ -11,6 +11,7 @@ from multiprocessing import get_context
 from typing import Any
 
 from sandberth.core.modes import AccountingMode
+from sandberth.lab.sim.autoscaler import SCAN_SECONDS
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.engine import Outcome, simulate
 from sandberth.lab.sim.measures import percentiles, summary
@@ -25,7 +26,7 @@ DECIMALS = 6
 
 
 def run_all(settings: Settings, workers: int | None = None, progress: Progress = lambda _: None) -> list[Outcome]:
-    """Execute all simulation runs and return their outcomes, ordered by accounting mode, image locality and run."""
+    """Execute all simulation runs and return their outcomes, ordered by accounting mode, variant and run."""
     tasks: list[Task] = [
         (variant, mode, run)
         for mode in settings.accounting
@@ -82,6 +83,7 @@ def as_json(settings: Settings, outcomes: list[Outcome]) -> dict[str, Any]:
             label: _result(runs)
             | ({} if settings.pool is None else {"pool": _pool_result(runs)})
             | ({"images": image_result(runs)} if settings.images else {})
+            | ({"autoscaler": autoscaler_result(runs)} if settings.autoscaler else {})
             for label, runs in by_label.items()
         },
     }
@@ -114,6 +116,20 @@ def image_result(runs: list[Outcome]) -> dict[str, Any]:
         "started": len(waits_us),
         "not_started": sum(run.tally.measured for run in runs) - len(waits_us),
         "wait_seconds": {"mean": mean} | percentiles([each / MICROSECONDS for each in waits_us]),
+    }
+
+
+def autoscaler_result(runs: list[Outcome]) -> dict[str, float]:
+    """Return the mean node-hours of a run, those that its Sandboxes fill, and the busiest node's mean load."""
+    scans = [scan for run in runs for scan in run.scans]
+    hours = SCAN_SECONDS / 3600 / len(runs)
+    return {
+        "node_hours": round(hours * sum(scan.nodes for scan in scans), DECIMALS),
+        "filled_node_hours": round(hours * sum(scan.load for scan in scans), DECIMALS),
+        "busiest": round(sum(scan.busiest for scan in scans) / max(1, len(scans)), DECIMALS),
+        "waited": round(
+            sum(run.tally.refused for run in runs) / max(1, sum(run.tally.asked for run in runs)), DECIMALS
+        ),
     }
 
 

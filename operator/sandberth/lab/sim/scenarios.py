@@ -6,6 +6,7 @@ from sandberth.core.modes import AccountingMode
 from sandberth.core.sampling import Sampler
 from sandberth.lab.sim.distributions import Distribution, fixed
 from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.workload import DAY_SECONDS, FIRST_MIDNIGHT_SECONDS
 
 _CHURN: dict[str, Any] = {
     "duration": 600,
@@ -75,6 +76,24 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "heartbeat_phase": "staggered",
         # Like a default installation of Sandberth, this scenario counts new Sandboxes before their node reports them
         # (optimistic accounting) and estimates their CPU usage (projected usage).
+        "accounting": (AccountingMode.OPTIMISTIC,),
+        "projected_usage": True,
+    },
+    # At noon the Sandboxes fill 25 nodes. Most live for minutes and a few for hours, so the day before is run too.
+    "day": {
+        "autoscaler": True,
+        "target_load": 75,
+        "nodes": 50,
+        "node_cpu": (8,),
+        "noise": 0,
+        "duration": FIRST_MIDNIGHT_SECONDS + DAY_SECONDS,
+        "measure_after": FIRST_MIDNIGHT_SECONDS,
+        "rate": 1.44,
+        "daily": True,
+        "arrivals": "poisson",
+        "lifetime": Distribution("lognormal", 180, 1.5),
+        "max_lifetime": 8 * 3600,
+        "heartbeat_phase": "staggered",
         "accounting": (AccountingMode.OPTIMISTIC,),
         "projected_usage": True,
     },

@@ -29,6 +29,7 @@ class Settings:
     rate: float = 20  # New Sandboxes per second.
     rate_is_per_node: bool = False
     arrivals: str = "even"  # Sandboxes arrive at "even" intervals or as a "poisson" process.
+    daily: bool = False  # Whether `rate` is the peak at noon, and falls to a fifth at midnight. A run begins at 08:00.
     # The number of Sandboxes that arrive in the first `burst_seconds`, in addition to those from `rate`.
     burst: int = 0
     burst_seconds: float = 1
@@ -38,6 +39,7 @@ class Settings:
     sandbox_cpu: tuple[float, ...] = (1,)  # Each Sandbox gets one of these CPU sizes, with equal probability.
     # The time from a Sandbox's start to its deletion. With 0, Sandboxes are never deleted.
     lifetime: Distribution = _FOR_EVER
+    max_lifetime: float | None = None
     self_exit: float = 0  # The fraction of Sandboxes that exit by themselves before their lifetime ends.
     # How long the operator's Pod watch takes to show a change. None means that the operator does not watch Pods.
     exit_watch_delay: Distribution | None = _SOON
@@ -74,10 +76,14 @@ class Settings:
     pull_seconds: float = 20
     # Whether placement uses image locality. With None, a simulation that has images runs both without and with it.
     image_locality: bool | None = None
+    target_load: int = 0
+    autoscaler: bool = False  # With an autoscaler, a run begins with one node, and `nodes` is the most that it gets.
 
     @property
     def variants(self) -> list["Settings"]:
-        """The settings for each value of `image_locality` that the simulation compares."""
+        """The settings for each value of `image_locality` or `target_load` that the simulation compares."""
+        if self.autoscaler and self.target_load:
+            return [replace(self, target_load=0), self]
         if self.images and self.image_locality is None:
             return [replace(self, image_locality=False), replace(self, image_locality=True)]
         return [self]
@@ -108,6 +114,7 @@ class Settings:
             sampler=self.sampler,
             projected_usage=self.projected_usage,
             image_locality=bool(self.image_locality),
+            target_load_percent=self.target_load,
         )
 
     def as_json(self) -> dict[str, Any]:
@@ -126,6 +133,9 @@ class Settings:
             del values["images"], values["pull_seconds"], values["image_locality"]
         if not self.images and self.group_size == 1:
             del values["group_size"]
+        for name in ("daily", "max_lifetime", "target_load", "autoscaler"):
+            if not values[name]:
+                del values[name]
         values["sample_size"] = "all" if self.sample_size is None else self.sample_size
         for name in ("heartbeat", "exit_watch_delay", "share_delay"):
             values[name] = values[name] or "none"

@@ -24,6 +24,10 @@ IMAGE_LEGEND = (
     "sandboxes NOT STARTED at the end. MAX/MEAN: the fullest node's share of allocated CPU over the mean share.\n"
     "Everything is counted from --measure-after on. STARTED and NOT STARTED are sums over all runs."
 )
+AUTOSCALER_LEGEND = (
+    "+target: the target load is on. NODE-HOURS: what is paid for, from --measure-after on. FILLED: the part that\n"
+    "Pods take. BUSIEST: how full the busiest node is on average. WAITED: sandboxes that had to wait for a node."
+)
 
 
 def table(results: dict[str, Any], runs: int) -> Table:
@@ -76,6 +80,18 @@ def image_table(results: dict[str, Any]) -> Table:
             f"{values['max_over_mean']['mean']:.3f}",
             *(str(images[key]) for key in ("started", "not_started")),
         )
+    return result
+
+
+def autoscaler_table(results: dict[str, Any]) -> Table:
+    """Return a table of what the nodes cost, and how full they get."""
+    result = Table("VIEW", box=None, header_style="bold", pad_edge=False)
+    for heading in ("NODE-HOURS", "FILLED", "BUSIEST", "WAITED"):
+        result.add_column(heading, justify="right", no_wrap=True)
+    for label, values in results.items():
+        found = values["autoscaler"]
+        hours = (f"{found[key]:.1f}" for key in ("node_hours", "filled_node_hours"))
+        result.add_row(label, *hours, f"{found['busiest']:.1%}", f"{found['waited']:.1%}")
     return result
 
 

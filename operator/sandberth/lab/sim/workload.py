@@ -1,6 +1,7 @@
 """Generates sandbox requests independently of placement, so that all accounting modes get the same workload."""
 
 import heapq
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from hashlib import sha256
@@ -9,6 +10,9 @@ from random import Random
 
 from sandberth.lab.sim.distributions import MICROSECONDS, Distribution
 from sandberth.lab.sim.settings import Settings
+
+DAY_SECONDS = 86_400
+FIRST_MIDNIGHT_SECONDS = 16 * 3600
 
 
 def stream(seed: int, run: int, name: str) -> Random:
@@ -41,6 +45,8 @@ def requests(settings: Settings, run: int) -> Iterator[Request]:
     arrivals = ((at_us, image) for (at_us, size), image in groups for _ in range(size))
     for number, (at_us, image) in enumerate(arrivals):
         lifetime_us = None if settings.lifetime.is_zero else max(1, settings.lifetime.draw(lifetimes))
+        if settings.max_lifetime is not None:
+            lifetime_us = int(min(lifetime_us or math.inf, settings.max_lifetime * MICROSECONDS))
         yield Request(
             number,
             at_us,
@@ -84,7 +90,12 @@ def _steady_times(settings: Settings, rng: Random) -> Iterator[int]:
     gap = Distribution("exp", 1 / rate)
     even = (round(number * MICROSECONDS / rate) for number in count())
     poisson = accumulate(gap.draw(rng) for _ in count())
-    return takewhile(lambda at_us: at_us < end_us, poisson if settings.arrivals == "poisson" else even)
+    times = takewhile(lambda at_us: at_us < end_us, poisson if settings.arrivals == "poisson" else even)
+    return (at_us for at_us in times if rng.random() < _share_of_peak(at_us)) if settings.daily else times
+
+
+def _share_of_peak(at_us: int) -> float:
+    return 0.6 - 0.4 * math.cos(math.tau * (at_us / MICROSECONDS - FIRST_MIDNIGHT_SECONDS) / DAY_SECONDS)
 
 
 def _exit_us(settings: Settings, lifetime_us: int | None, at_us: int, rng: Random) -> int | None:

@@ -53,6 +53,7 @@ class World:
                 round(settings.node_cpu[index % len(settings.node_cpu)] * 1000),
                 int(noise.random() * (settings.noise + 1)) * 1000,
                 settings.overcommit,
+                is_up=index == 0 or not settings.autoscaler,
             )
             for index in range(settings.nodes)
         ]

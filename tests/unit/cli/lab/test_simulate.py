@@ -35,6 +35,25 @@ def test_simulate_without_options_prints_histograms_a_table_and_a_legend() -> No
     assert "the article's measure" in output
 
 
+def test_simulate_compares_node_hours_without_and_with_a_target_load_in_the_day_scenario(tmp_path: Path) -> None:
+    short = ("--scenario", "day", "--duration", "900", "--measure-after", "0", "--target-load", "60")
+
+    code, output, _ = run(*short, "--plot", str(tmp_path / "day.svg"))
+
+    assert code == 0
+    assert [line.split()[0] for line in output.splitlines()[1:4]] == ["VIEW", "optimistic", "optimistic+target"]
+    assert "NODE-HOURS" in output
+    assert "target load 60 %" in (tmp_path / "day.svg").read_text()
+
+
+@pytest.mark.parametrize("option", ["--pool", "--images", "--node-failures"])
+def test_simulate_rejects_what_it_cannot_combine_with_an_autoscaler(option: str) -> None:
+    code, _, errors = run("--autoscaler", option, "1")
+
+    assert code == 2
+    assert "an autoscaler cannot be simulated" in errors
+
+
 def test_simulate_scenario_option_offers_exactly_the_defined_scenarios() -> None:
     assert {name.value for name in ScenarioName} == set(SCENARIOS)
 
