@@ -7,7 +7,7 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,10 +26,11 @@ _NO_NETWORK = re.compile(r"dial tcp|proxyconnect|TLS handshake timeout")
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A Go package to build, and the folder in gomod/ whose go.mod pins its version."""
+    """A Go package to build, and the folder in `modules` whose go.mod pins its version."""
 
     module: str
     package: str
+    modules: Path = MODULES
 
 
 PROGRAMS = {
@@ -51,27 +52,27 @@ PROGRAMS = {
 }
 
 
-def ensure_built(names: Iterable[str], progress: Progress) -> dict[str, Path]:
+def ensure_built(names: Iterable[str], progress: Progress, known: Mapping[str, Program] = PROGRAMS) -> dict[str, Path]:
     """Return the path of each named program, building those that are missing. Raises ClusterError.
 
     If several processes call this at once, one builds and the others wait for it.
     """
-    found = {name: built(name) for name in names}
-    to_build = missing(found)
+    found = {name: built(name, known) for name in names}
+    to_build = missing(found, known)
     if to_build:
         check_platform(sys.platform, platform.machine(), platform.release())
-    for module in dict.fromkeys(PROGRAMS[name].module for name in to_build):
-        _build_module([name for name in to_build if PROGRAMS[name].module == module], progress)
+    for module in dict.fromkeys(known[name].module for name in to_build):
+        _build_module({name: known[name] for name in to_build if known[name].module == module}, progress)
     return found
 
 
-def missing(names: Iterable[str]) -> list[str]:
-    return [name for name in names if not built(name).exists()]
+def missing(names: Iterable[str], known: Mapping[str, Program] = PROGRAMS) -> list[str]:
+    return [name for name in names if not built(name, known).exists()]
 
 
-def built(name: str) -> Path:
+def built(name: str, known: Mapping[str, Program] = PROGRAMS) -> Path:
     """Return the path of a compiled program in the cache, whether or not it has been built yet."""
-    return programs_directory() / cache_key(MODULES / PROGRAMS[name].module) / name
+    return programs_directory() / cache_key(known[name].modules / known[name].module) / name
 
 
 def kubernetes_version() -> str:
@@ -112,25 +113,25 @@ def check_platform(system: str, machine: str, kernel: str) -> None:
         raise ClusterError(f"the local cluster needs Linux 3.2 or later, this is {kernel}")
 
 
-def _build_module(names: list[str], progress: Progress) -> None:
-    directory = built(names[0]).parent
+def _build_module(programs: Mapping[str, Program], progress: Progress) -> None:
+    first = next(iter(programs))
+    directory = built(first, programs).parent
     lock = directory.with_name(f"{directory.name}.lock")
     if is_locked(lock):
-        progress.say(f"another command is building {', '.join(names)}; waiting for it")
+        progress.say(f"another command is building {', '.join(programs)}; waiting for it")
     with locked(lock):
-        to_build = missing(names)
+        to_build = missing(programs, programs)
         if to_build:
-            go = find_go(required_go(MODULES))
+            go = find_go(required_go(programs[first].modules))
             directory.mkdir(parents=True, exist_ok=True)
             progress.say(f"building {', '.join(to_build)} with {go} (once)")
             for position, name in enumerate(to_build, 1):
                 with progress.step(f"building {name} ({position} of {len(to_build)})"):
-                    _build(go, name, directory, progress)
+                    _build(go, name, programs[name], directory, progress)
 
 
-def _build(go: Path, name: str, directory: Path, progress: Progress) -> None:
-    program = PROGRAMS[name]
-    module = MODULES / program.module
+def _build(go: Path, name: str, program: Program, directory: Path, progress: Progress) -> None:
+    module = program.modules / program.module
     log = directory / f"{name}.build.log"
     unfinished = directory / f".{name}.{os.getpid()}"
     argv = [str(go), "build", "-mod=readonly", "-p", str(os.cpu_count() or 1), "-trimpath"]
