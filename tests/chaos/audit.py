@@ -15,20 +15,21 @@ from typing import Any
 import aiohttp
 
 from sandberth.core.errors import SandberthError
-from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube.api.listing import list_objects
 from sandberth.kube.api.paths import capacity_path, node_path, pod_path, pool_path, sandbox_path
-from sandberth.kube.names import SANDBOX_KIND
+from sandberth.kube.names import SANDBOX_KIND, SANDBOXPOOL_KIND
 from sandberth.kube.resources.pods import PodFacts, convert_pod
+from sandberth.lab.cluster.nodes import NodeSize
 from tests.chaos.deletions import Deletion, deletions_in
 from tests.chaos.environment import NAMESPACE, Environment
 from tests.chaos.history import History, PodHistory
 from tests.chaos.programs import Replica
 from tests.integration.support.sandboxes import view_differences
+from tests.occupancy import excesses
 
 Object = dict[str, Any]
 
-MAX_OVERCOMMIT_PERCENT = 400
+_LEAST_BINDINGS_PER_SANDBOX = 0.1
 _QUIET_SECONDS = 3.0
 _KWOK = "kwok"
 _CLOCKS_DIFFER_SECONDS = 0.5
@@ -83,6 +84,8 @@ async def audit(env: Environment, *, max_requests_per_sandbox: float | None = No
         *_nothing_open(before),
         *_past(env, deletions_in(env.cluster.audit_log)),
         *_past_claims(env.history),
+        *_past_bindings(env.history),
+        *(_enough_bindings(env) if env.settings.unbound else ()),
         *await _gauges(env),
     ]
     if all(finding.is_past for finding in findings):
@@ -203,18 +206,8 @@ def _fits(now: Inventory) -> Iterable[Finding]:
             pods[pod.node_name].append(pod)
     for node in now.nodes:
         name, allocatable = node["metadata"]["name"], node["status"]["allocatable"]
-        cpu, memory = cpu_millicores(allocatable["cpu"]), whole_bytes(allocatable["memory"])
-        held = pods[name]
-        sums = {
-            "CPU requests": (sum(pod.requests.cpu_millicores for pod in held), cpu),
-            "memory requests": (sum(pod.requests.memory_bytes for pod in held), memory),
-            "nominal CPU": (sum(pod.nominal.cpu_millicores for pod in held) * 100, cpu * MAX_OVERCOMMIT_PERCENT),
-            "nominal memory": (sum(pod.nominal.memory_bytes for pod in held), memory),
-            "Pods": (len(held), int(allocatable["pods"])),
-        }
-        for what, (sum_, most) in sums.items():
-            if sum_ > most:
-                yield Finding(f"node {name} holds more {what} than fit: {sum_} of {most}")
+        size = NodeSize(allocatable["cpu"], allocatable["memory"], int(allocatable["pods"]))
+        yield from (Finding(f"node {name} holds {each}") for each in excesses(pods[name], size))
 
 
 def _nothing_open(now: Inventory) -> Iterable[Finding]:
@@ -240,6 +233,7 @@ def _past(env: Environment, deletions: Mapping[str, Sequence[Deletion]]) -> Iter
             asked_for = (
                 pod.ended_at is None
                 or pod.was_terminal
+                or not pod.node  # Nothing runs in an unbound Pod, so the operator may replace it.
                 or pod.uid in env.removed_pods
                 or pod.node_uid in env.removed_nodes
                 or env.load.ended.get(life.uid, pod.ended_at) < pod.ended_at
@@ -262,6 +256,36 @@ def _past_claims(history: History) -> Iterable[Finding]:
                 # If the Sandbox's status names no Pod, the test's watch may only be lagging, so the finding is
                 # uncertain.
                 yield Finding(text, life.uid, named is not None)
+
+
+def _past_bindings(history: History) -> Iterable[Finding]:
+    for text in history.occupancy.overfilled if history.occupancy else ():
+        yield Finding(f"overfilled: {text}", is_past=True)
+    for name in sorted(history.marked_after_binding):
+        yield Finding(f"Pod {name} was marked as unschedulable after its binding", is_past=True)
+
+
+def _enough_bindings(env: Environment) -> Iterable[Finding]:
+    """Check that the run has tested unbound Pods at all."""
+    bindings = env.history.bindings
+    if bindings[SANDBOX_KIND] < env.load.created * _LEAST_BINDINGS_PER_SANDBOX:
+        yield Finding(f"only {bindings[SANDBOX_KIND]} bindings for {env.load.created} Sandboxes", is_past=True)
+    if env.settings.pool and not bindings[SANDBOXPOOL_KIND]:
+        yield Finding("no Pod of the pool was bound", is_past=True)
+    if not env.disturbed("pods/binding"):
+        yield Finding("no fault hit a binding", is_past=True)
+
+
+def binding_figures(env: Environment) -> list[tuple[str, str]]:
+    """Return the rows that a run with unbound Pods adds to its table."""
+    if not env.settings.unbound:
+        return []
+    bindings, occupancy = env.history.bindings, env.history.occupancy
+    return [
+        ("bindings for Sandboxes, for the pool", f"{bindings[SANDBOX_KIND]}, {bindings[SANDBOXPOOL_KIND]}"),
+        ("faults in pods/binding, pods/status", f"{env.disturbed('pods/binding')}, {env.disturbed('pods/status')}"),
+        ("nodes overfilled", str(len(occupancy.overfilled)) if occupancy else "not checked"),
+    ]
 
 
 def _only_kwok_removed(pod: PodHistory, deletions: Sequence[Deletion]) -> bool:

@@ -2,6 +2,8 @@
 
 Sandboxes are created and deleted while the network, API server, etcd, operators, reporter and nodes fail. Then the
 faults end and the invariants are checked. The exit code is 1 if one was violated, and otherwise 0.
+
+With `--unbound`, the nodes are too small, so Sandboxes and the pool wait with unbound Pods until others are deleted.
 """
 
 import argparse
@@ -10,12 +12,14 @@ import sys
 import time
 from random import Random
 
-from tests.chaos.audit import repeated_attempts, report, settled, warm_starts
+from tests.chaos.audit import binding_figures, repeated_attempts, report, settled, warm_starts
 from tests.chaos.environment import Environment, Settings, chaos_environment
 from tests.chaos.faults import FaultInjector
 from tests.chaos.figures import spread, table
 
 POPULATION = 150
+# With unbound Pods the population falls this low from time to time, because the pool gets only what Sandboxes leave.
+LOW_POPULATION, LOW_SECONDS, CYCLE_SECONDS = 25, 10, 40
 PER_SECOND = 3.0
 BURST = 25
 SETTLE_SECONDS = 150.0
@@ -24,12 +28,13 @@ MAX_REQUESTS_PER_SANDBOX = 40.0
 
 async def live(env: Environment, rng: Random, seconds: float) -> None:
     """Create and delete Sandboxes for `seconds`: a few at a time, with an occasional burst."""
-    ends_at = time.monotonic() + seconds
+    began = time.monotonic()
     async with asyncio.TaskGroup() as group:
-        while time.monotonic() < ends_at:
+        while (elapsed := time.monotonic() - began) < seconds:
+            is_low = env.settings.unbound and elapsed % CYCLE_SECONDS > CYCLE_SECONDS - LOW_SECONDS
             count = BURST if rng.random() < 0.05 else 1
             group.create_task(env.load.create(count))
-            surplus = len(env.load.present) + count - POPULATION
+            surplus = len(env.load.present) + count - (LOW_POPULATION if is_low else POPULATION)
             if surplus > 0 or rng.random() < 0.2:
                 group.create_task(env.load.delete(*env.load.some(max(surplus, 1))))
             await asyncio.sleep(rng.expovariate(PER_SECOND))
@@ -48,6 +53,7 @@ def figures(env: Environment, injector: FaultInjector, rested_seconds: float) ->
             ("Sandboxes created, deleted", f"{env.load.created}, {env.load.deleted}"),
             ("started warm", warm_starts(env)),
             ("their Pods", sum(len(life.pods) for life in lives)),
+            *binding_figures(env),
             *((name, count) for name, count in sorted(injector.done.items())),
             *((f"faults injected: {name}", count) for name, count in sorted(injected.items())),
             ("replicas", env.settings.replicas),
@@ -72,6 +78,8 @@ async def run(settings: Settings, minutes: float) -> int:
         async with asyncio.TaskGroup() as group:
             group.create_task(live(env, Random(settings.seed + 1), minutes * 60))
             group.create_task(injector.run(minutes * 60))
+        if settings.unbound:
+            await env.make_room()
         rest_began = time.monotonic()
         findings = await settled(env, SETTLE_SECONDS, max_requests_per_sandbox=MAX_REQUESTS_PER_SANDBOX)
         print(figures(env, injector, time.monotonic() - rest_began))
@@ -90,10 +98,11 @@ def main() -> int:
     parser.add_argument("--lease", type=float, default=5.0, help="lease duration in seconds, with two replicas")
     parser.add_argument("--pool", type=int, default=0, help="size of a SandboxPool that most Sandboxes match")
     parser.add_argument("--start", choices=("AtOnce", "OnClaim"), default="AtOnce", help="start mode of the pool")
+    parser.add_argument("--unbound", action="store_true", help="let Sandboxes and the pool wait with unbound Pods")
     given = parser.parse_args()
     extra = {} if given.replicas is None else {"replicas": given.replicas}
     settings = Settings(given.seed, lease_seconds=given.lease, exiting=0.1, pool=given.pool, start=given.start, **extra)
-    return asyncio.run(run(settings, given.minutes))
+    return asyncio.run(run(settings.with_unbound_pods() if given.unbound else settings, given.minutes))
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -20,17 +20,23 @@ from sandberth.core.errors import SandberthError
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.kubeconfig import cluster_access
+from sandberth.kube.api.paths import node_path
 from sandberth.lab.burst.namespaces import create_namespace
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
-from sandberth.lab.cluster.nodes import NodeSize
+from sandberth.lab.cluster.nodes import NodeSize, node_object
 from tests.chaos.history import History
 from tests.chaos.load import Load
 from tests.chaos.programs import Availability, Replica, Supervised, elects_leaders, replica, reporter
 from tests.chaos.proxy import Proxy
 from tests.chaos.waiting import until
+from tests.occupancy import Occupancy
 
 NAMESPACE = "chaos"
+# Ten of these hold 60 small Sandboxes or 40 large ones, so the number of Pods, CPU and memory all become scarce.
+_SMALL_NODE = NodeSize("2", "8Gi", 6)
+_LARGE_NODE = NodeSize("16", "32Gi", 100)
+_SANDBOXES_PER_NEW_NODE = 4
 _READY_SECONDS = 120.0
 
 
@@ -38,7 +44,7 @@ _READY_SECONDS = 120.0
 class Settings:
     seed: int = 1
     nodes: int = 10
-    size: NodeSize = field(default_factory=lambda: NodeSize("16", "32Gi", 100))
+    size: NodeSize = _LARGE_NODE
     replicas: int = field(default_factory=lambda: 2 if elects_leaders() else 1)
     lease_seconds: float = 5.0
     exiting: float = 0.0  # `exiting` is the fraction of Sandboxes whose program exits by itself.
@@ -46,13 +52,18 @@ class Settings:
     # `start` becomes the SandboxPool's `spec.start`, which says when a warm Pod starts its program.
     start: str = "AtOnce"
     all_lead: bool = False  # `all_lead` disables leader election, so that all operator replicas write concurrently.
+    unbound: bool = False  # With `unbound`, Sandboxes and pools that wait for a node get Pods without one.
     report_seconds: float = 2.0
     name: str = field(default_factory=lambda: f"chaos-{os.getpid()}")
+
+    def with_unbound_pods(self) -> "Settings":
+        return replace(self, unbound=True, size=_SMALL_NODE)
 
     def operator_options(self) -> tuple[str, ...]:
         if not elects_leaders():
             return ()
-        return ("--lease-duration", f"{self.lease_seconds:g}s" if self.replicas > 1 and not self.all_lead else "0")
+        lease = f"{self.lease_seconds:g}s" if self.replicas > 1 and not self.all_lead else "0"
+        return ("--lease-duration", lease, *(("--scheduler-after", "1") if self.unbound else ()))
 
 
 @dataclass(slots=True)
@@ -93,6 +104,10 @@ class Environment:
             if verb in verbs and resource in {None, about}
         )
 
+    def disturbed(self, resource: str) -> int:
+        """Return how many requests for this resource the proxies have disturbed."""
+        return sum(each.proxy.disturbed[resource] for each in self.replicas)
+
     def written(self) -> int:
         """Return how many Sandbox and Pod writes the API server has executed for the operators."""
         return sum(each.written() for each in self.replicas)
@@ -104,6 +119,12 @@ class Environment:
         """Return once every replica is ready. Raises TimeoutError."""
         async with asyncio.timeout(seconds):
             await until(lambda: all(each.ready for each in self.replicas), 0.1)
+
+    async def make_room(self) -> None:
+        """Add enough nodes for all Sandboxes and the pool, as an autoscaler would."""
+        for number in range((len(self.load.present) + self.settings.pool) // _SANDBOXES_PER_NEW_NODE):
+            node = node_object(f"new-{number}", self.settings.size)
+            await self.until_success(partial(self.client.post, node_path(), node))
 
     async def all_ran(self, seconds: float) -> bool:
         """Return whether all Sandboxes that were not deleted are Running or Succeeded within `seconds`."""
@@ -161,6 +182,8 @@ async def chaos_environment(settings: Settings) -> AsyncIterator[Environment]:
             name = f"operator-{number}"
             proxy = await _proxy(stack, settings, cluster, number)
             replicas.append(replica(cluster, folder / name, proxy, *settings.operator_options()))
+        # Two leaders do not know each other's reservations, so they can overfill a node.
+        occupancy = Occupancy(settings.size) if settings.unbound and not settings.all_lead else None
         group = await stack.enter_async_context(asyncio.TaskGroup())
         env = Environment(
             settings=settings,
@@ -170,7 +193,7 @@ async def chaos_environment(settings: Settings) -> AsyncIterator[Environment]:
             session=session,
             replicas=replicas,
             reporter=reporter(cluster, folder, f"{settings.report_seconds:g}s"),
-            history=History(client, NAMESPACE),
+            history=History(client, NAMESPACE, occupancy),
             load=Load(client, NAMESPACE, Random(settings.seed), exiting=settings.exiting),
             availability=Availability(replicas),
             folder=folder,

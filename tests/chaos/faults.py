@@ -36,6 +36,8 @@ _FLAGS = (
 _READY = "kwok.sandberth.test/ready"
 # The probability that an injected API fault spares Lease requests. It is high so that leader election usually works.
 _LEASE_IS_SPARED = 0.7
+# A late request arrives before the Lease runs out. A new leader could not know of a binding that is still on its way.
+_LATEST_SECONDS = 3.0
 _WRITES = ("create", "patch", "update", "delete")
 _STATUS = ("update",), ("sandboxes/status",)
 _STREAMS = ("pods", "sandboxes", "nodes", "nodecapacities", "configmaps")
@@ -81,6 +83,8 @@ class FaultInjector:
             FaultType("Pod deleted", 2, self._delete_pod),
             FaultType("flag flipped", 2, self._flip_flag),
         )
+        if env.settings.unbound:
+            self._fault_types += (FaultType("proxy: bindings and marks", 8, partial(self._rules, self._bindings)),)
 
     async def run(self, seconds: float) -> None:
         """Inject faults for `seconds`, and return when all of them have been undone."""
@@ -152,6 +156,16 @@ class FaultInjector:
             Rule(Fault.STATUS, ("create",), ("pods",), status=422, probability=0.05),
             Rule(Fault.STATUS, ("create", "patch", "delete"), status=409, probability=0.2),
             Rule(Fault.STATUS, *_STATUS, status=409, probability=0.2),
+        ]
+
+    def _bindings(self) -> list[Rule]:
+        resources, share = ("pods/binding", "pods/status"), self._rng.uniform(0.1, 0.3)
+        return [
+            Rule(Fault.CUT, resources=resources, probability=share),
+            Rule(Fault.LATE, resources=resources, seconds=self._rng.uniform(0.1, _LATEST_SECONDS), probability=share),
+            Rule(Fault.DROP, resources=resources, probability=share / 3),
+            Rule(Fault.STATUS, resources=resources, status=504, probability=share / 3),
+            Rule(Fault.UNHEARD, resources=resources, probability=share / 3, count=2),
         ]
 
     def _no_watches(self) -> list[Rule]:

@@ -5,7 +5,7 @@ This module does not use the operator's watch code, because the operator is chec
 
 import asyncio
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -24,6 +24,8 @@ from sandberth.kube.names import (
     SANDBOX_KIND,
     WARM_LABEL,
 )
+from sandberth.kube.resources.pods import convert_pod
+from tests.occupancy import Occupancy
 
 Object = Mapping[str, Any]
 _TERMINAL = {"Succeeded", "Failed"}
@@ -33,7 +35,7 @@ _TERMINAL = {"Succeeded", "Failed"}
 class PodHistory:
     uid: str
     attempt: int
-    node: str
+    node: str  # `node` is "" until the Pod is bound.
     node_uid: str
     began_at: float
     ended_at: float | None = None  # `ended_at` is when the Pod reached a terminal phase or was deleted.
@@ -95,13 +97,17 @@ class History:
     A restarted API server cannot resume old watches (410 Gone). Each such gap is counted and closed by a new list.
     """
 
-    def __init__(self, client: Client, namespace: str) -> None:
+    def __init__(self, client: Client, namespace: str, occupancy: Occupancy | None = None) -> None:
         self.sandboxes: dict[str, SandboxHistory] = {}
         # Maps the UID of each Sandbox that had two live Pods at once to an error message.
         self.doubled: dict[str, str] = {}
         # Maps a Sandbox's UID to an error message if another Sandbox or a pool reused its Pod.
         self.reused: dict[str, str] = {}
         self.gaps = 0
+        self.occupancy = occupancy
+        self.unbound: set[str] = set()  # The UIDs of the Pods that wait for a binding now.
+        self.bindings: Counter[str] = Counter()  # Counts the Pods that were bound, by the kind of their owner.
+        self.marked_after_binding: set[str] = set()  # The names of Pods that were unschedulable on a node.
         self._client = client
         self._namespace = namespace
         self._owners: dict[str, str] = {}  # Maps a Pod's UID to the UID of its Sandbox.
@@ -129,6 +135,8 @@ class History:
             try:
                 if position is None:
                     listed = await self._client.get(path)
+                    if kind == "Pod" and self.occupancy is not None:
+                        self.occupancy.forget_pods()
                     for item in listed["items"]:
                         take(item, False)
                     self._close_gap(kind, {item["metadata"]["uid"] for item in listed["items"]})
@@ -151,6 +159,8 @@ class History:
 
     def _close_gap(self, kind: str, present: set[str]) -> None:
         now = time.monotonic()
+        if kind == "Pod":
+            self.unbound &= present
         for life in self.sandboxes.values():
             if kind == SANDBOX_KIND:
                 if life.gone_at is None and life.began_at is not None and life.uid not in present:
@@ -189,6 +199,7 @@ class History:
 
     def _pod(self, body: Object, gone: bool) -> None:
         metadata, status = body["metadata"], body.get("status") or {}
+        self._follow_binding(body, gone)
         if self._is_old(metadata):
             return
         owners = [o["uid"] for o in metadata.get("ownerReferences", ()) if o["kind"] == SANDBOX_KIND]
@@ -207,11 +218,11 @@ class History:
         number = labels.get(ATTEMPT_LABEL, "").rpartition(".")[2]
         pod = life.pods.get(metadata["uid"])
         if pod is None:
-            node_uid = (metadata.get("annotations") or {}).get(NODE_UID_ANNOTATION, "")
-            node = body["spec"].get("nodeName", "")
-            pod = PodHistory(metadata["uid"], int(number or 0), node, node_uid, time.monotonic())
+            pod = PodHistory(metadata["uid"], int(number or 0), "", "", time.monotonic())
             pod.name, pod.warm = metadata["name"], POOL_LABEL in labels
             life.pods[pod.uid] = pod
+        pod.node = body["spec"].get("nodeName", "")
+        pod.node_uid = (metadata.get("annotations") or {}).get(NODE_UID_ANNOTATION, "")
         pod.needs_resync = RESYNC_ANNOTATION in (metadata.get("annotations") or {})
         phase = status.get("phase", "")
         if (gone or phase in _TERMINAL) and pod.ended_at is None:
@@ -222,6 +233,20 @@ class History:
         live = [each for each in life.pods.values() if each.live]
         if len(live) > 1:
             self.doubled[owner] = " and ".join(f"Pod {each.uid} (attempt {each.attempt}, {each.node})" for each in live)
+
+    def _follow_binding(self, body: Object, gone: bool) -> None:
+        pod = convert_pod(body)
+        if self.occupancy is not None:
+            self.occupancy.observe(pod, gone=gone)
+        if pod.bound and pod.uid in self.unbound:
+            self.bindings[body["metadata"]["ownerReferences"][0]["kind"]] += 1
+        if pod.bound or gone:
+            self.unbound.discard(pod.uid)
+        else:
+            self.unbound.add(pod.uid)
+        conditions = (body.get("status") or {}).get("conditions") or ()
+        if pod.bound and any((each["type"], each["status"]) == ("PodScheduled", "False") for each in conditions):
+            self.marked_after_binding.add(pod.name)
 
     def _is_old(self, metadata: Object) -> bool:
         uid, version = metadata["uid"], int(metadata["resourceVersion"])

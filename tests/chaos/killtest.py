@@ -6,6 +6,9 @@ the previous burst is deleted. At the end the invariants are checked.
 
 With `--pool`, bursts are partly warm and partly cold, and kills also occur around each write that claims a warm Pod or
 refills the pool. With `--two-leaders`, both replicas write at the same time.
+
+With `--unbound`, the nodes hold only one burst and the pool. Each burst waits with unbound Pods until the previous one
+is deleted, and the kills occur around the writes that mark and bind those Pods.
 """
 
 import argparse
@@ -13,11 +16,13 @@ import asyncio
 import signal
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle
 
 from sandberth.kube.names import CLAIMED_ANNOTATION, RESYNC_ANNOTATION
-from tests.chaos.audit import repeated_attempts, report, settled, warm_starts
+from tests.chaos.audit import binding_figures, repeated_attempts, report, settled, warm_starts
 from tests.chaos.environment import Environment, Settings, chaos_environment
 from tests.chaos.figures import spread, table
 from tests.chaos.programs import Replica
@@ -38,6 +43,21 @@ POOL_MOMENTS = (
     "any moment",
     "after a refill's POST",
 )
+UNBOUND_MOMENTS = (
+    "before a binding",
+    "any moment",
+    "after a binding",
+    "before a mark",
+    "during a late binding",
+    "any moment",
+    "after a mark",
+    "during a late mark",
+    "after an unbound POST",
+)
+# The previous burst stays at least this long after a burst begins, and until new Sandboxes have unbound Pods.
+CROWDED_SECONDS = 3.0
+UNBOUND_SECONDS = 30.0
+LATE_SECONDS = 1.0
 RESYNC = "before the second patch"
 # The test kills the operator while a proxy intercepts one of the API requests in TRAPS. Each entry holds the proxy's
 # action, the request's verb, its resource, and a text that its body must contain.
@@ -50,6 +70,13 @@ TRAPS = {
     "after a claim's patch": (Fault.TRAP_AFTER, "patch", "pods", CLAIMED_ANNOTATION),
     "after a refill's POST": (Fault.TRAP_AFTER, "create", "pods", '"SandboxPool"'),
     RESYNC: (Fault.TRAP, "patch", "pods", f'"{RESYNC_ANNOTATION}":null'),
+    "after an unbound POST": (Fault.TRAP_AFTER, "create", "pods", '"schedulerName":"sandberth-operator"'),
+    "before a mark": (Fault.TRAP, "patch", "pods/status", ""),
+    "during a late mark": (Fault.LATE, "patch", "pods/status", ""),
+    "after a mark": (Fault.TRAP_AFTER, "patch", "pods/status", ""),
+    "before a binding": (Fault.TRAP, "create", "pods/binding", ""),
+    "during a late binding": (Fault.LATE, "create", "pods/binding", ""),
+    "after a binding": (Fault.TRAP_AFTER, "create", "pods/binding", ""),
 }
 
 
@@ -67,6 +94,8 @@ class Kill:
 
 def moments(settings: Settings) -> tuple[str, ...]:
     """Return the kill points that the run cycles through."""
+    if settings.unbound:
+        return UNBOUND_MOMENTS
     if not settings.pool:
         return MOMENTS
     return (*POOL_MOMENTS, *([RESYNC] if settings.start == "OnClaim" else []), *MOMENTS)
@@ -86,17 +115,28 @@ def kill_replica(kill: Kill, victim: Replica) -> None:
 def trap(kill: Kill, victim: Replica) -> Rule:
     """Return a proxy rule that kills the replica when it sends the request named by `kill.moment`."""
     fault, verb, resource, text = TRAPS[kill.moment]
-    return Rule(fault, [verb], [resource], containing=text.encode(), count=1, action=lambda: kill_replica(kill, victim))
+    action = partial(kill_replica, kill, victim)
+    return Rule(fault, [verb], [resource], containing=text.encode(), count=1, seconds=LATE_SECONDS, action=action)
+
+
+async def delete_burst(env: Environment, burst: list[str]) -> None:
+    if env.settings.unbound:
+        await asyncio.sleep(CROWDED_SECONDS)
+        with suppress(TimeoutError):  # The audit reports a lack of bindings.
+            await asyncio.wait_for(until(lambda: len(env.history.unbound) > env.settings.pool), UNBOUND_SECONDS)
+    await env.load.delete(*burst)
 
 
 async def kill_once(env: Environment, moment: str, previous: list[str]) -> tuple[Kill, list[str], bool]:
     """Kill the operator during a burst of creates. Return the kill, the Sandbox names, and whether all of them ran."""
     kill = Kill(moment)
     creating = asyncio.create_task(env.load.create(BURST, PER_SECOND))
-    deleting = asyncio.create_task(env.load.delete(*previous))
+    deleting = asyncio.create_task(delete_burst(env, previous))
     await asyncio.sleep(env.rng.uniform(0.05, BURST / PER_SECOND))
     more: list[str] = []
     if moment == "any moment":
+        if env.settings.unbound:
+            await asyncio.sleep(env.rng.uniform(0, CROWDED_SECONDS + 1))
         kill_replica(kill, env.active)
     else:
         # Give every replica's proxy the rule that kills the operator, because the leader may change.
@@ -106,8 +146,10 @@ async def kill_once(env: Environment, moment: str, previous: list[str]) -> tuple
         while kill.victim is None:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"no request reached the trap {moment!r}; logs: {env.folder}")
-            # Keep creating Sandboxes until the operator sends the request at which the test kills it.
-            more += await env.load.create()
+            # Keep creating Sandboxes until the operator sends the request at which the test kills it. On small nodes
+            # they would not fit, and the waiting burst causes that request anyway.
+            if not env.settings.unbound:
+                more += await env.load.create()
             await asyncio.sleep(0.2)
         for each in env.replicas:
             each.proxy.rules = ()
@@ -156,6 +198,8 @@ async def run(settings: Settings, kills: int) -> int:
                 break
         if settings.pool and not warm_starts(env):
             findings.append("no Sandbox started warm")
+        if settings.unbound:
+            await env.make_room()
         rest = await settled(env, SETTLE_SECONDS, max_requests_per_sandbox=MAX_REQUESTS_PER_SANDBOX)
         times = [kill.served_after for kill in done if kill.served_after is not None]
         requests = env.asked("create", "patch", "update", "delete", "get") / env.load.created
@@ -166,6 +210,7 @@ async def run(settings: Settings, kills: int) -> int:
                     ("kills", sum(each.kills for each in env.replicas)),
                     ("Sandboxes", env.load.created),
                     ("started warm", warm_starts(env)),
+                    *binding_figures(env),
                     ("claims lost to another", sum(life.lost_claims for life in env.history.sandboxes.values())),
                     ("warm Pods used twice", len(env.history.reused)),
                     ("doubled", len(env.history.doubled)),
@@ -198,12 +243,13 @@ def main() -> int:
     parser.add_argument("--pool", type=int, default=0, help="size of a SandboxPool that most Sandboxes match")
     parser.add_argument("--start", choices=("AtOnce", "OnClaim"), default="AtOnce", help="start mode of the pool")
     parser.add_argument("--two-leaders", action="store_true", help="run the replicas without an election")
+    parser.add_argument("--unbound", action="store_true", help="let Sandboxes and the pool wait with unbound Pods")
     given = parser.parse_args()
     extra = {} if given.replicas is None else {"replicas": given.replicas}
     lease = given.lease if given.lease is not None else 3.0 if given.pool else 5.0
     all_lead = given.two_leaders or not lease
     settings = Settings(given.seed, lease_seconds=lease, pool=given.pool, start=given.start, all_lead=all_lead, **extra)
-    return asyncio.run(run(settings, given.kills))
+    return asyncio.run(run(settings.with_unbound_pods() if given.unbound else settings, given.kills))
 
 
 if __name__ == "__main__":

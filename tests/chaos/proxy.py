@@ -60,6 +60,7 @@ class Proxy:
         # Counts the API server's responses by (verb, resource, status).
         self.answered: Counter[tuple[str, str, int]] = Counter()
         self.injected: Counter[str] = Counter()
+        self.disturbed: Counter[str] = Counter()  # Counts the requests that a rule has hit, by resource.
         # `wrote_at` is the monotonic time of the last successful API write through this proxy.
         self.wrote_at = 0.0
         self.watches: set[Watch] = set()
@@ -151,15 +152,20 @@ class Proxy:
         rule = chosen(self.rules, call, self._rng, content)
         if rule is not None:
             self.injected[str(rule)] += 1
+            self.disturbed[call.resource] += 1
             instead = await self._before(rule, request)
             if instead is not None:
                 return instead
         if call.verb == "watch":
             return await self._pass_watch(request, call, rule)
         # Forward the request in its own task, so that it reaches the API server even if the client dies.
-        delivery = asyncio.create_task(self._deliver(request, call, content))
+        late = rule if rule is not None and rule.fault is Fault.LATE else None
+        delivery = asyncio.create_task(self._deliver(request, call, content, late.seconds if late else 0.0))
         self._deliveries.add(delivery)
         delivery.add_done_callback(self._delivered)
+        if late:
+            late.action()
+            return _broken(request)
         try:
             answer, body = await asyncio.shield(delivery)
         except (aiohttp.ClientError, OSError):
@@ -222,7 +228,11 @@ class Proxy:
             del self._holding[id(request)]
         return _broken(request)
 
-    async def _deliver(self, request: web.Request, call: Call, content: bytes) -> tuple[aiohttp.ClientResponse, bytes]:
+    async def _deliver(
+        self, request: web.Request, call: Call, content: bytes, after_seconds: float
+    ) -> tuple[aiohttp.ClientResponse, bytes]:
+        if after_seconds:
+            await asyncio.sleep(after_seconds)
         async with self._send(request, content) as answer:
             body = await answer.read()
         self.answered[call.verb, call.resource, answer.status] += 1

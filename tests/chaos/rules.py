@@ -27,6 +27,8 @@ class Fault(StrEnum):
     # The proxy forwards the request, but closes the client's connection before the response. For a watch, it closes the
     # connection after `Rule.seconds`.
     CUT = "cut"
+    # The proxy closes the client's connection, runs `Rule.action`, and forwards the request `Rule.seconds` later.
+    LATE = "late"
     STATUS = "status"  # The proxy responds with an error status and does not forward the request.
     BLACKHOLE = "blackhole"  # The proxy keeps the connection open, but neither forwards nor answers the request.
     UNHEARD = "unheard"  # The proxy forwards the request and keeps the connection open, but never answers.

@@ -16,12 +16,14 @@ from sandberth.kube.names import (
     RESYNC_ANNOTATION,
     WARM_LABEL,
 )
+from sandberth.lab.cluster.nodes import NodeSize
 from tests.chaos import audit
 from tests.chaos.audit import Inventory
 from tests.chaos.churn import Sample, growth, judge, slope_per_hour
 from tests.chaos.deletions import Deletion
 from tests.chaos.history import History
 from tests.integration.support.sandboxes import view_differences
+from tests.occupancy import Occupancy
 
 Object = dict[str, Any]
 
@@ -58,7 +60,7 @@ def a_node(**allocatable: str) -> Object:
 
 @pytest.fixture
 def history() -> History:
-    return History(Client(ClusterAccess("http://127.0.0.1:1")), "chaos")
+    return History(Client(ClusterAccess("http://127.0.0.1:1")), "chaos", Occupancy(NodeSize("1", "1Gi", 10)))
 
 
 @pytest.fixture
@@ -187,6 +189,64 @@ def test_chaos_test_fails_if_a_sandbox_has_more_placement_attempts_than_it_ever_
     history._pod(a_pod("p1", attempt=3), False)
 
     assert "attempts [3] for 1 Pods" in texts(audit._past(stage, {}))
+
+
+@pytest.mark.parametrize(
+    ("first", "gone", "is_overfilled"),
+    [({}, False, True), ({}, True, False), ({"phase": "Succeeded"}, False, False), ({"node": "node-1"}, False, False)],
+)
+def test_chaos_test_fails_if_a_binding_overfills_a_node_even_for_a_moment(
+    history: History, first: Object, gone: bool, is_overfilled: bool
+) -> None:
+    history._pod(a_pod("p1", "first", node=first.get("node", "node-0")), False)
+    history._pod(a_pod("p2", node="", phase="Pending", version=3), False)
+    history._pod(a_pod("p1", "first", version=4, **first), gone)
+    history._pod(a_pod("p2", version=5), False)
+    history._pod(a_pod("p1", "first", version=6, **first), True)
+
+    expected = "overfilled: with Pod box, node node-0 held more CPU requests than fit: 2000 of 1000"
+    assert texts(audit._past_bindings(history)) == (expected if is_overfilled else "")
+
+
+def test_chaos_test_fails_if_a_late_mark_calls_a_bound_pod_unschedulable(history: History) -> None:
+    marked = {"status": {"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False"}]}}
+
+    history._pod(a_pod(node="") | marked, False)
+    assert texts(audit._past_bindings(history)) == ""
+
+    history._pod(a_pod(version=3) | marked, False)
+    assert "marked as unschedulable after its binding" in texts(audit._past_bindings(history))
+
+
+@pytest.mark.parametrize(("last_node", "is_lost"), [("", False), ("node-0", True)])
+def test_chaos_test_lets_the_operator_delete_a_pod_only_until_it_is_bound(
+    stage: Any, history: History, last_node: str, is_lost: bool
+) -> None:
+    history._pod(a_pod(node="", phase="Pending"), False)
+    history._pod(a_pod(node=last_node, phase="Pending", version=3), True)
+
+    assert ("nothing asked for that" in texts(audit._past(stage, {}))) is is_lost
+
+
+@pytest.mark.parametrize(
+    ("created", "pool", "faults", "text"),
+    [
+        (10, 0, 1, ""),
+        (11, 0, 1, "only 1 bindings for 11 Sandboxes"),
+        (10, 1, 1, "no Pod of the pool was bound"),
+        (10, 0, 0, "no fault hit a binding"),
+    ],
+)
+def test_chaos_test_with_unbound_pods_fails_if_it_has_hardly_tested_them(
+    stage: Any, created: int, pool: int, faults: int, text: str
+) -> None:
+    history = stage.history
+    history._pod(a_pod("p1", "direct"), False)
+    for version, node in enumerate(("", "node-1", "node-1"), 3):
+        history._pod(a_pod("p2", node=node, version=version), False)
+    stage.load.created, stage.settings, stage.disturbed = created, SimpleNamespace(pool=pool), lambda _: faults
+
+    assert texts(audit._enough_bindings(stage)) == text
 
 
 def a_warm_pod(uid: str = "w1", **fields: Any) -> Object:
