@@ -26,7 +26,7 @@ PARALLEL_PYTEST = GOGC=300 $(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist loadfile 
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus kubespawner image programs test test-all test-unit test-main-path test-rest test-programs test-integration test-newest coverage soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-copy bench-exec bench-scheduler bench-placement bench-gate bench-requests bench-decisions scale constraints clean
+.PHONY: help venv demo cluster cluster-down kind kind-down chromium docker prometheus kubespawner image programs test test-all test-unit test-main-path test-rest test-programs test-integration test-newest test-autoscaler coverage soak soak-kind test-page test-kind test-kind-down faults killtest chaos churn prove mutants check format docs reference bench bench-warm bench-warm-kind bench-copy bench-exec bench-scheduler bench-placement bench-gate bench-requests bench-decisions scale constraints clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -127,6 +127,10 @@ test-newest: test-programs ## tests that depend on the API server, on the newest
 	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver
 	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
+test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (10 minutes; Go builds it once: 4 minutes)
+	$(BIN)/python -m tests.autoscaler.karpenter
+	$(BIN)/pytest -q -s tests/autoscaler
+
 coverage: test-programs ## line and branch coverage of core/ and control/ by the unit and integration tests
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -q -n auto tests/unit
@@ -144,10 +148,10 @@ soak-kind: venv docker ## long tests on real kubelets: drains, kills, node outag
 faults: programs ## every kind of broken stream and failed write; a minute in which half of all creates fail
 	SANDBERTH_STORM_SECONDS=60 $(BIN)/pytest -q -s tests/integration/faults/test_fault_*.py
 
-killtest: programs ## SIGKILL of the active operator at N seeded moments of a burst (N=30, SEED=1, POOL=15, OPTIONS=--two-leaders)
+killtest: programs ## SIGKILL of the active operator at N seeded moments of a burst (N=30, SEED=1, POOL=15, OPTIONS=--two-leaders or --unbound)
 	$(BIN)/python -m tests.chaos.killtest --kills $(N) --seed $(SEED) --pool $(or $(POOL),0) $(OPTIONS)
 
-chaos: programs ## everything fails at once for minutes, then an audit (SEED=1, MINUTES=3, POOL=15)
+chaos: programs ## everything fails at once for minutes, then an audit (SEED=1, MINUTES=3, POOL=15, OPTIONS=--unbound)
 	$(BIN)/python -m tests.chaos.chaos --seed $(SEED) --minutes $(MINUTES) --pool $(or $(POOL),0) $(OPTIONS)
 
 churn: programs ## replace 20 Sandboxes per second and check for leaks (MINUTES=10)

@@ -1,4 +1,4 @@
-# The commands of .ci/run, side by side.
+# The commands of .ci/run, side by side, and the tests with Karpenter.
 name: ci
 on:
   push: {branches: [main]}
@@ -56,6 +56,25 @@ jobs:
       - if: failure()
         uses: actions/upload-artifact@v4
         with: {name: kind-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
+  autoscaler:
+    name: tests with Karpenter
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11"}
+      - uses: actions/setup-go@v5
+        with: {go-version-file: tests/autoscaler/gomod/karpenter/go.mod, cache: false}
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/sandberth/programs
+          key: "autoscaler-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/autoscaler/gomod/**') }}"
+          restore-keys: "autoscaler-${{ runner.os }}-"
+      - run: make test-autoscaler
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: {name: autoscaler-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
   image:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
