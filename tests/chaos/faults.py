@@ -83,18 +83,19 @@ class FaultInjector:
             FaultType("Pod deleted", 2, self._delete_pod),
             FaultType("flag flipped", 2, self._flip_flag),
         )
-        if env.settings.unbound:
-            self._fault_types += (FaultType("proxy: bindings and marks", 8, partial(self._rules, self._bindings)),)
 
     async def run(self, seconds: float) -> None:
         """Inject faults for `seconds`, and return when all of them have been undone."""
         ends_at = asyncio.get_running_loop().time() + seconds
+        for replica in self._env.replicas:
+            replica.proxy.standing_rules = self._disturbed_bindings() if self._env.settings.unbound else ()
         async with asyncio.TaskGroup() as group:
             while asyncio.get_running_loop().time() < ends_at:
                 (fault,) = self._rng.choices(self._fault_types, [fault.weight for fault in self._fault_types])
                 group.create_task(self._do(fault))
                 await asyncio.sleep(self._rng.uniform(1, 5))
         for replica in self._env.replicas:
+            replica.proxy.standing_rules = ()
             replica.proxy.heal()
 
     async def _do(self, fault: FaultType) -> None:
@@ -158,14 +159,16 @@ class FaultInjector:
             Rule(Fault.STATUS, *_STATUS, status=409, probability=0.2),
         ]
 
-    def _bindings(self) -> list[Rule]:
-        resources, share = ("pods/binding", "pods/status"), self._rng.uniform(0.1, 0.3)
+    def _disturbed_bindings(self) -> list[Rule]:
+        """Return rules for a whole run. Bindings come in bursts, which faults of a few seconds would mostly miss."""
+        rule = partial(Rule, resources=("pods/binding", "pods/status"))
         return [
-            Rule(Fault.CUT, resources=resources, probability=share),
-            Rule(Fault.LATE, resources=resources, seconds=self._rng.uniform(0.1, _LATEST_SECONDS), probability=share),
-            Rule(Fault.DROP, resources=resources, probability=share / 3),
-            Rule(Fault.STATUS, resources=resources, status=504, probability=share / 3),
-            Rule(Fault.UNHEARD, resources=resources, probability=share / 3, count=2),
+            rule(Fault.CUT, probability=0.08),
+            rule(Fault.LATE, seconds=0.3, probability=0.04),
+            rule(Fault.LATE, seconds=_LATEST_SECONDS, probability=0.04),
+            rule(Fault.DROP, probability=0.02),
+            rule(Fault.STATUS, status=504, probability=0.02),
+            rule(Fault.UNHEARD, probability=0.02, count=2),
         ]
 
     def _no_watches(self) -> list[Rule]:

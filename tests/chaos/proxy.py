@@ -56,6 +56,7 @@ class Proxy:
 
     def __init__(self, server: str, tls: ssl.SSLContext | None, rng: Random) -> None:
         self.rules: Sequence[Rule] = ()
+        self.standing_rules: Sequence[Rule] = ()  # These apply after `rules`, and `heal` keeps them.
         self.asked: Counter[tuple[str, str]] = Counter()  # Counts incoming requests by (verb, resource).
         # Counts the API server's responses by (verb, resource, status).
         self.answered: Counter[tuple[str, str, int]] = Counter()
@@ -149,7 +150,7 @@ class Proxy:
         call = call_of(request.method, request.path, request.query)
         self.asked[call.verb, call.resource] += 1
         content = await request.read()
-        rule = chosen(self.rules, call, self._rng, content)
+        rule = chosen([*self.rules, *self.standing_rules], call, self._rng, content)
         if rule is not None:
             self.injected[str(rule)] += 1
             self.disturbed[call.resource] += 1
