@@ -66,8 +66,9 @@ class PoolHarness(Harness):
         stored["metadata"]["resourceVersion"] = self.api.next_version()
         return copy.deepcopy(stored)
 
-    async def try_pod(self, _body):
-        return copy.deepcopy(self.pod(self.warm))
+    async def try_pod(self, body):
+        is_warm = body["metadata"]["ownerReferences"][0]["kind"] == "SandboxPool"
+        return copy.deepcopy(self.pod(self.warm) if is_warm else body)
 
     async def delete_warm_pod(self, pod):
         return await self.api.delete_pod(pod.namespace, pod.name, pod.uid, pod.resource_version)
