@@ -18,6 +18,7 @@ from sandberth.core.parameters import Parameters
 from sandberth.core.placement import choose, place, score
 from sandberth.core.resources import Requests, Resources
 from sandberth.core.sampling import MAX_CARDS_PER_NODE, Sampler
+from sandberth.core.spare import divide
 from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
 from tests.prove.sums import verify_sums
 
@@ -35,6 +36,7 @@ PARAMETERS = st.builds(
     sampler=st.sampled_from(Sampler),
     projected_usage=st.booleans(),
     image_locality=st.booleans(),
+    target_load_percent=st.sampled_from([0, 1, 75, 100]),
 )
 ASKS = st.builds(
     lambda cpu, memory, *, divides, images: Requirements(
@@ -105,6 +107,9 @@ def test_chosen_node_fits_and_has_the_lowest_score_of_the_sampled_nodes(
         uid = f"uid-of-n{number}"
         fleet.accept_report(a_report(uid, 2, allocated=Resources(allocated, 0), used=Resources(used, 0)), NOW_S)
     eligible = [node for node in fleet.nodes.values() if rejection(node, requirements, frozenset(), parameters) is None]
+    division = divide(fleet, requirements, parameters, NOW_S)
+    needed = [node for node in eligible if not division.is_spare(node)]
+    eligible = needed or [node for node in division.spare_nodes() if node in eligible][:1]
 
     decision = choose(fleet, requirements, parameters=parameters, rng=Random(seed), now_s=NOW_S)
 

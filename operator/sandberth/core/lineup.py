@@ -7,6 +7,7 @@ first and another out of CPU. So each node's room is expressed as the share of t
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
+from operator import truediv
 from typing import Generic, NamedTuple, TypeVar
 
 N = TypeVar("N")
@@ -26,11 +27,12 @@ class Load(NamedTuple):
     pods: float
 
     def plus(self, size: "Load", count: int = 1) -> "Load":
-        return Load(*(amount + count * more for amount, more in zip(self, size, strict=True)))
-
-    def ratios(self, unit: "Load") -> list[float]:
-        """Return each amount divided by that of `unit`, unless that is zero."""
-        return [amount / each for amount, each in zip(self, unit, strict=True) if each]
+        return Load(
+            self.nominal_cpu + count * size.nominal_cpu,
+            self.requested_cpu + count * size.requested_cpu,
+            self.memory + count * size.memory,
+            self.pods + count * size.pods,
+        )
 
 
 class Lineup(Generic[N]):
@@ -43,10 +45,12 @@ class Lineup(Generic[N]):
         self, nodes: Sequence[N], rooms: Iterable[Load], load: Load, unit: Load, *, fleet_size: int, now_s: float
     ) -> None:
         self.nodes = nodes
-        self._positions = {node: position for position, node in enumerate(nodes)}
-        # How many units the first node holds, the first two, and so on.
-        self._room_sums = list(accumulate(min(room.ratios(unit)) for room in rooms))
-        self._load, self._unit = load, unit
+        self._positions = dict(zip(nodes, range(len(nodes)), strict=True))
+        self._load = load
+        self._unit = [max(amount, 1) for amount in unit]
+        # At index n, how many units the first n nodes hold. The list grows only as far as it is needed.
+        self._room_sums = [0.0]
+        self._later_sums = accumulate(min(map(truediv, room, self._unit)) for room in rooms)
         self._reuses = fleet_size // _NODES_FOR_EACH_REUSE
         self._expires_s = now_s + fleet_size * _SECONDS_FOR_EACH_NODE
 
@@ -60,8 +64,10 @@ class Lineup(Generic[N]):
 
     def needed(self, size: Load, count: int) -> int:
         """Return how many nodes, from the first, the load needs with `count` more Sandboxes of this size."""
-        units = max(self._load.plus(size, count).ratios(self._unit))
-        return min(bisect_left(self._room_sums, units - _ROUNDING) + 1, len(self.nodes))
+        units, sums = max(map(truediv, self._load.plus(size, count), self._unit)) - _ROUNDING, self._room_sums
+        while sums[-1] < units and len(sums) <= len(self.nodes):
+            sums.append(next(self._later_sums))
+        return min(bisect_left(sums, units), len(self.nodes))
 
     def position(self, node: N) -> int:
         """Return a node's index in `nodes`, or -1 if it is not in the lineup."""

@@ -98,7 +98,12 @@ def _line_up(
     parameters: Parameters,
     now_s: float,
 ) -> Lineup[Node]:
-    nodes = [node for node in fleet.nodes.values() if admits(node, requirements)]
+    is_selective = requirements.constraints.selective
+    nodes = [
+        node
+        for node in fleet.nodes.values()
+        if (admits(node, requirements) if is_selective or node.restricted else node.unschedulable_reason is None)
+    ]
     for name in devices:
         nodes = [node for node in nodes if node.facts.allocatable.extended.get(name)]
     nodes.sort(key=lambda node: (lasting_tier(node, requirements, now_s), node.facts.created_at, node.facts.name))

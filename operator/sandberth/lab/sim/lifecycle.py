@@ -42,6 +42,8 @@ class Lifecycle:
         self._requests = requests(world.settings, world.run)
         self._requirements_by_size: dict[int, Requirements] = {}
         self._waiting: deque[PendingRequest] = deque()
+        # With an autoscaler Sandboxes wait for a minute, and retrying them often would take most of a run's time.
+        self._retry_us = MICROSECONDS if world.settings.autoscaler else RETRY_US
         self._claim_latencies = world.stream("claim latencies")
         self.pool = None if world.settings.pool is None else Pool(world, world.settings.pool)
 
@@ -96,7 +98,7 @@ class Lifecycle:
     def _wait(self, pending: PendingRequest) -> None:
         self._tally.refused += 1
         if not self._waiting:
-            self._clock.after(RETRY_US, self._try_waiting)
+            self._clock.after(self._retry_us, self._try_waiting)
         self._waiting.append(pending)
         self._tally.waiting += 1
 
@@ -116,7 +118,7 @@ class Lifecycle:
             sizes = Counter(request.cpu_millicores for request, _, _ in self._waiting)
             self.pool.preempt(Demand(self._requirements(size), count) for size, count in sizes.items())
         if self._waiting:
-            self._clock.after(RETRY_US, self._try_waiting)
+            self._clock.after(self._retry_us, self._try_waiting)
 
     def _try(self, pending: PendingRequest) -> bool:
         request, number, excluded = pending

@@ -43,7 +43,7 @@ def test_daily_rate_is_five_times_as_high_at_noon_as_at_midnight_and_lifetimes_a
 
 
 def test_target_load_saves_a_fifth_of_the_node_hours_while_the_load_falls():
-    evening = replace(DAY, duration=FIRST_MIDNIGHT_SECONDS, measure_after=4 * 3600, rate=0.7, nodes=20)
+    evening = replace(DAY, duration=12 * 3600, measure_after=4 * 3600, rate=0.4, nodes=12)
 
     off, on = (each["autoscaler"] for each in as_json(evening, run_all(evening, workers=1))["results"].values())
 
