@@ -63,6 +63,8 @@ rules:
 - {apiGroups: [""], resources: [persistentvolumeclaims, persistentvolumes], verbs: [get]}
 - {apiGroups: [""], resources: [resourcequotas], verbs: [list]}
 - {apiGroups: [""], resources: [namespaces], verbs: [get, list]}
+# explain reads what autoscalers say about an unbound Pod
+- {apiGroups: [""], resources: [events], verbs: [list]}
 # doctor looks for policies that open closed Sandboxes
 - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list]}
 - {apiGroups: [apps], resources: [deployments, daemonsets], verbs: [get, list, watch]}

@@ -277,3 +277,41 @@ def test_top_watch_prints_updates_until_ctrl_c(node_group: NodeGroup, inspector:
         assert any("1 node, 1 schedulable; 1 Sandbox," in line for line in process.stdout)
         process.send_signal(signal.SIGINT)
         assert process.wait(timeout=20) == 0
+
+
+def test_explain_shows_why_an_autoscaler_adds_no_node_for_the_unbound_pod_of_a_sandbox(
+    ask: Ask, node_group: NodeGroup, objects: Objects, operator: OperatorProgram, namespace: str
+) -> None:
+    def marked_pod() -> Object | None:
+        pod = objects.get("Pod", "box", namespace)
+        return pod if pod and condition(pod["status"], "PodScheduled") else None
+
+    def karpenter_says(name: str, uid: str, minute: int) -> None:
+        about = {"kind": "Pod", "namespace": namespace, "name": "box", "uid": uid}
+        event = {"involvedObject": about, "source": {"component": "karpenter"}, "reason": "FailedScheduling"}
+        event |= {"message": name, "lastTimestamp": f"2030-01-01T00:0{minute}:00Z"}
+        objects.create(
+            {"apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": namespace}, **event}
+        )
+
+    usual = operator.command
+    operator.stop()
+    try:
+        operator.command = [*usual, "--scheduler-after", "1"]
+        operator.restart()
+        node_group.apply("box", an_image_spec())
+        karpenter_says("too-large", wait_for(marked_pod)["metadata"]["uid"], 0)
+        karpenter_says("about-an-earlier-pod", "another-uid", 1)
+
+        sandbox, pod = (ask("explain", f"{kind}/box", "-n", namespace) for kind in ("sandbox", "pod"))
+    finally:
+        operator.stop()
+        operator.command = usual
+        operator.restart()
+
+    answer = {
+        "reason": "NoNodeAdded",
+        "message": "Karpenter adds no node for it (as of 2030-01-01T00:00:00Z): too-large",
+    }
+    assert sandbox["unboundPod"] == {"schedulerName": names.UNBOUND_SCHEDULER_NAME, "autoscaler": answer}
+    assert pod["message"] == f"It has no node, and waits for the operator to bind it. {answer['message']}"

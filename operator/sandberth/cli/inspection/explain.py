@@ -50,7 +50,8 @@ def show_explanation(
 ) -> None:
     """Explain a Sandbox: the recorded decision, its conditions in plain words, and what would happen now.
 
-    For a pending Sandbox it shows what must change. The nodes closest to fitting come first.
+    For a pending Sandbox it shows what must change, and what an autoscaler has answered. The nodes
+    closest to fitting come first.
 
     For a Pod with `schedulerName: sandberth` it shows the compared nodes, and whether kube-scheduler chose another.
 
@@ -128,6 +129,9 @@ def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) ->
     where = f" on {status.node_name}" if status.node_name else ""
     typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
     _print_conditions(answer)
+    if (unbound := answer.unbound) is not None:
+        typer.echo(f"\nIts Pod has no node, and {unbound.waits_for}.")
+        typer.echo(printable(f"  {unbound.autoscaler.message}."))
     if (start := answer.start) is not None and start.pool:
         typer.echo("\n" + printable(f"Warm start: Pod {start.pod} from pool {start.pool}."))
     elif start is not None and start.reason:
@@ -235,7 +239,7 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
 def _document(answer: "Explanation") -> dict[str, Any]:
     from sandberth.cli.inspection.analysis.wording import in_words  # noqa: PLC0415
 
-    sandbox, now = answer.sandbox, answer.now
+    sandbox, now, unbound = answer.sandbox, answer.now, answer.unbound
     status = sandbox.status
     return {
         "namespace": sandbox.namespace,
@@ -246,6 +250,7 @@ def _document(answer: "Explanation") -> dict[str, Any]:
         "conditions": [{**each.to_api(), "inWords": in_words(each, status.phase)} for each in status.conditions],
         "recorded": None if status.placement is None else status.placement.to_api(),
         "start": None if answer.start is None else {"warm": bool(answer.start.pool), **asdict(answer.start)},
+        "unboundPod": unbound and {"schedulerName": unbound.scheduler_name, "autoscaler": asdict(unbound.autoscaler)},
         "now": None if now is None else _now_entry(now),
     }
 

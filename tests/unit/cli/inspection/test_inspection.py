@@ -188,6 +188,30 @@ def test_placement_explanation_names_the_untolerated_taint_or_the_missing_label(
     assert obstacle_for(labelled, constraints=constraints).lacking == "node-a lacks the label arch=x"
 
 
+@pytest.mark.parametrize(
+    ("keys", "shown", "remedy"),
+    [
+        (["karpenter.sh/disrupted"], 1, "an autoscaler is removing"),
+        (["team", "ToBeDeletedByClusterAutoscaler"], 2, "an autoscaler is removing"),
+        (["karpenter.sh/unregistered", "startup-taint.cluster-autoscaler.kubernetes.io/cni"], 2, "the node is still"),
+        (["team", "karpenter.sh/unregistered"], 1, "tolerate"),
+    ],
+)
+def test_placement_explanation_never_advises_tolerating_a_taint_of_an_autoscaler(keys, shown, remedy) -> None:
+    obstacle = obstacle_for(a_fleet(a_node(taints=tuple(Taint(key, "", "NoSchedule") for key in keys))))
+
+    assert obstacle.lacking == f"node-a has the taint {', '.join(f'{key}:NoSchedule' for key in keys[:shown])}"
+    assert obstacle.remedy.startswith(remedy)
+
+
+def test_placement_explanation_lists_a_node_with_a_lasting_taint_before_one_that_is_being_removed() -> None:
+    keys = {"a": "karpenter.sh/disrupted", "b": "team"}
+
+    obstacle = obstacle_for(a_fleet(*(a_node(name, taints=(Taint(keys[name], "", "NoSchedule"),)) for name in keys)))
+
+    assert (obstacle.nodes, obstacle.remedy.split()[0]) == (("b", "a"), "tolerate")
+
+
 @pytest.mark.parametrize("reason", list(Rejection))
 def test_every_node_rejection_reason_has_a_suggested_remedy(reason: Rejection) -> None:
     fleet = a_fleet()

@@ -8,6 +8,7 @@ from pydantic import ValidationError
 
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
+from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unbound
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.control.cache.stores import cached_sandbox
 from sandberth.core.errors import SandberthError
@@ -15,7 +16,7 @@ from sandberth.core.fit import Requirements
 from sandberth.core.placement import ImageChoice, ScoredNode, choose, evaluate_all
 from sandberth.core.spare import divide
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import sandbox_path
+from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.objects import describe
@@ -69,6 +70,7 @@ class Explanation:
     now: Now | None
     missing_right: ApiError | None = None
     start: Start | None = None  # How the Sandbox started (warm or cold), or None if it has no Pod.
+    unbound: UnboundPod | None = None
 
 
 async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
@@ -83,13 +85,23 @@ async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Expla
         and not sandbox.spec.suspended
         and not (phase is not None and phase.is_terminal)
     )
+    unbound = None
     try:
+        # The Pod comes first, because a user who may read only this namespace cannot take the snapshot.
+        unbound = await _unbound_pod(snapshot, sandbox) if waits else None
         await snapshot.take()
-        return Explanation(sandbox, waits, await now_of(snapshot, sandbox), start=_start(sandbox, snapshot))
+        return Explanation(sandbox, waits, await now_of(snapshot, sandbox), None, _start(sandbox, snapshot), unbound)
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
-        return Explanation(sandbox, waits, None, error, _start(sandbox, None))
+        return Explanation(sandbox, waits, None, error, _start(sandbox, None), unbound)
+
+
+async def _unbound_pod(snapshot: ClusterSnapshot, sandbox: Sandbox) -> UnboundPod | None:
+    pod = await snapshot.state.api.get(pod_path(sandbox.namespace, sandbox.name))
+    if pod is None or all(owner["uid"] != sandbox.uid for owner in pod["metadata"].get("ownerReferences") or ()):
+        return None
+    return await explain_unbound(snapshot.state.api.client, pod)
 
 
 def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> Start | None:

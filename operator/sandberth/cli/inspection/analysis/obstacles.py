@@ -14,6 +14,14 @@ from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format
 from sandberth.core.wording import counted
 
 _EXAMPLES = 3
+# Autoscalers taint a node that they add or remove with one of these keys or prefixes. Nobody should tolerate them.
+_LEAVING_TAINTS = ("karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler")
+_STARTING_TAINTS = (
+    "karpenter.sh/unregistered",
+    "node.cloudprovider.kubernetes.io/uninitialized",
+    "startup-taint.cluster-autoscaler.kubernetes.io/",
+    "ignore-taint.cluster-autoscaler.kubernetes.io/",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +48,9 @@ def obstacles(
     for reason, nodes in rejected.items():
         lack = _LACKS.get(reason, _no_lack)
         lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
-        lacks.sort(key=lambda each: (each[0].never_fits, each[0].amount, each[1]))
+        lacks.sort(key=lambda each: (each[0].never_fits, bool(each[0].remedy), each[0].amount, each[1]))
         nearest, _, name = lacks[0]
-        remedy = _REMEDIES[reason].format(node=name)
+        remedy = nearest.remedy or _REMEDIES[reason].format(node=name)
         if nearest.amount == inf:
             remedy = "check the name of the resource, or add a node or a driver that provides it"
         elif nearest.never_fits:
@@ -62,6 +70,7 @@ class Lack(NamedTuple):
     never_fits: bool = False
     # A version of `text` with rounded CPU and byte amounts. If it is empty, `text` is shown instead.
     rounded_text: str = ""
+    remedy: str = ""  # Replaces the usual remedy if that would not help on this node.
 
 
 class _Formats(NamedTuple):
@@ -153,7 +162,14 @@ def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) ->
         if taint.effect != "PreferNoSchedule"
         and not any(each.tolerates(taint) for each in requirements.constraints.tolerations)
     ]
-    return Lack(len(taints), f"has the taint {', '.join(taints)}")
+    remedy = ""
+    if any(taint.startswith(_LEAVING_TAINTS) for taint in taints):
+        remedy = "an autoscaler is removing this node: wait for another one, or add one"
+    elif all(taint.startswith(_STARTING_TAINTS) for taint in taints):
+        remedy = "the node is still starting: wait until the taint is removed"
+    else:
+        taints = [taint for taint in taints if not taint.startswith(_STARTING_TAINTS)]
+    return Lack(len(taints), f"has the taint {', '.join(taints)}", remedy=remedy)
 
 
 def _selector(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:

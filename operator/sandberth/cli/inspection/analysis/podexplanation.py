@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import Any
 
 from sandberth.cli.inspection.analysis.scorerecords import LocalGet, Record, Reply, ask_local_process, ask_replicas
+from sandberth.cli.inspection.analysis.unboundpod import explain_unbound
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
@@ -42,6 +43,8 @@ async def explain_pod(
             raise
         missing = f"there is no Pod {name} in namespace {namespace}; use -n for another namespace"
         raise SandberthError(missing) from error
+    if pod["spec"]["schedulerName"] == names.UNBOUND_SCHEDULER_NAME and (unbound := await explain_unbound(client, pod)):
+        return PodExplanation(pod, "Unbound", f"It has no node, and {unbound.waits_for}. {unbound.autoscaler.message}")
     if (case := _not_for_our_scheduler(pod)) is not None:
         return PodExplanation(pod, *case)
     uid = pod["metadata"]["uid"]
