@@ -89,7 +89,9 @@ spec:
         description: "{{ $value | humanize }} Pods were evicted, deleted or lost with their node within 15 minutes."
         runbook_url: docs/runbook.md#sandberthpodslost
     - alert: SandberthImbalance
-      expr: max(sandberth_imbalance_cv) > 0.5 and sum(max by (node) (sandberth_node_sandboxes)) > 10 * sum(max by (state) (sandberth_nodes))
+      expr: |-
+        max(sandberth_imbalance_cv) > 0.5 and sum(max by (node) (sandberth_node_sandboxes)) > 10 * sum(max by (state) (sandberth_nodes))
+          unless on () sandberth_flag{key="best-of-k-target-load", value!="0"}
       for: 30m
       labels: {severity: info}
       annotations:

@@ -245,6 +245,17 @@ def test_prometheus_alerts_fire_only_after_their_configured_delay(
     check([a_case(alert, *case) for alert, case in FIRING.items()], tmp_path)
 
 
+@pytest.mark.parametrize(("target_load", "fires"), [("0", True), ("75", False)])
+def test_imbalance_alert_is_off_with_a_target_load(tmp_path: Path, target_load: str, fires: bool) -> None:
+    series, *rest = FIRING["SandberthImbalance"]
+    flag = {f'sandberth_flag{{key="best-of-k-target-load",value="{target_load}"}}': "1x64"}
+    case = a_case("SandberthImbalance", series | flag, *rest)
+    if not fires:
+        case["alert_rule_test"][-1]["exp_alerts"] = []
+
+    check([case], tmp_path)
+
+
 def test_restart_alert_fires_even_if_prometheus_scrapes_each_operator_process_only_once(tmp_path: Path) -> None:
     # Simulate a crash-looping operator: its start time metric disappears and returns with a new value every minute.
     lives = " ".join(f"stale {start}" for start in range(0, 3600, 60))
