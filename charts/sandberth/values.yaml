@@ -24,7 +24,7 @@ operator:
   leaseDuration: ""
   # Sandboxes reconciled at once; null: 96.
   concurrency: null
-  # Seconds after which a Sandbox without a node is left to kube-scheduler, for a cluster autoscaler to see; null: never.
+  # Seconds after which a Sandbox without a node gets a Pod that autoscalers see; null: never, or 1 with nodeAutoscaler.
   schedulerAfter: null
   # Seconds after which a Pod that kube-scheduler cannot bind is tried on another node; null: 30.
   unschedulableAfter: null
@@ -184,6 +184,11 @@ scheduler:
 # Feature flags that this release sets, such as best-of-k-sample-size: 5. You can set others live in the ConfigMap
 # sandberth-flags, and upgrades keep them.
 flags: {}
+
+nodeAutoscaler:
+  # Whether waiting Sandboxes ask Karpenter or Cluster Autoscaler for nodes, and spare nodes run empty. It changes the
+  # default of operator.schedulerAfter to 1, and that of the flag best-of-k-target-load to 75.
+  enabled: false
 
 admissionPolicies:
   # Whether the API server rejects forbidden Sandbox fields and reporter writes. The operator also checks Sandboxes, but

@@ -25,9 +25,15 @@
 {{- end }}
 {{- $_ := set .spec "replicas" (int $values.replicas) }}
 {{- if $isAlone }}{{- $_ := set .spec "strategy" (dict "type" "Recreate") }}{{- end }}
+{{- $env := list }}
 {{- if ($.Values.scheduler).enabled }}
-{{- $_ := set (first .spec.template.spec.containers) "env" (list (dict "name" "SANDBERTH_SCHEDULER_NAME" "value" "sandberth")) }}
+{{- $env = append $env (dict "name" "SANDBERTH_SCHEDULER_NAME" "value" "sandberth") }}
 {{- end }}
+{{- /* An option overrides this variable. In extraEnv it must replace it, because server-side apply rejects duplicates. */}}
+{{- $isPreset := ($.Values.nodeAutoscaler).enabled }}
+{{- range $values.extraEnv }}{{- if eq .name "SANDBERTH_SCHEDULER_AFTER" }}{{- $isPreset = false }}{{- end }}{{- end }}
+{{- if $isPreset }}{{- $env = append $env (dict "name" "SANDBERTH_SCHEDULER_AFTER" "value" "1") }}{{- end }}
+{{- if $env }}{{- $_ := set (first .spec.template.spec.containers) "env" $env }}{{- end }}
 {{- include "sandberth.program" (list $ . $values $options) }}
 {{- end }}
 {{- if eq .kind "PodDisruptionBudget" }}{{- $_ := set .spec "maxUnavailable" $values.podDisruptionBudget.maxUnavailable }}{{- end }}

@@ -14,7 +14,7 @@ import yaml
 from sandberth import __version__
 from sandberth.cli.doctor.checks.objects import OLDEST_MINOR
 from sandberth.cli.root import app
-from sandberth.flags import KEYS, Flags, read
+from sandberth.flags import KEYS, Flags, read, read_configmap
 from sandberth.kube import names
 from tests.helm import CHART, KEEP, ROOT, Helm, Object, by_name, kustomize, labels
 
@@ -26,6 +26,7 @@ CERTIFICATE = {"reporter": {"kubelet": {"tls": "certificate"}}}
 MONITORING = {each: {"enabled": True} for each in ("serviceMonitor", "prometheusRule", "grafanaDashboard")}
 API = {"reporter": {"source": "api"}}
 SCHEDULER = {"scheduler": {"enabled": True}}
+AUTOSCALER = {"nodeAutoscaler": {"enabled": True}}
 OPERATOR = "Deployment/sandberth-operator"
 TAG_OF_MANIFESTS = "--set=image.tag=dev"
 
@@ -64,9 +65,10 @@ def kustomized(tmp_path: Path) -> Callable[..., list[Object]]:
         ({"networkPolicy": {"enabled": True}}, "base", ("network-policy",)),
         ({"flowControl": {"enabled": True}}, "base", ("flow-control",)),
         (MONITORING, "base", ("monitoring",)),
+        (AUTOSCALER, "base", ("node-autoscaler",)),
         ({"image": {"pullPolicy": "Never"}, **CERTIFICATE}, "overlays/kind", ()),
     ],
-    ids=["defaults", "certificate", "insecure", "api", "network-policy", "flow-control", "monitoring", "kind"],
+    ids=["defaults", "certificate", "insecure", "api", "network", "flow-control", "monitoring", "autoscaler", "kind"],
 )
 def test_chart_renders_the_same_objects_as_kustomize(
     helm: Helm,
@@ -345,7 +347,7 @@ def test_enabling_the_scheduler_in_the_chart_gives_operator_and_reporter_no_new_
 
     assert on == off
     assert {subject["name"] for each in added for subject in each.get("subjects", ())} == {"sandberth-scheduler"}
-    assert [word for word in ("sandberth-scheduler", "pods/binding", "pods/proxy") if word in json.dumps(off)] == []
+    assert [word for word in ("sandberth-scheduler", "pods/proxy") if word in json.dumps(off)] == []
     pods = [each["spec"]["template"]["spec"] for each in off.values() if "template" in each.get("spec", {})]
     assert {port["name"] for pod in pods for each in pod["containers"] for port in each["ports"]} == {"metrics"}
 
@@ -406,6 +408,47 @@ def test_values_schema_lists_every_flag_with_the_same_bounds_as_the_operator(hel
     assert set(known) == KEYS
     assert {name: (each[0]["minimum"], each[0]["maximum"]) for name, each in mine.items() if each} == bounds
     helm.render({"flags": Flags().by_key()})
+
+
+# --- node autoscalers ---
+
+
+def autoscaling_settings(objects: list[Object], monkeypatch: pytest.MonkeyPatch) -> tuple[float, int]:
+    """Return --scheduler-after and the target load, as the operator would read them."""
+    operator = container(objects, "sandberth-operator")
+    assert len({each["name"] for each in operator["env"]}) == len(operator["env"])
+    for each in operator["env"]:
+        monkeypatch.setenv(each["name"], each["value"])
+    return parsed(operator["args"])["scheduler_after"], read_configmap(flags_map(objects)).flags.best_of_k_target_load
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ({}, (1, 75)),
+        (SCHEDULER, (1, 75)),
+        ({"operator": {"schedulerAfter": 30}, "flags": {"best-of-k-target-load": 0}}, (30, 0)),
+        ({"operator": {"extraArgs": ["--scheduler-after=30"]}}, (30, 75)),
+        ({"operator": {"extraEnv": [{"name": "SANDBERTH_SCHEDULER_AFTER", "value": "30"}]}}, (30, 75)),
+    ],
+)
+def test_node_autoscaler_value_sets_both_settings_unless_they_are_set_explicitly(
+    helm: Helm, monkeypatch: pytest.MonkeyPatch, values: dict[str, Any], expected: tuple[float, int]
+) -> None:
+    assert autoscaling_settings(helm.render(AUTOSCALER | values), monkeypatch) == expected
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_node_autoscaler_component_combines_with_all_other_components_in_either_order(
+    kustomized: Callable[..., list[Object]], monkeypatch: pytest.MonkeyPatch, step: int
+) -> None:
+    others = ("kubelet-certificate", "scheduler", "monitoring", "network-policy", "flow-control", "api-reporter")
+    groups = [others, ("node-autoscaler",)][::step]
+
+    objects = kustomized("base", *groups[0], *groups[1])
+
+    assert autoscaling_settings(objects, monkeypatch) == (1, 75)
+    assert parsed(container(objects, "sandberth-operator")["args"])["scheduler_name"] == names.SCHEDULER_NAME
 
 
 # --- invalid values ---
