@@ -17,6 +17,7 @@ _FIXES: dict[str, str] = {
     PlacedReason.REFUSED_BY_POLICY: "correct the Sandbox, or repair the policy or webhook that the message names",
     PlacedReason.INVALID_POD: "correct the Sandbox's spec: kubectl edit sandbox",
     PlacedReason.POD_NAME_TAKEN: "an unrelated Pod has that name: delete it, or rename the Sandbox",
+    PlacedReason.SCHEDULING_GATED: "ask the controller that owns the gate, such as Kueue, why it holds the Pod back",
     PlacedReason.INTERNET_NOT_ALLOWED: "enable Internet for the namespace as the message says, or use Isolated",
     PlacedReason.NETWORK_POLICY_MISSING: "the message says why; see also the findings about permissions",
     PlacedReason.SUSPENDED: "it was resumed; if this lasts, find out why its last Pod does not end: kubectl get pods",
