@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from sandberth.core.modes import AccountingMode
-from sandberth.lab.sim.distributions import MICROSECONDS, fixed
+from sandberth.lab.sim.distributions import MICROSECONDS, Distribution, fixed
 from sandberth.lab.sim.engine import simulate
-from sandberth.lab.sim.runs import as_json, autoscaler_result, run_all
+from sandberth.lab.sim.runs import autoscaler_result
 from sandberth.lab.sim.scenarios import SCENARIOS
 from sandberth.lab.sim.settings import Settings
 from sandberth.lab.sim.workload import FIRST_MIDNIGHT_SECONDS, requests
@@ -42,10 +42,10 @@ def test_daily_rate_is_five_times_as_high_at_noon_as_at_midnight_and_lifetimes_a
     assert max(each.lifetime_us for each in made) == 600 * MICROSECONDS
 
 
-def test_target_load_saves_a_fifth_of_the_node_hours_while_the_load_falls():
-    evening = replace(DAY, duration=12 * 3600, measure_after=4 * 3600, rate=0.4, nodes=12)
+def test_nodes_of_a_burst_run_empty_under_a_light_load_only_with_a_target_load():
+    settings = replace(BURST, burst=320, rate=0.2, lifetime=Distribution("exp", 300), duration=3000, target_load=75)
 
-    off, on = (each["autoscaler"] for each in as_json(evening, run_all(evening, workers=1))["results"].values())
+    off, on = (simulate(each, AccountingMode.OPTIMISTIC, 0).scans[-1].nodes for each in settings.variants)
 
-    assert on["node_hours"] <= 0.8 * off["node_hours"]
-    assert on["busiest"] <= 0.88
+    assert on <= 4
+    assert off >= 9
