@@ -4,13 +4,26 @@ import os
 from collections.abc import Callable, Iterator
 
 import pytest
+import yaml
 
 from sandberth.lab.cluster import services
+from sandberth.lab.cluster.assets import assets_directory
 from sandberth.lab.cluster.local import LocalCluster
 from tests.autoscaler.fleet import Fleet, fleets_in
 from tests.autoscaler.karpenter import running_karpenter
 from tests.integration.support.applying import wait_for_policies
 from tests.integration.support.harness import Objects
+
+COMPONENT = "manifests/components/node-autoscaler/kustomization.yaml"
+
+
+def component_settings() -> tuple[str, dict[str, str]]:
+    """Return the component's `--scheduler-after` and flags. A local cluster has no Deployment that it could patch."""
+    component = yaml.safe_load((assets_directory() / COMPONENT).read_text())
+    patches = {body["metadata"]["name"]: body for body in (yaml.safe_load(p["patch"]) for p in component["patches"])}
+    (container,) = patches["sandberth-operator"]["spec"]["template"]["spec"]["containers"]
+    variables = {each["name"]: each["value"] for each in container["env"]}
+    return variables["SANDBERTH_SCHEDULER_AFTER"], patches["sandberth-installed-flags"]["data"]
 
 
 @pytest.fixture(scope="session")
@@ -21,8 +34,9 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     try:
         LocalCluster.up(local_cluster.name, nodes=0, scheduler=True)
         services.install(local_cluster)
-        services.start_operator(local_cluster, "--scheduler-after", "1")
-        services.set_flags(local_cluster, {"best-of-k-target-load": "75"})
+        scheduler_after, flags = component_settings()
+        services.start_operator(local_cluster, "--scheduler-after", scheduler_after)
+        services.set_flags(local_cluster, flags)
         services.start_reporter(local_cluster)
         with running_karpenter(local_cluster):
             yield local_cluster
