@@ -69,8 +69,8 @@ spec:
   policyName: podbinding.sandberth.dev
   validationActions: [Deny]
 ---
-# A policy sees a Binding without its Pod, so this one runs once for each foreign Pod of the namespace. Match conditions
-# would run that often too. Only a selector spares kube-scheduler the cost, which is why the policy above demands a label.
+# A policy sees a Binding without its Pod, so this one runs once for each foreign Pod of the namespace, and so does its
+# match condition. Only a selector spares kube-scheduler that cost, which is why the policy above demands a label.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -84,8 +84,11 @@ spec:
       matchExpressions: [{key: sandberth.dev/attempt, operator: Exists}]
     resourceRules:
     - {apiGroups: [""], apiVersions: ["*"], operations: [CREATE], resources: [pods/binding], scope: "*"}
+  # A match condition converts each Pod once, and a validation would convert it three times.
+  matchConditions:
+  - {name: foreign, expression: "params.metadata.name == request.name"}
   validations:
-  - expression: "params.metadata.name != request.name"
+  - expression: "false"
     message: the operator may bind only Pods with the label sandberth.dev/attempt
     reason: Forbidden
 ---
