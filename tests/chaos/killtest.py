@@ -57,7 +57,7 @@ UNBOUND_MOMENTS = (
 # The previous burst stays at least this long after a burst begins, and until new Sandboxes have unbound Pods.
 CROWDED_SECONDS = 3.0
 UNBOUND_SECONDS = 30.0
-LATE_SECONDS = 1.0
+LATE_SECONDS = 0.5  # The late request arrives before its sender restarts, so it is not taken for a successor's write.
 RESYNC = "before the second patch"
 # The test kills the operator while a proxy intercepts one of the API requests in TRAPS. Each entry holds the proxy's
 # action, the request's verb, its resource, and a text that its body must contain.
