@@ -74,8 +74,13 @@ def _api_server(documents):
         protocol_version = "HTTP/1.1"
 
         def do_GET(self):
-            document = documents.get(self.path.partition("?")[0])
-            self.answer(404, {}) if document is None else self.answer(200, document)
+            path = self.path.partition("?")[0]
+            if path in documents:
+                self.answer(200, documents[path])
+            elif name := path.partition("/pods/")[2]:
+                self.answer(404, {"kind": "Status", "reason": "NotFound", "details": {"name": name, "kind": "pods"}})
+            else:
+                self.answer(404, {})
 
         def do_POST(self):
             self.rfile.read(int(self.headers["Content-Length"]))
