@@ -17,6 +17,7 @@ An allocation changes its state only on evidence from the API server, never beca
     OBSERVED         pod_ended                              (freed)
 
 If a create returns another live Pod than the attempt had, the earlier Pod is freed and the new one is ASSUMED.
+For a Pod that exists without a node, the binding takes the place of the create.
 
 Neither a report nor the response to a delete frees an allocation. An attempt that only a node's report lists counts as
 load, unless it has a tombstone, which records that its Pod was seen to end.
