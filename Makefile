@@ -127,7 +127,7 @@ test-newest: test-programs ## tests that depend on the API server, on the newest
 	SANDBERTH_BUILD=kube-apiserver $(BIN)/python -m sandberth.lab.cluster.programs kube-apiserver
 	SANDBERTH_BUILD=kube-apiserver $(PARALLEL_PYTEST) -m "versions and not soak" tests/integration
 
-test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (10 minutes; Go builds it once: 4 more)
+test-autoscaler: programs ## Sandboxes and plain Pods under Karpenter (7 minutes; Go builds it once: 4 more)
 	$(BIN)/python -m tests.autoscaler.karpenter
 	$(BIN)/pytest -q -s tests/autoscaler
 

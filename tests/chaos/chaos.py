@@ -36,7 +36,9 @@ async def live(env: Environment, rng: Random, seconds: float) -> None:
             group.create_task(env.load.create(count))
             surplus = len(env.load.present) + count - (LOW_POPULATION if is_low else POPULATION)
             if surplus > 0 or rng.random() < 0.2:
-                group.create_task(env.load.delete(*env.load.some(max(surplus, 1))))
+                # Random deletions would remove most waiting Sandboxes before their turn, and few would be bound.
+                choose = env.load.oldest if env.settings.unbound and rng.random() < 0.8 else env.load.some
+                group.create_task(env.load.delete(*choose(max(surplus, 1))))
             await asyncio.sleep(rng.expovariate(PER_SECOND))
 
 

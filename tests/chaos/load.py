@@ -70,6 +70,9 @@ class Load:
         known = sorted(self.present)
         return self._rng.sample(known, min(count, len(known)))
 
+    def oldest(self, count: int) -> list[str]:
+        return list(self.present)[:count]
+
     def _spec(self) -> dict[str, Any]:
         cpu, memory = self._rng.choice(_SIZES)
         metadata: dict[str, Any] = {}
