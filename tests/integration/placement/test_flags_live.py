@@ -295,8 +295,9 @@ def test_flags_command_marks_projected_usage_and_image_locality_flags_inactive_w
 
     changed = _flags_command(cluster, "set", "sandbox-placement-optimistic-resource-accounting=false")
 
-    rows = _flags_command(cluster).stdout.splitlines()[-2:]
-    for key, row in zip(("best-of-k-projected-usage", "best-of-k-image-locality"), rows, strict=True):
+    rows = _flags_command(cluster).stdout.splitlines()
+    for key in ("best-of-k-projected-usage", "best-of-k-image-locality"):
+        row = next(row for row in rows if row.startswith(key))
         assert row.split()[:4] == [key, "false", "false", "inactive"]
         assert "only while optimistic accounting or ID reconciliation is on" in row
         assert f"{key} becomes inactive" in changed.stderr
