@@ -9,7 +9,8 @@ from sandberth.kube import names
 from tests.integration.support.applying import CONTAINERS, refusal
 from tests.integration.support.harness import wait_for
 
-pytestmark = [pytest.mark.integration, pytest.mark.versions]
+# An operator would delete these Pods, because their owners do not exist.
+pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.usefixtures("no_operator")]
 
 POLICIES = Path(__file__).parents[3] / "manifests/base/admission-unbound.yaml"
 OPERATOR = f"system:serviceaccount:{names.NAMESPACE}:{names.OPERATOR_SERVICE_ACCOUNT}"

@@ -115,8 +115,8 @@ def test_prometheus_has_data_for_every_grafana_query_and_every_metric_that_an_al
         loaded = [rule["name"] for group in server.get("rules")["groups"] for rule in group["rules"]]
         panels = {(panel["title"], target["expr"]) for panel in PANELS for target in panel["targets"]}
         inputs = {(alert, selector) for alert, expr in ALERTS.items() for selector in SELECTOR.findall(expr)}
-        # Drop the filter on HTTP status codes, because it matches no series unless an operator request has failed.
-        inputs = {(alert, re.sub(r"\{code=.*", "", selector)) for alert, selector in inputs}
+        # Drop the filters that match no series unless a request has failed, or a flag is set.
+        inputs = {(alert, re.sub(r'\{code=.*|, value!="0"', "", selector)) for alert, selector in inputs}
 
         for title, expression in sorted(panels | inputs):
             asked = expression
