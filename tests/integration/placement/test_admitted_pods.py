@@ -1,5 +1,7 @@
 """Tests that a Sandbox runs wherever the same plain Pod would, whatever admission adds to it."""
 
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -9,7 +11,7 @@ from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import wait_for
 from tests.integration.support.node_group import a_sized_template, pod_creates
 from tests.integration.support.pools import Pool
-from tests.integration.support.sandboxes import Sandboxes
+from tests.integration.support.sandboxes import Sandboxes, simulate
 from tests.integration.support.webhook import mutating_webhook
 
 pytestmark = pytest.mark.integration
@@ -62,6 +64,18 @@ def test_burst_wastes_at_most_one_pod_if_admission_adds_a_node_selector(
 
     assert node_group.nodes_of()[node] >= 29
     assert len(pod_creates(audit, namespace, since)) <= 31
+
+
+def test_explain_judges_nodes_by_the_admitted_pod(node_group, admission_adds, cluster, namespace):
+    node_group.add_node()
+    admission_adds("/spec/nodeSelector", {"example.com/team": "elsewhere"}, "elsewhere")
+    node_group.apply("box", annotations=simulate(fail_reason="NodeAffinity"))
+    node_group.refused("box")
+
+    command = [sys.executable, "-m", "sandberth", "explain", "box", "-n", namespace, "--kubeconfig", cluster.kubeconfig]
+    said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
+
+    assert "Now: 0 of" in said
 
 
 @BOTH_PATHS

@@ -18,6 +18,7 @@ from sandberth.core.spare import divide
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition
+from sandberth.kube.podbuilding.admitted import as_admitted
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.objects import describe
 from sandberth.kube.resources.sandbox import Sandbox
@@ -124,25 +125,26 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     verdict = await snapshot.validate(sandbox)
     if verdict.requirements is None:
         return Now(None, verdict.message)
+    requirements, pod = verdict.requirements, snapshot.state.pod_of(sandbox.uid)
+    if pod is not None and pod.unbound is not None:
+        requirements = as_admitted(requirements, pod)
     candidates, rejected = evaluate_all(
-        snapshot.fleet, verdict.requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
+        snapshot.fleet, requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
     )
-    found = obstacles(rejected, verdict.requirements, snapshot.parameters)
+    found = obstacles(rejected, requirements, snapshot.parameters)
     placement = sandbox.status.placement
     if placement is not None and (placement.cold_attempt or 0) > placement.attempt:
         starts = Starts(cold_reason="it got no warm Pod when this attempt began")
     else:
-        starts = claim(snapshot, sandbox, verdict.requirements, 1)
-    giving_way = len(victims(snapshot, verdict.requirements, 1 - starts.warm))
-    division = divide(snapshot.fleet, verdict.requirements, snapshot.parameters, snapshot.now_s)
+        starts = claim(snapshot, sandbox, requirements, 1)
+    giving_way = len(victims(snapshot, requirements, 1 - starts.warm))
+    division = divide(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
     spare = frozenset(each.node.facts.name for each in candidates if division.is_spare(each.node))
     all_nodes = replace(snapshot.parameters, sample_size=None)
-    best = choose(
-        snapshot.fleet, verdict.requirements, parameters=all_nodes, rng=snapshot.state.rng, now_s=snapshot.now_s
-    )
+    best = choose(snapshot.fleet, requirements, parameters=all_nodes, rng=snapshot.state.rng, now_s=snapshot.now_s)
     by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
     by_scheduler = tuple(scheduler_features(sandbox.spec))
-    return Now(verdict.requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare)
+    return Now(requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare)
 
 
 async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:
