@@ -29,7 +29,7 @@ from tests.occupancy import excesses
 
 Object = dict[str, Any]
 
-_LEAST_BINDINGS_PER_SANDBOX = 0.03  # About a tenth are bound. Many are deleted while they wait.
+_LEAST_BINDINGS_PER_SANDBOX = 0.1
 _QUIET_SECONDS = 3.0
 _KWOK = "kwok"
 _CLOCKS_DIFFER_SECONDS = 0.5
