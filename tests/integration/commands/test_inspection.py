@@ -294,20 +294,12 @@ def test_explain_shows_why_an_autoscaler_adds_no_node_for_the_unbound_pod_of_a_s
             {"apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": namespace}, **event}
         )
 
-    usual = operator.command
-    operator.stop()
-    try:
-        operator.command = [*usual, "--scheduler-after", "1"]
-        operator.restart()
+    with operator.with_options("--scheduler-after", "1"):
         node_group.apply("box", an_image_spec())
         karpenter_says("too-large", wait_for(marked_pod)["metadata"]["uid"], 0)
         karpenter_says("about-an-earlier-pod", "another-uid", 1)
 
         sandbox, pod = (ask("explain", f"{kind}/box", "-n", namespace) for kind in ("sandbox", "pod"))
-    finally:
-        operator.stop()
-        operator.command = usual
-        operator.restart()
 
     answer = {
         "reason": "NoNodeAdded",

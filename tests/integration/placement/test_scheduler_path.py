@@ -385,14 +385,8 @@ def test_sandbox_that_needs_kube_scheduler_avoids_nodes_whose_kubelet_rejected_i
 @pytest.fixture
 def handing_over(operator: OperatorProgram) -> Iterator[None]:
     """Restart the operator so that it hands an unplaceable Sandbox to kube-scheduler after one second."""
-    usual = operator.command
-    operator.kill()
-    operator.command = [*usual, "--scheduler-after", "1"]
-    operator.restart()
-    yield
-    operator.kill()
-    operator.command = usual
-    operator.restart()
+    with operator.with_options("--scheduler-after", "1"):
+        yield
 
 
 def test_sandbox_that_needs_kube_scheduler_gets_an_unschedulable_pod_that_an_autoscaler_can_see(

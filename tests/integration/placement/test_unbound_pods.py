@@ -16,14 +16,8 @@ OURS = "sandberth-operator"
 
 @pytest.fixture(scope="module", autouse=True)
 def _asking(operator):
-    usual = operator.command
-    operator.stop()
-    operator.command = [*usual, "--scheduler-after", "1"]
-    operator.restart()
-    yield
-    operator.stop()
-    operator.command = usual
-    operator.restart()
+    with operator.with_options("--scheduler-after", "1"):
+        yield
 
 
 def asking_pods(objects, namespace, count):

@@ -11,6 +11,7 @@ import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -187,6 +188,20 @@ class OperatorProgram(Program):
     def restart(self) -> None:
         self.start()
         self.wait_ready()
+
+    @contextmanager
+    def with_options(self, *options: str):
+        """Run the operator with further options, and afterwards as before."""
+        usual = self.command
+        self.stop()
+        try:
+            self.command = [*usual, *options]
+            self.restart()
+            yield
+        finally:
+            self.stop()
+            self.command = usual
+            self.restart()
 
     @property
     def port(self) -> int | None:

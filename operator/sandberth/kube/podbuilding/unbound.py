@@ -9,6 +9,7 @@ from sandberth.core.node import NodeFacts
 from sandberth.kube import names
 from sandberth.kube.names import Network
 from sandberth.kube.podbuilding.building import pod_metadata
+from sandberth.kube.resources.objects import rfc3339
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
@@ -35,7 +36,7 @@ def unschedulable_patch(pod: PodFacts, now: datetime) -> dict[str, Any]:
         "status": "False",
         "reason": "Unschedulable",
         "message": "no node has room; Sandberth binds this Pod as soon as one has",
-        "lastTransitionTime": now.strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "lastTransitionTime": rfc3339(now),
     }
     metadata = {"uid": pod.uid, "resourceVersion": str(pod.resource_version)}
     return {"metadata": metadata, "status": {"conditions": [condition]}}

@@ -71,11 +71,11 @@ def _to_second(moment: datetime) -> datetime:
         raise ValueError("in UTC it is not in the years 1 to 9999") from error
 
 
-def _rfc3339(moment: datetime) -> str:
+def rfc3339(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-Timestamp = Annotated[AwareDatetime, AfterValidator(_to_second), PlainSerializer(_rfc3339, when_used="json")]
+Timestamp = Annotated[AwareDatetime, AfterValidator(_to_second), PlainSerializer(rfc3339, when_used="json")]
 """A timestamp in UTC and whole seconds, as Kubernetes stores it, so that it is unchanged when read back."""
 
 ConditionStatus = Literal["True", "False", "Unknown"]
