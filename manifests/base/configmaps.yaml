@@ -8,6 +8,7 @@ metadata:
   annotations:
     sandberth.dev/installed-flags: |
       best-of-k-image-locality=true
+      best-of-k-memory-ceiling=80
       best-of-k-projected-usage=true
       sandbox-placement-optimistic-resource-accounting=true
     sandberth.dev/keys: |
@@ -23,6 +24,7 @@ metadata:
       best-of-k-projected-usage  # switch: project a node's usage between reports; its installed value is inactive while the first two flags are both off
       best-of-k-image-locality  # switch: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
       best-of-k-target-load  # fill the oldest nodes to this percentage, so that an autoscaler can remove the others; 0 is off
+      best-of-k-memory-ceiling  # a node whose Sandboxes' limits exceed its memory takes none above this use, in percent; 0 is off; inactive while the first two flags are both off
 ---
 # The same values as in the annotation above. They apply if sandberth-flags is deleted, or replaced without it.
 apiVersion: v1
@@ -34,6 +36,7 @@ metadata:
     kubernetes.io/description: Keeps the installed values if sandberth-flags is replaced. Set flags there, not here.
 data:
   best-of-k-image-locality: "true"
+  best-of-k-memory-ceiling: "80"
   best-of-k-projected-usage: "true"
   sandbox-placement-optimistic-resource-accounting: "true"
 ---

@@ -24,7 +24,8 @@ from sandberth.core.sampling import Sampler
 INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"
 NEEDS_ACCOUNTING = "it applies only while optimistic accounting or ID reconciliation is on"
 _IMAGE_LOCALITY = "best-of-k-image-locality"
-_NEED_ACCOUNTING = frozenset({"best-of-k-projected-usage", _IMAGE_LOCALITY})
+_MEMORY_CEILING = "best-of-k-memory-ceiling"
+_NEED_ACCOUNTING = frozenset({"best-of-k-projected-usage", _MEMORY_CEILING, _IMAGE_LOCALITY})
 OVERCOMMIT = "best-of-k-max-overcommit"
 _LOW_PERCENT = 50
 _SHOWN_LIMIT = 200
@@ -109,6 +110,9 @@ class Flags(BaseModel):
     best_of_k_target_load: Percent = Field(
         0, ge=0, le=100, description="fill the oldest nodes to this percentage, and let the others run empty; 0 is off"
     )
+    best_of_k_memory_ceiling: Percent = Field(
+        80, ge=0, le=100, description="memory use in percent at which an overcommitted node takes no more; 0 is off"
+    )
 
     @property
     def mode(self) -> AccountingMode:
@@ -132,6 +136,7 @@ class Flags(BaseModel):
             projected_usage=self.best_of_k_projected_usage,
             image_locality=self.best_of_k_image_locality and self.mode is not AccountingMode.METRICS,
             target_load_percent=self.best_of_k_target_load,
+            memory_ceiling_percent=self.best_of_k_memory_ceiling,
         )
 
     def by_key(self) -> dict[str, str]:
@@ -250,6 +255,8 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
     flags = Flags.model_validate(inherited | values)
     if flags.best_of_k_image_locality and not flags.parameters.image_locality:
         inactive |= {_IMAGE_LOCALITY}
+    if _MEMORY_CEILING in present and flags.mode is AccountingMode.METRICS:
+        inactive |= {_MEMORY_CEILING}
     in_force = flags.model_dump(by_alias=True)
     absent = KEYS - present.keys() - set(installed or ())
     returned = tuple(sorted(key for key in absent if kept[key] != in_force[key]))

@@ -106,7 +106,16 @@ def test_chosen_node_fits_and_has_the_lowest_score_of_the_sampled_nodes(
     for number, (_, allocated, used) in enumerate(nodes):
         uid = f"uid-of-n{number}"
         fleet.accept_report(a_report(uid, 2, allocated=Resources(allocated, 0), used=Resources(used, 0)), NOW_S)
-    eligible = [node for node in fleet.nodes.values() if rejection(node, requirements, frozenset(), parameters) is None]
+    eligible = [
+        node for node in fleet.nodes.values() if rejection(node, requirements, frozenset(), parameters, NOW_S) is None
+    ]
+    if parameters.mode is not AccountingMode.METRICS:
+        idle = [
+            node
+            for node in eligible
+            if node.account.report.used.cpu_millicores * 10 < 9 * node.facts.allocatable.cpu_millicores
+        ]
+        eligible = idle or eligible
     division = divide(fleet, requirements, parameters, NOW_S)
     needed = [node for node in eligible if not division.is_spare(node)]
     eligible = needed or [node for node in division.spare_nodes() if node in eligible][:1]
@@ -215,7 +224,7 @@ class FleetMachine(RuleBasedStateMachine):
         fresh = {
             uid
             for uid, node in self.fleet.nodes.items()
-            if rejection(node, requirements, frozenset(), Parameters()) is None
+            if rejection(node, requirements, frozenset(), Parameters(), NOW_S) is None
             and not node.account.report_expired(self.now_s)
         }
 

@@ -24,6 +24,7 @@ SAMPLER = "best-of-k-sampler"
 PROJECTED = "best-of-k-projected-usage"
 IMAGES = "best-of-k-image-locality"
 TARGET = "best-of-k-target-load"
+CEILING = "best-of-k-memory-ceiling"
 
 DESIGN_DEFAULTS = {
     OPTIMISTIC: "false",
@@ -37,8 +38,10 @@ DESIGN_DEFAULTS = {
     PROJECTED: "false",
     IMAGES: "false",
     TARGET: "0",
+    CEILING: "80",
 }
 UNUSUAL = Flags(
+    best_of_k_memory_ceiling=70,
     sandbox_placement_optimistic_resource_accounting=True,
     sandbox_placement_id_reconciliation=True,
     best_of_k_sample_size="all",
@@ -277,12 +280,12 @@ SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/c
 @pytest.mark.parametrize(
     ("data", "mode", "projected", "installed"),
     [
-        ({}, "optimistic", True, {OPTIMISTIC, PROJECTED, IMAGES}),
+        ({}, "optimistic", True, {OPTIMISTIC, PROJECTED, IMAGES, CEILING}),
         ({OPTIMISTIC: "false"}, "metrics", False, set()),
         ({OPTIMISTIC: "false", PROJECTED: "true"}, "metrics", True, set()),
-        ({OPTIMISTIC: "ture"}, "optimistic", True, {PROJECTED, IMAGES}),
-        ({PROJECTED: "false"}, "optimistic", False, {OPTIMISTIC, IMAGES}),
-        ({"sandbox-placement-id-reconciliation": "true"}, "reconciled", True, {OPTIMISTIC, PROJECTED, IMAGES}),
+        ({OPTIMISTIC: "ture"}, "optimistic", True, {PROJECTED, IMAGES, CEILING}),
+        ({PROJECTED: "false"}, "optimistic", False, {OPTIMISTIC, IMAGES, CEILING}),
+        ({"sandbox-placement-id-reconciliation": "true"}, "reconciled", True, {OPTIMISTIC, PROJECTED, IMAGES, CEILING}),
     ],
 )
 def test_flags_set_by_users_override_the_values_shipped_in_the_manifests(data, mode, projected, installed):
@@ -303,9 +306,10 @@ def test_shipped_flag_values_in_the_configmap_annotation_take_precedence_over_th
     ("data", "inactive"),
     [
         ({}, set()),
-        ({OPTIMISTIC: "off"}, {PROJECTED, IMAGES}),
-        ({OPTIMISTIC: "off", PROJECTED: "on"}, {IMAGES}),
-        ({OPTIMISTIC: "off", IMAGES: "on"}, {PROJECTED, IMAGES}),
+        ({OPTIMISTIC: "off", CEILING: "70"}, {PROJECTED, IMAGES, CEILING}),
+        ({OPTIMISTIC: "off"}, {PROJECTED, IMAGES, CEILING}),
+        ({OPTIMISTIC: "off", PROJECTED: "on"}, {IMAGES, CEILING}),
+        ({OPTIMISTIC: "off", IMAGES: "on"}, {PROJECTED, IMAGES, CEILING}),
     ],
 )
 def test_turning_optimistic_accounting_off_marks_the_flags_that_depend_on_it_as_inactive(data, inactive):

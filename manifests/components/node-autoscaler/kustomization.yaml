@@ -22,6 +22,7 @@ patches:
       annotations:
         sandberth.dev/installed-flags: |
           best-of-k-image-locality=true
+          best-of-k-memory-ceiling=80
           best-of-k-projected-usage=true
           sandbox-placement-optimistic-resource-accounting=true
           best-of-k-target-load=75

@@ -176,6 +176,9 @@ class LastReport:
     counts_until_s: float = -inf
     usage_counts_until_s: float = -inf
     used_cpu: int | None = None
+    usage_fraction: float = 0.0  # What the ledger had learned by then, or 0 if no node had reported a sandbox.
+    # The attempt IDs whose memory use the report includes. A Pod that was warm or still starting has yet to use any.
+    measured: set[str] = field(default_factory=set)
     # The node's load at the time of the report, which is the baseline for projected usage.
     accounted_cpu: int = 0
     score: ScoreSums = field(default_factory=ScoreSums)
@@ -213,6 +216,8 @@ class Account:
 
     held_cpu: int = 0
     held_memory: int = 0
+    burst_memory: int = 0  # How far the limits of Sandboxes and warm Pods exceed their requests.
+    unmeasured_memory: int = 0  # What the Sandboxes reserve whose use the last report does not include.
     requested: RequestSums = field(default_factory=RequestSums)
     score: ScoreSums = field(default_factory=ScoreSums)
     optimistic: OptimisticSums = field(default_factory=OptimisticSums)
@@ -274,16 +279,15 @@ class Account:
         added = (reconciled - self.score.warm_cpu) - (last.accounted_cpu - last.score.warm_cpu)
         return max(0.0, last.used_cpu + usage_fraction * added)
 
-    def free_memory(self, now_s: float) -> float:
-        """Return the memory that is really unused, or infinity if the node has no recent report of its usage.
+    def projected_memory(self, now_s: float) -> int | None:
+        """Return the reported memory use plus what was reserved since, or None without a recent report of usage.
 
-        Sandboxes that were placed since the report count with their full size.
+        A Sandbox that has ended since is not subtracted, because it may have used far less than it had reserved.
         """
         last = self.last_report
         if last.report is None or last.report.used is None or now_s > last.usage_counts_until_s:
-            return inf
-        added = max(0, self.optimistic.in_progress_memory + self.optimistic.delta_memory)
-        return self.allocatable.memory_bytes - last.report.used.memory_bytes - added
+            return None
+        return last.report.used.memory_bytes + self.unmeasured_memory
 
     def scored_cpu(self, mode: AccountingMode, now_s: float, *, with_warm: bool) -> int:
         """Return the CPU that the score counts as load. Warm Pods are idle, so they count only `with_warm`."""
@@ -372,6 +376,14 @@ class Account:
         """Replace the node's last report, and reset the count of creates and deletes since that report."""
         self.last_report.take(report, now_s)
         self.optimistic.delta_cpu = self.optimistic.delta_memory = 0
+        ours = {each.attempt_id: each for each in self.allocations.values() if each.attempt_id is not None}
+        idle = {attempt_id for attempt_id, each in ours.items() if each.starting or each.warm}
+        self.last_report.measured = (report.sandboxes.keys() if report.complete else ours.keys()) - idle
+        self.unmeasured_memory = sum(map(self._unmeasured_memory, ours.values()))
+
+    def _unmeasured_memory(self, allocation: Allocation) -> int:
+        is_left_out = allocation.warm or allocation.attempt_id in self.last_report.measured
+        return 0 if is_left_out else allocation.nominal.memory_bytes
 
     def set_accounted_at_report(self, cpu_millicores: int) -> None:
         self.last_report.accounted_cpu, self.last_report.score = cpu_millicores, replace(self.score)
@@ -426,6 +438,8 @@ class Account:
         (self.placed if is_placed else self.others).count(allocation, sign)
         if allocation.attempt_id is not None:
             self.score.count(allocation, sign)
+            self.burst_memory += sign * allocation.requests.memory_burst_bytes
+            self.unmeasured_memory += sign * self._unmeasured_memory(allocation)
             if allocation.warm:
                 self.warm += sign
             else:

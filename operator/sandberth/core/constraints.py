@@ -33,6 +33,7 @@ class Rejection(StrEnum):
     OVERCOMMIT = "OvercommitLimit"
     CPU = "InsufficientCpu"
     MEMORY = "InsufficientMemory"
+    MEMORY_CEILING = "MemoryCeiling"
     EPHEMERAL_STORAGE = "InsufficientEphemeralStorage"
     EXTENDED = "InsufficientExtendedResource"
     PODS = "TooManyPods"

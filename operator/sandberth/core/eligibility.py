@@ -1,12 +1,13 @@
 """Decides whether one node can take a Sandbox, and how willingly it is used. `placement` chooses among such nodes."""
 
 from enum import IntEnum
+from math import inf
 
 from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Node
-from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
+from sandberth.core.pressure import busy_cpu, is_above_ceiling, lacks_unused_memory
 
 
 class Tier(IntEnum):
@@ -14,11 +15,14 @@ class Tier(IntEnum):
 
     FRESH = 0
     FALLBACK = 1  # The node has no usable report.
-    LAST_RESORT = 2  # The node has a PreferNoSchedule taint, or its measured memory usage is too high.
+    BUSY = 2  # Nearly all of its CPU is in use.
+    # It has a PreferNoSchedule taint or no unused memory, or is busy with load that no request shows. The score would
+    # prefer such a node to the other busy ones.
+    LAST_RESORT = 3
 
 
 def rejection(
-    node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters
+    node: Node, requirements: Requirements, excluded: frozenset[str], parameters: Parameters, now_s: float
 ) -> Rejection | None:
     """Return why `node` cannot take `requirements` now, or None if it is eligible."""
     if node.unschedulable_reason is not None:
@@ -29,7 +33,11 @@ def rejection(
         return Rejection.EXCLUDED
     constraints = requirements.constraints
     why = constraints.rejection(node.facts) if node.restricted or constraints.selective else None
-    return why or _full(node, requirements, parameters)
+    if why is not None:
+        return why
+    # A full node may still have a warm Pod for the Sandbox. So the ceiling is named if it would keep it from that too.
+    why = _full(node, requirements, parameters)
+    return Rejection.MEMORY_CEILING if is_above_ceiling(node, None if why else requirements, parameters, now_s) else why
 
 
 def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
@@ -53,10 +61,11 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
     if not admits(node, requirements):
         return False
     staying = (each for each in node.account.allocations.values() if each.attempt_id is None)
-    return rejection(node.with_only(staying), requirements, excluded, parameters) is None
+    # The reported use would fall too, so the node is judged at a time when its report has expired.
+    return rejection(node.with_only(staying), requirements, excluded, parameters, now_s=inf) is None
 
 
-def admits_claim(node: Node, requirements: Requirements, parameters: Parameters) -> bool:
+def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
     """Return whether a Sandbox may take a warm Pod on a node, whose limits may have been lowered since the Pod came."""
     account, most = node.account, node.settings.max_sandboxes
     cpu = account.held_cpu - account.score.warm_cpu + requirements.nominal.cpu_millicores
@@ -64,6 +73,7 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters)
         admits(node, requirements)
         and (most is None or account.sandboxes < most)
         and cpu * 100 <= node.overcommit_percent(parameters.overcommit_percent) * account.allocatable.cpu_millicores
+        and not is_above_ceiling(node, None, parameters, now_s)
     )
 
 
@@ -71,19 +81,14 @@ def tier_of(node: Node, requirements: Requirements, parameters: Parameters, now_
     """Return how willingly an eligible node is used for a Sandbox."""
     if lacks_unused_memory(node, requirements, parameters, now_s):
         return Tier.LAST_RESORT
-    return lasting_tier(node, requirements, now_s)
+    tier = lasting_tier(node, requirements, now_s)
+    if used_cpu := busy_cpu(node, parameters, now_s):
+        return max(tier, Tier.LAST_RESORT if used_cpu > 2 * node.account.held_cpu else Tier.BUSY)
+    return tier
 
 
 def lasting_tier(node: Node, requirements: Requirements, now_s: float) -> Tier:
-    """Return a node's tier without regard to its memory use, which can change with every placement."""
+    """Return a node's tier without regard to its usage, which can change with every placement."""
     if node.restricted and requirements.constraints.avoided_taints(node.facts):
         return Tier.LAST_RESORT
     return Tier.FALLBACK if node.account.report_expired(now_s) else Tier.FRESH
-
-
-def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
-    """Return whether a node's reported memory use leaves no room for a Sandbox. Without accounting it is ignored."""
-    return (
-        parameters.mode is not AccountingMode.METRICS
-        and node.account.free_memory(now_s) < requirements.nominal.memory_bytes
-    )

@@ -54,6 +54,7 @@ class Requirements:
             requests.ephemeral_storage_bytes,
             requests.extended,
             requests.host_ports,
+            requests.memory_burst_bytes,
         )
 
 

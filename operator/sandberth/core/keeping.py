@@ -92,13 +92,13 @@ class KeptRoom:
         for waiter in waiters:
             if waiter.position >= asker.position:
                 break
-            if _fits(node, waiter, parameters):
+            if _fits(node, waiter, parameters, now_s):
                 return True
             if (
                 now_s - waiter.since_s >= KEEP_AFTER_SECONDS
                 and self._may_keep(waiter, node)
                 and _can_ever_fit(node, waiter, parameters)
-                and not _fits(_with_waiter(node, waiter, parameters), asker, parameters)
+                and not _fits(_with_waiter(node, waiter, parameters), asker, parameters, now_s)
             ):
                 self._keep(waiter, node, now_s)
                 return True
@@ -119,8 +119,8 @@ class KeptRoom:
             keeping.release_at_s = now_s + keeping.patience_seconds
 
 
-def _fits(node: Node, waiter: Waiter, parameters: Parameters) -> bool:
-    return rejection(node, waiter.requirements, waiter.excluded, parameters) is None
+def _fits(node: Node, waiter: Waiter, parameters: Parameters, now_s: float) -> bool:
+    return rejection(node, waiter.requirements, waiter.excluded, parameters, now_s) is None
 
 
 def _can_ever_fit(node: Node, waiter: Waiter, parameters: Parameters) -> bool:

@@ -250,6 +250,7 @@ class Ledger:
         account.set_accounted_at_report(_accounted_at(report, account))
         if report.allocated.cpu_millicores <= MAX_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
             self._usage.learn(report)
+        account.last_report.usage_fraction = self._usage.value if self._usage.is_learned else 0.0
         return True
 
     def rebuild_optimistic_sums(self) -> None:

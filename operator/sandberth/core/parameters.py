@@ -19,3 +19,8 @@ class Parameters:
     projected_usage: bool = False
     image_locality: bool = False
     target_load_percent: int = 0  # With 0, no node is spare.
+    memory_ceiling_percent: int = 80  # With 0, there is no ceiling.
+
+    @property
+    def has_memory_ceiling(self) -> bool:
+        return self.memory_ceiling_percent > 0 and self.mode is not AccountingMode.METRICS

@@ -14,13 +14,14 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.constraints import Rejection
-from sandberth.core.eligibility import Tier, lacks_unused_memory, lasting_tier, rejection, tier_of
+from sandberth.core.eligibility import Tier, lasting_tier, rejection, tier_of
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.images import Presence
 from sandberth.core.locality import LARGEST_SHARE_OF_A_NODE, Search, searches
 from sandberth.core.modes import AccountingMode
 from sandberth.core.parameters import Parameters
+from sandberth.core.pressure import busy_cpu, lacks_unused_memory
 from sandberth.core.sampling import Sampler, shuffled
 from sandberth.core.spare import Division, divide
 
@@ -73,6 +74,7 @@ class NodeChoice(NamedTuple):
     # Why the Sandbox's preferred node was rejected. None if it was not rejected, or does not exist.
     preferred_rejection: Rejection | None = None
     lacks_memory: bool = False  # The chosen node's reported memory use leaves no room for the Sandbox.
+    is_busy: bool = False  # Nearly all of its CPU is in use.
     by_image: ImageChoice | None = None
     spare: bool = False  # The chosen node is spare.
     # Whether the chosen node had, was pulling or lacked the Sandbox's images before this placement. `reserve` sets it.
@@ -157,7 +159,7 @@ def choose(
     """Return the best of K eligible nodes. `excluded` and `kept` hold UIDs of nodes that this Sandbox must not use."""
 
     def why_not(node: Node) -> Rejection | None:
-        why = rejection(node, requirements, excluded, parameters)
+        why = rejection(node, requirements, excluded, parameters, now_s)
         return Rejection.KEPT if why is None and node.facts.uid in kept else why
 
     preferred = None if requirements.preferred_node is None else fleet.by_name(requirements.preferred_node)
@@ -301,6 +303,7 @@ def _draw(
     """Return K random eligible nodes of the best tier that has any. Count the ineligible nodes in `rejected`."""
     # If the sample size is "all", every node is compared, so the configured sampling method would make no difference.
     sampler = Sampler.UNIFORM if parameters.sample_size is None else parameters.sampler
+    busy: list[Node] = []
     last_resorts: list[Node] = []
     for node_set in (fleet.fresh, fleet.fallback):
         outdated: list[Node] = []
@@ -311,8 +314,8 @@ def _draw(
             elif (why := why_not(node)) is not None:
                 # Count an ineligible node under its rejection reason. It does not count towards the sample size.
                 rejected[why] = rejected.get(why, 0) + 1
-            elif tier_of(node, requirements, parameters, now_s) is Tier.LAST_RESORT:
-                last_resorts.append(node)
+            elif (tier := tier_of(node, requirements, parameters, now_s)) >= Tier.BUSY:
+                (busy if tier is Tier.BUSY else last_resorts).append(node)
             else:
                 eligible.append(node)
                 if len(eligible) == parameters.sample_size:
@@ -321,7 +324,7 @@ def _draw(
             fleet.demote(node)
         if eligible:
             return eligible
-    return last_resorts[: parameters.sample_size]
+    return (busy or last_resorts)[: parameters.sample_size]
 
 
 def _choice_of(
@@ -337,6 +340,7 @@ def _choice_of(
         len(compared),
         fallback=node.account.report_expired(now_s),
         lacks_memory=lacks_unused_memory(node, requirements, parameters, now_s),
+        is_busy=bool(busy_cpu(node, parameters, now_s)),
     )
 
 
@@ -411,7 +415,7 @@ def evaluate_all(
     groups: dict[tuple[Tier, int], list[Node]] = {}
     rejected: dict[Rejection, list[Node]] = {}
     for node in fleet.nodes.values():
-        if (why := rejection(node, requirements, frozenset(), parameters)) is None:
+        if (why := rejection(node, requirements, frozenset(), parameters, now_s)) is None:
             tier = tier_of(node, requirements, parameters, now_s)
             groups.setdefault((tier, spare_ranks.get(node, 0)), []).append(node)
         else:

@@ -46,6 +46,8 @@ class Plan:
         parameters: Parameters,
         leaving: Container[str | None] = (),
         priority_of: Callable[[str], int] = lambda _: 0,
+        *,
+        now_s: float,
     ) -> None:
         self.victims: list[str] = []
         self.kept: set[str] = set()
@@ -55,6 +57,7 @@ class Plan:
         self._leaving = leaving
         self._priority_of = priority_of
         self._fleet = fleet
+        self._now_s = now_s
         self._order: list[str] = []
         # Copies of nodes, by UID, as they will be after the planned preemptions and placements.
         self._planned: dict[str, Node] = {}
@@ -120,7 +123,7 @@ class Plan:
 
     def _fits(self, node: Node, demand: Demand) -> bool:
         if not demand.by_scheduler:
-            return rejection(node, demand.requirements, demand.excluded, self._parameters) is None
+            return rejection(node, demand.requirements, demand.excluded, self._parameters, self._now_s) is None
         return fits_by_requests(node, demand.requirements)
 
 

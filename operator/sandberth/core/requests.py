@@ -8,7 +8,7 @@ The rules are those of k8s.io/component-helpers/resource (PodRequests), and the 
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import ANY_ADDRESS, Requests
@@ -57,6 +57,20 @@ class PodShape:
 
 def effective_requests(pod: PodShape) -> Requests:
     """Return what one Pod requests in total. Raises QuantityError on a malformed quantity."""
+    sums = _pod_sums(pod)
+    cpu, memory = sums.pop("cpu", 0), sums.pop("memory", 0)
+    ephemeral_storage = sums.pop("ephemeral-storage", 0)
+    return Requests(
+        cpu_millicores=cpu,
+        memory_bytes=memory,
+        ephemeral_storage_bytes=ephemeral_storage,
+        extended=tuple(sorted((name, amount) for name, amount in sums.items() if amount)) if sums else (),
+        host_ports=_host_ports(pod),
+        memory_burst_bytes=_memory_burst(pod, memory),
+    )
+
+
+def _pod_sums(pod: PodShape) -> _Sums:
     sums: _Sums = {}
     for container in pod.containers:
         _add(sums, _container_sums(container, pod.resize_is_infeasible))
@@ -66,15 +80,25 @@ def effective_requests(pod: PodShape) -> Requests:
         _apply_pod_level(sums, pod)
     if pod.overhead:
         _add(sums, _parsed(pod.overhead))
-    cpu, memory = sums.pop("cpu", 0), sums.pop("memory", 0)
-    ephemeral_storage = sums.pop("ephemeral-storage", 0)
-    return Requests(
-        cpu_millicores=cpu,
-        memory_bytes=memory,
-        ephemeral_storage_bytes=ephemeral_storage,
-        extended=tuple(sorted((name, amount) for name, amount in sums.items() if amount)) if sums else (),
-        host_ports=_host_ports(pod),
-    )
+    return sums
+
+
+def _memory_burst(pod: PodShape, requested_bytes: int) -> int:
+    """Return how much more memory the Pod would need if each of its memory limits were a request."""
+    if "memory" not in pod.limits and not any(map(_may_burst, (*pod.containers, *pod.init_containers))):
+        return 0
+
+    def at_limit(container: Container) -> Container:
+        return replace(container, requests={}) if _may_burst(container) else container
+
+    containers, init_containers = [*map(at_limit, pod.containers)], [*map(at_limit, pod.init_containers)]
+    own = {"memory": pod.limits["memory"]} if "memory" in pod.limits else {}
+    most = _pod_sums(PodShape(containers, init_containers, requests=own, overhead=pod.overhead)).get("memory", 0)
+    return max(0, most - requested_bytes)
+
+
+def _may_burst(container: Container) -> bool:
+    return "memory" in container.limits and container.limits["memory"] != container.requests.get("memory")
 
 
 def _container_sums(container: Container, resize_is_infeasible: bool) -> _Sums:

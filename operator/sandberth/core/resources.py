@@ -30,7 +30,8 @@ class Requests:
     """Holds everything that the kubelet counts for one Pod, including its host ports.
 
     `extended` holds every other countable resource (devices, huge pages) sorted by name; `host_ports` holds (host IP,
-    protocol, port). The wildcard address is always written "0.0.0.0".
+    protocol, port). The wildcard address is always written "0.0.0.0". `memory_burst_bytes` is how far the Pod's memory
+    limits exceed its request; a container without a limit adds nothing to it.
     """
 
     cpu_millicores: int = 0
@@ -38,6 +39,7 @@ class Requests:
     ephemeral_storage_bytes: int = 0
     extended: tuple[tuple[str, int], ...] = ()
     host_ports: tuple[tuple[str, str, int], ...] = ()
+    memory_burst_bytes: int = 0
 
     @property
     def size(self) -> Resources:

@@ -19,7 +19,11 @@ class UsageFraction:
 
     @property
     def value(self) -> float:
-        return min(1.0, max(0.0, self._used / self._allocated)) if self._allocated > 0 else 1.0
+        return min(1.0, max(0.0, self._used / self._allocated)) if self.is_learned else 1.0
+
+    @property
+    def is_learned(self) -> bool:
+        return self._allocated > 0
 
     def learn(self, report: Report) -> None:
         """Update the averages, unless the report has no usage or no sandboxes.

@@ -27,12 +27,13 @@ from sandberth.control.sandboxes.status import Stamp, waiting_status
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.control.settings import Settings
+from sandberth.core.modes import AccountingMode
 from sandberth.core.node import NodeSettings, Taint
 from sandberth.core.parameters import Parameters
 from sandberth.kube.names import MissReason, Network, PlacedReason
 from sandberth.kube.resources.pods import convert_pod
 from sandberth.kube.resources.sandbox import Sandbox
-from tests.builders import GIB, NOW_S, a_fleet, a_node, a_size, an_allocatable, hold
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold
 
 OS = "kubernetes.io/os"
 HIT = Hit(cached=None, pod=None, decision=None, node=None, digest="", network=Network.OPEN)
@@ -224,6 +225,22 @@ def test_message_of_a_waiting_sandbox_names_what_the_nodes_lack(sandbox, words):
     assert (
         words in action(sandbox, a_fleet(a_node(allocatable=an_allocatable(extended={"example.com/gpu": 1})))).message
     )
+
+
+@pytest.mark.parametrize("settings", [Settings(scheduler_name="sandberth"), Settings(scheduler_after_seconds=0.0)])
+def test_sandbox_is_not_left_to_a_kube_scheduler_that_would_ignore_the_memory_ceiling(settings):
+    resources = {"requests": {"memory": "1Gi"}, "limits": {"memory": "64Gi"}}
+    sandbox = a_sandbox(
+        containers=[{"name": "main", "image": "a", "resources": resources}], topologySpreadConstraints=SPREAD
+    )
+    fleet = a_fleet()
+    fleet.accept_report(a_report(sequence=2, used=a_size(0, 30 * GIB)), NOW_S)
+    cluster = ClusterInputs(fleet, Parameters(mode=AccountingMode.OPTIMISTIC), settings, Random(0), NOW_S)
+
+    wait = decide(sandbox, SandboxInputs(requirements=requirements_of(sandbox.spec)), cluster)
+
+    assert "1 MemoryCeiling" in wait.message
+    assert ("an autoscaler may add no node" in wait.message) == (not settings.scheduler_name)
 
 
 # --- unbound Pods ---

@@ -83,7 +83,7 @@ def test_burst_of_warm_pod_claims_balances_node_load_without_waiting_for_a_repor
 )
 def test_preemption_deletes_only_as_many_warm_pods_as_the_new_sandbox_needs(demand, victims):
     fleet = fleet_with(a=8, b=7)
-    plan = Plan(fleet, EXACT)
+    plan = Plan(fleet, EXACT, now_s=NOW_S)
 
     plan.add(demand)
 
@@ -93,7 +93,7 @@ def test_preemption_deletes_only_as_many_warm_pods_as_the_new_sandbox_needs(dema
 
 @pytest.mark.parametrize("leaving", ["a-3", "b-3"])
 def test_preemption_prefers_a_warm_pod_that_is_already_being_deleted(leaving):
-    plan = Plan(fleet_with(a=8, b=8), EXACT, {leaving})
+    plan = Plan(fleet_with(a=8, b=8), EXACT, {leaving}, now_s=NOW_S)
 
     plan.add(Demand(some_requirements()))
 
@@ -123,7 +123,7 @@ def test_preemption_deletes_only_as_many_warm_pods_as_needed_to_fit_the_resource
 def test_preemption_chooses_the_least_loaded_node():
     fleet = fleet_with(a=7, b=8)
     hold(fleet, "a", pod_uid="busy", nominal=a_size())
-    plan = Plan(fleet, EXACT)
+    plan = Plan(fleet, EXACT, now_s=NOW_S)
 
     plan.add(Demand(some_requirements()))
 

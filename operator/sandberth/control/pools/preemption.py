@@ -177,7 +177,7 @@ class Preemption:
 
     def _plan_for_capacity(self, pods: list[_Unschedulable]) -> list[str]:
         state, now_s = self._state, self._state.now_s()
-        plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of)
+        plan = Plan(state.fleet, state.flags.parameters, state.warm.discarded, self._priority_of, now_s=now_s)
         for demand in self._sandboxes.without_node()[-_MOST_DEMANDS:]:
             plan.add(demand)
         for each in reversed(pods):

@@ -59,7 +59,7 @@ class NodeQueue(Generic[G]):
         self._held_back: set[G] = set()  # The groups that may have room once those ahead of them are placed.
         self._wake_is_due = False
         self._next_wake_s = 0.0
-        # This timer retries the waiting Sandboxes while node capacity reserved for one Sandbox blocks another.
+        # This timer retries the waiting Sandboxes while kept room or the memory ceiling blocks one.
         self._recheck: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -137,7 +137,7 @@ class NodeQueue(Generic[G]):
             loop.call_at(due_s, self.wake)
 
     def recheck_later(self) -> None:
-        """Retry the waiting Sandboxes in a few seconds, because kept room can be released without any event."""
+        """Retry the waiting Sandboxes in a few seconds, because kept room and reports expire without any event."""
         if self._recheck is None:
             self._recheck = asyncio.get_running_loop().call_later(_RECHECK_SECONDS, self._run_recheck)
 

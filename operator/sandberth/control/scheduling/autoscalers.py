@@ -19,6 +19,7 @@ _OWN_RULES = frozenset(
         Rejection.EXCLUDED,
         Rejection.MAX_SANDBOXES,
         Rejection.MEMORY,
+        Rejection.MEMORY_CEILING,
         Rejection.OVERCOMMIT,
         Rejection.STARTS_FAILING,
     }
@@ -33,7 +34,13 @@ async def ask_for_node(state: State, pod: PodFacts) -> None:
 
 
 def autoscaler_note(
-    choice: NodeChoice, requirements: Requirements, excluded: frozenset[str], fleet: Fleet, parameters: Parameters
+    choice: NodeChoice,
+    requirements: Requirements,
+    excluded: frozenset[str],
+    fleet: Fleet,
+    *,
+    parameters: Parameters,
+    now_s: float,
 ) -> str:
     """Return an addition to the message of a wait if an autoscaler, which judges by requests, finds room. Else ""."""
     requests = requirements.requests_at(parameters.overcommit_percent)
@@ -41,7 +48,7 @@ def autoscaler_note(
     for node in () if _OWN_RULES.isdisjoint(choice.rejected) else fleet.nodes.values():
         if (
             fits_by_requests(node, as_pod)
-            and (why := rejection(node, requirements, excluded, parameters)) in _OWN_RULES
+            and (why := rejection(node, requirements, excluded, parameters, now_s)) in _OWN_RULES
         ):
             return (
                 f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "

@@ -81,6 +81,8 @@ def placed_message(
         parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
     if decision.lacks_memory and not decision.preferred:
         parts.append("its reported memory use leaves no room, and no node with more unused memory was eligible")
+    if decision.is_busy and not decision.preferred:
+        parts.append("nearly all of its CPU is in use, and no node with more idle CPU was eligible")
     if ignored:
         parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)
@@ -97,6 +99,8 @@ def no_node_message(decision: NodeChoice, node_count: int, requirements: Require
         message += f"; the preferred node {requirements.preferred_node} does not exist"
     if Rejection.KEPT in decision.rejected:
         message += "; free room is kept for a Sandbox that is ahead of this one"
+    if Rejection.MEMORY_CEILING in decision.rejected:
+        message += "; the memory in use must fall below best-of-k-memory-ceiling, because Sandboxes may grow further"
     constraints, requests = requirements.constraints, requirements.requests
     needs = {
         Rejection.OPERATING_SYSTEM: [f"the operating system {constraints.operating_system}"],

@@ -121,7 +121,7 @@ def _find_in(
         state.fleet,
         ready if preferred is None else ready.keys() & {preferred},
         requirements,
-        usable=lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters),
+        usable=lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s),
         parameters=parameters,
         rng=state.rng,
         now_s=now_s,

@@ -79,7 +79,7 @@ class Pool:
 
         The pool puts no new Pods on the nodes kept for those sandboxes until `preempt` is called again.
         """
-        plan = Plan(self._replica.fleet, self._settings.parameters(self._world.mode))
+        plan = Plan(self._replica.fleet, self._settings.parameters(self._world.mode), now_s=self._clock.now_s)
         for demand in demands:
             plan.add(demand)
         self._kept = plan.kept

@@ -35,6 +35,7 @@ from tests.builders import (
 from tests.prove.sums import verify_sums
 
 PARAMETERS = Parameters(overcommit_percent=100)
+ACCOUNTING = Parameters(mode=AccountingMode.OPTIMISTIC)
 
 
 def found(fleet: Fleet, count: int, parameters: Parameters = PARAMETERS, seed: int = 0) -> tuple[int, int]:
@@ -136,10 +137,10 @@ def test_ranking_of_all_nodes_puts_nodes_without_a_fresh_report_last() -> None:
 # --- Why a Sandbox does not fit ---
 
 
-def obstacle_for(fleet: Fleet, **requirements: object) -> Obstacle:
+def obstacle_for(fleet: Fleet, parameters: Parameters = PARAMETERS, **requirements: object) -> Obstacle:
     wish = some_requirements(**requirements)
-    _, rejected = evaluate_all(fleet, wish, parameters=PARAMETERS, now_s=NOW_S)
-    (only,) = obstacles(rejected, wish, PARAMETERS)
+    _, rejected = evaluate_all(fleet, wish, parameters=parameters, now_s=NOW_S)
+    (only,) = obstacles(rejected, wish, parameters)
     return only
 
 
@@ -152,6 +153,17 @@ def test_explanation_of_a_pending_sandbox_lists_the_node_that_comes_closest_to_f
 
     assert (obstacle.reason, obstacle.count, obstacle.nodes) == (Rejection.MEMORY, 12, ("n10", "n0", "n1"))
     assert obstacle.lacking == "n10 lacks 1Gi of memory: 2Gi of 4Gi are taken"
+
+
+def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_was_reserved_since() -> None:
+    fleet = a_fleet(a_node(allocatable=an_allocatable(memory_bytes=10 * GIB)))
+    fleet.accept_report(a_report(sequence=2, used=a_size(0, 8 * GIB)), NOW_S)
+    fleet.ledger.pod_observed(a_pod(requests=Requests(1, GIB, memory_burst_bytes=16 * GIB)))
+
+    obstacle = obstacle_for(fleet, ACCOUNTING)
+
+    assert obstacle.lacking == "node-a uses 9Gi of memory, with 1Gi reserved since its report; its ceiling is 8Gi"
+    assert "best-of-k-memory-ceiling" in obstacle.remedy
 
 
 def test_placement_explanation_says_when_a_request_exceeds_a_whole_node() -> None:

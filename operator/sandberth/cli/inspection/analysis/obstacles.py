@@ -110,6 +110,22 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
     return max(nominal, requested, key=lambda lack: lack.amount)
 
 
+def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
+    account, total = node.account, node.facts.allocatable.memory_bytes
+    used = account.projected_memory(account.last_report.seen_at_s) or 0
+    ceiling = total * parameters.memory_ceiling_percent // 100
+
+    def text(formatted: Callable[[int], str]) -> str:
+        since = (
+            f", with {formatted(account.unmeasured_memory)} reserved since its report"
+            if account.unmeasured_memory
+            else ""
+        )
+        return f"uses {formatted(used)} of memory{since}; its ceiling is {formatted(ceiling)}"
+
+    return Lack(used - ceiling, text(format_bytes), rounded_text=text(lambda amount: _BYTES.rounded(amount, total)))
+
+
 def _storage(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
     asked, limit = requirements.requests.ephemeral_storage_bytes, node.facts.allocatable.ephemeral_storage_bytes
     return _amount(node.account.requested.ephemeral_storage, asked, limit, _BYTES, "ephemeral storage")
@@ -196,6 +212,7 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.OVERCOMMIT: _overcommit,
     Rejection.CPU: _cpu,
     Rejection.MEMORY: _memory,
+    Rejection.MEMORY_CEILING: _ceiling,
     Rejection.EPHEMERAL_STORAGE: _storage,
     Rejection.EXTENDED: _extended,
     Rejection.PODS: _pods,
@@ -224,6 +241,7 @@ _REMEDIES: Mapping[Rejection, str] = {
     Rejection.OVERCOMMIT: _FREE_CAPACITY + _MORE_OVERCOMMIT,
     Rejection.CPU: _FREE_CAPACITY,
     Rejection.MEMORY: _FREE_CAPACITY,
+    Rejection.MEMORY_CEILING: "wait for the use to fall, add a node, or raise the flag best-of-k-memory-ceiling",
     Rejection.EPHEMERAL_STORAGE: _FREE_CAPACITY,
     Rejection.EXTENDED: _FREE_CAPACITY,
     Rejection.PODS: "a Pod on such a node must end, or its kubelet allow more (maxPods)",

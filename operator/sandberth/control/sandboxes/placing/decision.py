@@ -25,6 +25,7 @@ from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Fleet, Node
 from sandberth.core.parameters import Parameters
 from sandberth.core.placement import NodeChoice, choose_unless_kept
+from sandberth.core.pressure import overcommits_memory
 from sandberth.kube.names import WAITS_FOR_NODE, MissReason, Network, PlacedReason, RunAs, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
@@ -241,7 +242,7 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
 
     # 10. Best-of-K chooses a node, unless a Sandbox just like this one is ahead of it and has found none. One that is
     #     about to ask for a new node looks for itself.
-    keeps_its_place = inputs.is_behind_its_like and inputs.waits_for in WAITS_FOR_NODE and not (asks and is_ours)
+    keeps_its_place = inputs.is_behind_its_like and inputs.waits_for in WAITS_FOR_NODE and not asks
     choice = None if keeps_its_place else _choose(requirements, inputs, cluster)
     if choice is not None and choice.chosen is not None:
         node = choice.chosen.node
@@ -255,7 +256,9 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
         asks = False
     if asks and (unbound := _create_unbound(sandbox, requirements, inputs, cluster)):
         return unbound
-    if asks and not is_ours and (pod := unplaced_pod(sandbox, inputs, cluster)):
+    # kube-scheduler would take a node that is above the memory ceiling.
+    may_delegate = not is_ours and (choice is None or Rejection.MEMORY_CEILING not in choice.rejected)
+    if asks and may_delegate and (pod := unplaced_pod(sandbox, inputs, cluster)):
         return _delegate(pod, choice, cluster)
 
     # 12. The Sandbox waits for a node.
@@ -378,12 +381,20 @@ def _suits_our_scheduler(
         and requirements.preferred_node is None
         and requirements.nominal == requirements.requests.size
         and cluster.parameters.starting_cap is None
+        and not _ceiling_may_apply(requirements, cluster)
         and not any(
             node.settings.unschedulable
             or node.settings.max_sandboxes is not None
             or node.overcommit_percent(cluster.parameters.overcommit_percent) < 100
             for node in cluster.fleet.nodes.values()
         )
+    )
+
+
+def _ceiling_may_apply(requirements: Requirements, cluster: ClusterInputs) -> bool:
+    return cluster.parameters.has_memory_ceiling and (
+        requirements.requests.memory_burst_bytes > 0
+        or any(overcommits_memory(node, requirements) for node in cluster.fleet.nodes.values())
     )
 
 
@@ -423,7 +434,9 @@ def _why_no_node(
     if cluster.settings.scheduler_after_seconds is None and not _SHORTAGES.isdisjoint(choice.rejected):
         message += "; an autoscaler sees a waiting Sandbox only if the operator has --scheduler-after"
     if cluster.settings.scheduler_after_seconds is not None:
-        message += autoscaler_note(choice, requirements, inputs.excluded, cluster.fleet, cluster.parameters)
+        message += autoscaler_note(
+            choice, requirements, inputs.excluded, cluster.fleet, parameters=cluster.parameters, now_s=cluster.now_s
+        )
         message += f"; {_TOO_MANY}" if inputs.has_too_many_unbound else ""
     if requirements.priority_class and inputs.priority_problem:
         message += f"; {inputs.priority_problem}"

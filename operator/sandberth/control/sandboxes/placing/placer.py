@@ -297,6 +297,8 @@ class Placer:
                 record = None if choice is None else self._record_no_node(work, choice, wait.message)
                 is_held_back = choice is not None and Rejection.KEPT in choice.rejected
                 pause = waits.wait_for_node(work, requirements, excluded, is_held_back=is_held_back)
+                if choice is not None and Rejection.MEMORY_CEILING in choice.rejected:
+                    waits.for_node.recheck_later()
             case Wait(until=Until.ITS_TURN):
                 pass
             case _:

@@ -1,0 +1,46 @@
+"""Judges a node by what it really uses, according to its last report and to what was placed since.
+
+The fit check knows only what Pods reserve. These rules protect a node whose Pods use more than that. They need
+accounting: without it, a burst would overrun whichever node had last reported little use.
+"""
+
+from sandberth.core.fit import Requirements
+from sandberth.core.fleet import Node
+from sandberth.core.modes import AccountingMode
+from sandberth.core.parameters import Parameters
+
+BUSY_CPU_PERCENT = 90
+
+
+def overcommits_memory(node: Node, added: Requirements | None = None) -> bool:
+    """Return whether the Sandboxes' limits and the other Pods' requests exceed a node's memory, with `added` on it."""
+    account = node.account
+    requested, burst = account.requested.memory, account.burst_memory
+    if added is not None:
+        requested, burst = requested + added.requests.memory_bytes, burst + added.requests.memory_burst_bytes
+    return burst > 0 and requested + burst > account.allocatable.memory_bytes
+
+
+def is_above_ceiling(node: Node, added: Requirements | None, parameters: Parameters, now_s: float) -> bool:
+    """Return whether a node could run out of memory, and already uses too much of it to take another Sandbox."""
+    if not overcommits_memory(node, added) or not parameters.has_memory_ceiling:
+        return False
+    used, allocatable = node.account.projected_memory(now_s), node.account.allocatable.memory_bytes
+    return used is not None and used * 100 > parameters.memory_ceiling_percent * allocatable
+
+
+def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
+    used = None if parameters.mode is AccountingMode.METRICS else node.account.projected_memory(now_s)
+    return used is not None and used + requirements.nominal.memory_bytes > node.account.allocatable.memory_bytes
+
+
+def busy_cpu(node: Node, parameters: Parameters, now_s: float) -> float:
+    """Return a node's CPU usage in millicores if it is busy, and 0 otherwise.
+
+    The usage is projected, so that a burst does not pile up on the one node that was not yet busy at its last report.
+    """
+    if parameters.mode is AccountingMode.METRICS:
+        return 0.0
+    account = node.account
+    used = account.projected_cpu(now_s, account.last_report.usage_fraction if parameters.projected_usage else 0.0)
+    return used if used * 100 >= BUSY_CPU_PERCENT * account.allocatable.cpu_millicores else 0.0

@@ -1,0 +1,41 @@
+"""Sandboxes wait while an overcommitted node reports too much memory in use, and start when that ends."""
+
+import pytest
+
+from tests.integration.support.manual_reporter import ManualReporter
+from tests.integration.support.node_group import a_sized_template
+from tests.integration.support.pools import Pool, settled_pod
+from tests.integration.support.sandboxes import Sandboxes
+
+pytestmark = pytest.mark.integration
+
+
+def bursting(node_group):
+    spec = a_sized_template({"cpu": "100m", "memory": "1Gi"}, {"memory": "8Gi"})
+    return spec | {"placement": {"nodeSelector": node_group.selector}}
+
+
+def using(memory):
+    return {"used": {"cpu": "0", "memory": memory}}
+
+
+def test_sandbox_takes_no_warm_pod_until_the_reported_use_falls(node_group, objects, operator, namespace):
+    node, reporter = node_group.add_node(memory="10Gi"), ManualReporter(node_group, objects, operator)
+    warm = Pool(objects, namespace, bursting(node_group), ready=2).full().pods()
+    reporter.report(node, 1, 1, "0", **using("9Gi"))
+
+    node_group.apply("box", bursting(node_group))
+
+    assert "best-of-k-memory-ceiling" in node_group.refused("box", text="1 MemoryCeiling")
+    reporter.report(node, 1, 2, "0", **using("7Gi"))
+    assert settled_pod(Sandboxes(objects, namespace))["metadata"]["name"] in warm
+
+
+def test_sandbox_starts_when_the_report_that_held_it_back_grows_old(node_group, objects, operator):
+    node = node_group.add_node(memory="4Gi")
+    ManualReporter(node_group, objects, operator).report(node, 1, 1, "0", intervalSeconds=2, **using("4Gi"))
+
+    node_group.apply("box", bursting(node_group))
+
+    node_group.refused("box", text="1 MemoryCeiling")
+    node_group.running("box")

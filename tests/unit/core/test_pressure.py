@@ -1,0 +1,227 @@
+"""Placement avoids nodes that really use their memory or CPU, whatever their Pods have reserved."""
+
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from sandberth.core.constraints import Rejection
+from sandberth.core.eligibility import admits_claim, can_ever_fit, rejection
+from sandberth.core.modes import AccountingMode
+from sandberth.core.parameters import Parameters
+from sandberth.core.placement import choose_among, place
+from sandberth.core.preemption import Demand, Plan
+from sandberth.core.requests import Container, PodShape, effective_requests
+from sandberth.core.resources import Requests
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
+
+ON = Parameters(mode=AccountingMode.OPTIMISTIC, projected_usage=True)
+ONE_SIZE = some_requirements(100, GIB)
+BURSTING = some_requirements(100, GIB, requests=Requests(100, GIB, memory_burst_bytes=7 * GIB))
+
+
+def fleet_of(*names):
+    size = an_allocatable(cpu_millicores=8_000, memory_bytes=10 * GIB)
+    return a_fleet(*(a_node(name, allocatable=size) for name in names))
+
+
+def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_sandbox=True):
+    sizes = {"nominal": requirements.nominal, "requests": requirements.requests}
+    pod = a_pod(name if is_sandbox else None, pod_uid=name, node_name=node, starting=starting, **sizes)
+    fleet.ledger.pod_observed(pod)
+    fleet.ledger.set_warm(name, warm=warm)
+
+
+def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True):
+    account = fleet.by_name(node).account
+    listed = {each.attempt_id: each.nominal for each in account.allocations.values() if each.attempt_id and complete}
+    used, sequence = a_size(used_cpu, int(used_gib * GIB)), account.report.sequence + 1
+    fields = {"allocated": account.held, "used": used, "sandboxes": listed, "complete": complete}
+    fleet.accept_report(a_report(account.node_uid, sequence, **fields), NOW_S)
+
+
+def overcommitted(used_gib, **options):
+    fleet = fleet_of("a")
+    run(fleet, "first", BURSTING, **options)
+    run(fleet, "second", BURSTING, **options)
+    report(fleet, used_gib=used_gib)
+    return fleet
+
+
+def why_not(fleet, requirements=BURSTING, parameters=ON, now_s=NOW_S):
+    return rejection(fleet.by_name("a"), requirements, frozenset(), parameters, now_s)
+
+
+def fill(fleet, requirements, parameters=ON, most=1000):
+    """Place Sandboxes until one finds no node, and return their nodes' names in order."""
+    nodes, rng = [], Random(1)
+    while len(nodes) < most:
+        attempt = f"new-{len(nodes)}-{rng.random()}"
+        chosen = place(fleet, attempt, requirements, parameters=parameters, rng=rng, now_s=NOW_S).chosen
+        if chosen is None:
+            break
+        nodes.append(chosen.node.facts.name)
+    return nodes
+
+
+def container(request=None, limit=None, **fields):
+    amounts = [{} if gib is None else {"memory": f"{gib}Gi"} for gib in (request, limit)]
+    return Container(*amounts, **fields)
+
+
+@pytest.mark.parametrize(
+    ("pod", "burst_gib"),
+    [
+        (PodShape([container(1, 4)]), 3),
+        (PodShape([container(1)]), 0),
+        (PodShape([container(limit=4)]), 0),
+        (PodShape([Container({"memory": "1024Mi"}, {"memory": "1Gi"})]), 0),
+        (PodShape([container(1, 4), container(2)], overhead={"memory": "1Gi"}), 3),
+        (PodShape([container(1, 2)], [container(1, 8)]), 7),
+        (PodShape([container(1, 2)], [container(1, 8, is_sidecar=True)]), 8),
+        (PodShape([container(1, 4), container(1, 4)], limits={"memory": "5Gi"}), 3),
+        (PodShape([container()], requests={"memory": "1Gi"}, limits={"memory": "5Gi"}), 4),
+    ],
+)
+def test_burst_is_what_the_memory_limits_add_to_the_effective_request(pod, burst_gib):
+    assert effective_requests(pod).memory_burst_bytes == burst_gib * GIB
+
+
+@pytest.mark.parametrize("requirements", [BURSTING, ONE_SIZE])
+@pytest.mark.parametrize(("used_gib", "why"), [(8, None), (8.01, Rejection.MEMORY_CEILING)])
+def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, used_gib, why):
+    fleet = overcommitted(used_gib)
+
+    assert why_not(fleet, requirements) is why
+    assert admits_claim(fleet.by_name("a"), requirements, ON, NOW_S) is (why is None)
+
+
+@pytest.mark.parametrize(
+    ("parameters", "now_s"),
+    [
+        (replace(ON, mode=AccountingMode.METRICS), NOW_S),
+        (replace(ON, memory_ceiling_percent=0), NOW_S),
+        (replace(ON, memory_ceiling_percent=95), NOW_S),
+        (ON, NOW_S + 61),
+    ],
+)
+def test_ceiling_needs_accounting_and_its_flag_and_a_recent_report(parameters, now_s):
+    assert why_not(overcommitted(9), parameters=parameters, now_s=now_s) is None
+
+
+def test_node_whose_report_has_no_usage_fills_up_by_reservations():
+    assert len(fill(fleet_of("a"), BURSTING)) == 10
+
+
+def test_sandboxes_with_one_size_fill_a_node_beside_another_pod_with_a_high_limit():
+    fleet = fleet_of("a")
+    run(fleet, "other", BURSTING, is_sandbox=False)
+    report(fleet, used_gib=9)
+
+    assert why_not(fleet, BURSTING) is None
+    assert len(fill(fleet, ONE_SIZE)) == 9
+    assert why_not(fleet, BURSTING) is Rejection.MEMORY
+
+
+def test_sandbox_that_would_overcommit_a_node_waits_above_the_ceiling():
+    fleet = fleet_of("a")
+    run(fleet, "large", some_requirements(100, 8 * GIB))
+    report(fleet, used_gib=8.5)
+
+    assert (why_not(fleet, BURSTING), why_not(fleet, ONE_SIZE)) == (Rejection.MEMORY_CEILING, None)
+
+
+@pytest.mark.parametrize("mode", [AccountingMode.OPTIMISTIC, AccountingMode.RECONCILED])
+def test_burst_stops_at_the_ceiling_although_measured_sandboxes_have_ended(mode):
+    fleet = overcommitted(5.5)
+    fleet.ledger.pod_ended("first", "first", "a")
+
+    assert len(fill(fleet, BURSTING, replace(ON, mode=mode))) == 3
+
+
+@pytest.mark.parametrize("complete", [True, False])
+def test_starting_sandbox_counts_with_its_reservation_until_a_report_sees_it_run(complete):
+    fleet = fleet_of("a")
+    run(fleet, "first", BURSTING, starting=True)
+    report(fleet, used_gib=7.5, complete=complete)
+    run(fleet, "first", BURSTING)
+    assert why_not(fleet) is Rejection.MEMORY_CEILING
+
+    report(fleet, used_gib=7.5, complete=complete)
+
+    assert why_not(fleet) is None
+
+
+def test_warm_pod_counts_with_its_reservation_only_once_it_is_claimed():
+    fleet = overcommitted(7.5, warm=True)
+    run(fleet, "newest", BURSTING, warm=True)
+    assert why_not(fleet) is None
+
+    fleet.ledger.set_warm("first", warm=False)
+
+    assert why_not(fleet) is Rejection.MEMORY_CEILING
+
+
+def test_full_node_names_the_ceiling_and_could_fit_a_sandbox_later():
+    fleet = overcommitted(0)
+    fill(fleet, BURSTING)
+    report(fleet, used_gib=9)
+
+    assert why_not(fleet) is Rejection.MEMORY_CEILING
+    assert can_ever_fit(fleet.by_name("a"), BURSTING, frozenset(), ON)
+
+
+@pytest.mark.parametrize(("others_are_warm", "victims"), [(True, 2), (False, 0)])
+def test_warm_pods_give_way_above_the_ceiling_only_if_their_limits_make_it_apply(others_are_warm, victims):
+    fleet = overcommitted(8.5, warm=others_are_warm)
+    run(fleet, "warm", BURSTING, warm=True)
+    plan = Plan(fleet, ON, now_s=NOW_S)
+
+    assert plan.add(Demand(ONE_SIZE)) is others_are_warm
+    assert len(plan.victims) == victims
+
+
+@pytest.mark.parametrize("target_load_percent", [0, 50])
+def test_node_with_load_that_no_request_shows_is_used_only_when_the_others_are_full(target_load_percent):
+    fleet, sandbox = fleet_of("a", "b", "c"), some_requirements(1_000, 1, divides_cpu=True)
+    run(fleet, "first", sandbox, "b")
+    report(fleet, "b", used_cpu=1_000)
+    report(fleet, "c")
+    report(fleet, "a", used_cpu=7_600)
+
+    nodes = fill(fleet, sandbox, replace(ON, target_load_percent=target_load_percent))
+
+    assert nodes[60:] == ["a"] * 32
+
+
+@pytest.mark.parametrize(
+    ("used_cpu", "mode", "winner"),
+    [
+        (7_200, AccountingMode.OPTIMISTIC, "b"),
+        (7_100, AccountingMode.OPTIMISTIC, "a"),
+        (7_200, AccountingMode.METRICS, "a"),
+    ],
+)
+def test_busy_node_loses_to_one_with_a_higher_score(used_cpu, mode, winner):
+    fleet, parameters = fleet_of("a", "b"), replace(ON, mode=mode)
+    for node, cpu in {"a": 8_000, "b": 24_000}.items():
+        run(fleet, node, some_requirements(cpu, GIB, requests=Requests(100)), node)
+    report(fleet, "a", used_cpu=used_cpu)
+    report(fleet, "b")
+
+    among = choose_among(fleet, {"a", "b"}, ONE_SIZE, usable=bool, parameters=parameters, rng=Random(), now_s=NOW_S)
+
+    assert [among.chosen.node.facts.name] == fill(fleet, ONE_SIZE, parameters, most=1) == [winner]
+
+
+def test_burst_does_not_pile_up_on_the_only_node_that_was_not_busy():
+    fleet = fleet_of("a", "b", "new")
+    for node in "ab":
+        run(fleet, node, some_requirements(8_000, GIB, requests=Requests(2_000)), node)
+        report(fleet, node, used_cpu=8_000)
+    report(fleet, "new")
+
+    nodes = fill(fleet, some_requirements(1_000, 1, divides_cpu=True), most=20)
+
+    assert Counter(nodes) == {"new": 12, "a": 4, "b": 4}
