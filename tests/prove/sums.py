@@ -16,6 +16,8 @@ RUNNING_SUMS = (
     "optimistic.in_progress_cpu",
     "optimistic.in_progress_memory",
     "requested",
+    "burst_memory",
+    "unmeasured_memory",
     "placed",
     "others",
 )
@@ -25,7 +27,7 @@ def verify_sums(ledger: Ledger) -> None:
     """Raise AssertionError at the first running sum that differs from the sum of its allocations."""
     for account in ledger.accounts():
         node = account.node_name
-        fresh = Account(account.node_uid, node)
+        fresh = Account(account.node_uid, node, last_report=account.last_report)
         for allocation in account.allocations.values():
             fresh.add(allocation)
         for name in RUNNING_SUMS:

@@ -257,6 +257,7 @@ def test_flags_convert_to_placement_parameters(flags: Flags) -> None:
         projected_usage=True,
         image_locality=True,
         target_load_percent=75,
+        memory_ceiling_percent=70,
     )
 
 

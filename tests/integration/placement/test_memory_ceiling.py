@@ -11,7 +11,7 @@ pytestmark = pytest.mark.integration
 
 
 def bursting(node_group):
-    spec = a_sized_template({"cpu": "100m", "memory": "1Gi"}, {"memory": "8Gi"})
+    spec = a_sized_template({"cpu": "100m", "memory": "1Gi"}, {"memory": "16Gi"})
     return spec | {"placement": {"nodeSelector": node_group.selector}}
 
 
@@ -20,7 +20,7 @@ def using(memory):
 
 
 def test_sandbox_takes_no_warm_pod_until_the_reported_use_falls(node_group, objects, operator, namespace):
-    node, reporter = node_group.add_node(memory="10Gi"), ManualReporter(node_group, objects, operator)
+    node, reporter = node_group.add_node(memory="10Gi", pods=2), ManualReporter(node_group, objects, operator)
     warm = Pool(objects, namespace, bursting(node_group), ready=2).full().pods()
     reporter.report(node, 1, 1, "0", **using("9Gi"))
 

@@ -141,6 +141,11 @@ class NodeQueue(Generic[G]):
         if self._recheck is None:
             self._recheck = asyncio.get_running_loop().call_later(_RECHECK_SECONDS, self._run_recheck)
 
+    def recheck_soon(self) -> None:
+        """Do not wait for `recheck_later`, if it was called."""
+        if self._recheck is not None:
+            self.wake_soon()
+
     def _run_recheck(self) -> None:
         self._recheck = None
         self.wake_soon()
@@ -170,8 +175,7 @@ class NodeQueue(Generic[G]):
 
     def _pass_on(self, group: G) -> None:
         """Offer the room that a Sandbox of this group has left to the next in order."""
-        if self._recheck is not None:
-            self.wake_soon()  # A node may have been kept for that Sandbox, so any other may fit now.
+        self.recheck_soon()  # A node may have been kept for that Sandbox, so any other may fit now.
         if group in self._groups:
             self._held_back.add(group)
         self._try_next()

@@ -418,6 +418,8 @@ class SandboxController:
     def handle_capacity_change(self, change: CapacityChange) -> None:
         if change.settings_changed:
             self._wake_waiting()
+        elif change.has_new_report and self._is_active:
+            self.waits.for_node.recheck_soon()  # The node may have fallen below the memory ceiling.
 
     def handle_flags_change(self) -> None:
         self._wake_waiting()
