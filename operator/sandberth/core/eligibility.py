@@ -35,7 +35,7 @@ def rejection(
     why = constraints.rejection(node.facts) if node.restricted or constraints.selective else None
     if why is not None:
         return why
-    # A full node may still have a warm Pod for the Sandbox. So the ceiling is named if it would keep it from that too.
+    # A full node may have warm Pods to offer. So the ceiling is named if it keeps the Sandbox from those too.
     why = _full(node, requirements, parameters)
     return Rejection.MEMORY_CEILING if is_above_ceiling(node, None if why else requirements, parameters, now_s) else why
 

@@ -19,16 +19,20 @@ def using(memory):
     return {"used": {"cpu": "0", "memory": memory}}
 
 
-def test_sandbox_takes_no_warm_pod_until_the_reported_use_falls(node_group, objects, operator, namespace):
+def test_sandboxes_start_neither_warm_nor_cold_until_the_reported_use_falls(node_group, objects, operator, namespace):
     node, reporter = node_group.add_node(memory="10Gi", pods=2), ManualReporter(node_group, objects, operator)
-    warm = Pool(objects, namespace, bursting(node_group), ready=2).full().pods()
+    pool = Pool(objects, namespace, bursting(node_group), ready=2).full()
+    warm = pool.pods().keys()
     reporter.report(node, 1, 1, "0", **using("9Gi"))
 
     node_group.apply("box", bursting(node_group))
 
     assert "best-of-k-memory-ceiling" in node_group.refused("box", text="1 MemoryCeiling")
-    reporter.report(node, 1, 2, "0", **using("7Gi"))
-    assert settled_pod(Sandboxes(objects, namespace))["metadata"]["name"] in warm
+    assert pool.pods().keys() == warm
+    reporter.report(node, 1, 2, "0", **using("6Gi"))
+    node_group.running("box")
+    node_group.apply("next", bursting(node_group))
+    assert settled_pod(Sandboxes(objects, namespace), "next")["metadata"]["name"] in warm
 
 
 def test_sandbox_starts_when_the_report_that_held_it_back_grows_old(node_group, objects, operator):

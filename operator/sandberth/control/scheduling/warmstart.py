@@ -8,6 +8,7 @@ from sandberth.core.eligibility import Tier, admits_claim, tier_of
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.placement import NodeChoice, choose, choose_among
+from sandberth.core.pressure import is_above_ceiling
 from sandberth.kube.defaults import IDLE_COMMANDS
 from sandberth.kube.names import MissReason, Network
 from sandberth.kube.podbuilding.building import pod_metadata
@@ -128,6 +129,10 @@ def _find_in(
     )
     if decision.chosen is None:
         where = "" if preferred is None else " on spec.placement.preferredNode"
+        if any(
+            is_above_ceiling(node, None, parameters, now_s) for node in filter(None, map(state.fleet.by_name, ready))
+        ):
+            where += " below the memory ceiling"
         return Miss(cached, MissReason.NO_READY_POD, f"no Pod was ready{where}")
     node = decision.chosen.node
     if preferred is None and (tier := tier_of(node, requirements, parameters, now_s)) is not Tier.FRESH:

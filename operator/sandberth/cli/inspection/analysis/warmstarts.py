@@ -57,7 +57,7 @@ def why_no_pool(state: State, sandbox: Sandbox) -> str:
 
 def victims(snapshot: ClusterSnapshot, requirements: Requirements, count: int) -> list[str]:
     """Return the UIDs of the warm Pods that would be deleted to free capacity for `count` new Pods."""
-    plan = Plan(snapshot.fleet, snapshot.parameters)
+    plan = Plan(snapshot.fleet, snapshot.parameters, now_s=snapshot.now_s)
     if snapshot.state.warm.pods:
         plan.add(Demand(requirements, count))
     return plan.victims
