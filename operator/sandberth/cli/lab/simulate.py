@@ -18,13 +18,16 @@ from sandberth.core.wording import counted
 from sandberth.lab.bench.parameters import Arrivals
 from sandberth.lab.sim import options
 from sandberth.lab.sim.distributions import parse_times
+from sandberth.lab.sim.traces import MAX_FILE_MIB, read_traces
 from sandberth.reporter.settings import Phase
 
 if TYPE_CHECKING:
+    from rich.table import Table
+
     from sandberth.lab.sim.settings import Settings
 
 _WORK, _NODES, _OPERATOR = "Workload", "Nodes and reports", "The operator"
-_POOL, _IMAGES, _RESULT = "Warm pool", "Images", "Runs and output"
+_POOL, _IMAGES, _MEMORY, _RESULT = "Warm pool", "Images", "Scenario memory", "Runs and output"
 
 
 class ScenarioName(StrEnum):
@@ -38,6 +41,7 @@ class ScenarioName(StrEnum):
     CHAOS = "chaos"
     EVALUATION = "evaluation"
     DAY = "day"
+    MEMORY = "memory"
 
 
 def _option(panel: str, text: str, **limits: Any) -> Any:
@@ -163,6 +167,22 @@ def simulate(
     image_locality: Annotated[
         bool | None, _option(_IMAGES, "Prefer nodes that have the image or are pulling it. (compare both)")
     ] = None,
+    traces: Annotated[
+        Path | None,
+        _option(
+            _MEMORY,
+            f'JSON file of at most {MAX_FILE_MIB} MiB: a list of runs, each with "mib", a list of its memory use in '
+            "each second. (built-in coding agents)",
+        ),
+    ] = None,
+    memory: Annotated[
+        str | None, _option(_MEMORY, "Sizes to compare, each SIZE or RESERVED-LIMIT. (512Mi,2Gi,512Mi-4Gi)")
+    ] = None,
+    memory_scale: Annotated[str | None, _option(_MEMORY, "Factor on the memory use of all traces. (1)")] = None,
+    memory_ceiling: Annotated[
+        int | None, _option(_MEMORY, "Memory ceiling in percent; 0 is off. (80)", min=0, max=100)
+    ] = None,
+    node_memory: Annotated[str | None, _option(_MEMORY, "Memory of a node. (32Gi)")] = None,
     measure_after: Annotated[
         str | None, _option(_RESULT, "Measure each second from here and average; end: once, at the end. (article: end)")
     ] = None,
@@ -182,7 +202,8 @@ def simulate(
     no-reports, burst (500 within a second), churn (they come and go), storm (churn with slow creates, late and lost
     reports), unequal (nodes of 48 to 192 CPUs), chaos (two operators, failing nodes, everything at once), evaluation
     (groups of 8 sandboxes from 400 large images, without and with image locality), day (an autoscaler, without and
-    with a target load).
+    with a target load), memory (an endless backlog of coding agents on 10 nodes of 16 CPUs, with several memory sizes;
+    the built-in agents have the quantiles of the AgentCgroup study).
 
     Times are in seconds: X, A-B (uniform), exp:X (mean X) or lognormal:X,S (median X, sigma S).
 
@@ -195,6 +216,8 @@ def simulate(
     Example: sandberth simulate --rate 5 --arrivals poisson --create-latency 2 --pool 15
 
     Example: sandberth simulate --scenario evaluation
+
+    Example: sandberth simulate --scenario memory --memory 6Gi,512Mi-8Gi --memory-scale 3
     """
     given = {
         "duration": duration,
@@ -246,14 +269,61 @@ def simulate(
         ("accounting", accounting, lambda text: {"accounting": options.modes(text)}),
     ]
     for name, text, parse in parsers:
-        try:
-            changes |= {} if text is None else parse(text)
-        except ValueError as error:
-            raise typer.BadParameter(str(error), param_hint=f"'--{name}'") from error
+        changes |= _parsed(name, text, parse) or {}
     if (source := call.get_parameter_source("accounting")) is not None and source.name == "DEFAULT":
         del changes["accounting"]  # Without --accounting, the scenario decides which accounting modes are compared.
-    _check_plot(plot)
-    _simulate(scenario.value, changes | {"seed": seed, "repeat": repeat}, workers, output, plot)
+    changes |= {"seed": seed, "repeat": repeat}
+    _check_memory_options(call, scenario)
+    if scenario is ScenarioName.MEMORY:
+        memory_changes = {
+            "traces": _parsed("traces", traces, read_traces),
+            "sizes": _parsed("memory", memory, options.memory_sizes),
+            "scale": _parsed("memory-scale", memory_scale, options.factor),
+            "ceiling_percent": memory_ceiling,
+            "node_bytes": _parsed("node-memory", node_memory, options.memory_bytes),
+        }
+        _replay(changes, {name: value for name, value in memory_changes.items() if value is not None}, output)
+    else:
+        _check_plot(plot)
+        _simulate(scenario.value, changes, workers, output, plot)
+
+
+def _parsed(name: str, value: Any, parse: Callable[[Any], Any]) -> Any:
+    try:
+        return None if value is None else parse(value)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint=f"'--{name}'") from error
+
+
+def _check_memory_options(call: typer.Context, scenario: ScenarioName) -> None:
+    """Reject the options of the scenario `memory` in other scenarios, and those that it would ignore."""
+    from sandberth.lab.sim.memory import SHARED_SETTINGS  # noqa: PLC0415
+
+    own = ("traces", "memory", "memory_scale", "memory_ceiling", "node_memory")
+    for name in (name for name, value in call.params.items() if value is not None):
+        hint = f"'--{name.replace('_', '-')}'"
+        if scenario is not ScenarioName.MEMORY and name in own:
+            raise typer.BadParameter("needs --scenario memory", param_hint=hint)
+        if scenario is ScenarioName.MEMORY and name not in {"scenario", "output", *own, *SHARED_SETTINGS}:
+            raise typer.BadParameter("has no effect in the scenario memory; leave it out", param_hint=hint)
+
+
+def _replay(changes: dict[str, Any], memory_changes: dict[str, Any], output: TableOrJson) -> None:
+    from sandberth.lab.sim import text  # noqa: PLC0415
+    from sandberth.lab.sim.memory import MemorySettings, parameters_as_json, replay_all  # noqa: PLC0415
+    from sandberth.lab.sim.progress import progress_bar  # noqa: PLC0415
+    from sandberth.lab.sim.scenarios import SCENARIOS  # noqa: PLC0415
+
+    settings, memory = replace(SCENARIOS[ScenarioName.MEMORY], **changes), MemorySettings(**memory_changes)
+    if any(size.reserved_bytes > memory.node_bytes for size in memory.sizes):
+        raise typer.BadParameter("reserves more than a node has; raise --node-memory", param_hint="'--memory'")
+    with interruptible(), progress_bar(ScenarioName.MEMORY) as progress:
+        replays = replay_all(settings, memory, progress)
+    if output is TableOrJson.JSON:
+        results = {"parameters": parameters_as_json(settings, memory), "runs": settings.repeat, "replays": replays}
+        typer.echo(json.dumps(results, indent=2))
+    else:
+        _print_table(text.memory_table(replays), text.MEMORY_LEGEND)
 
 
 def _simulate(
@@ -295,8 +365,6 @@ def _simulate(
 
 
 def _print(results: dict[str, Any]) -> None:
-    from rich.console import Console  # noqa: PLC0415
-
     from sandberth.lab.sim import text  # noqa: PLC0415
 
     tables = [(text.table(results["results"], results["runs"]), text.LEGEND)]
@@ -310,8 +378,16 @@ def _print(results: dict[str, Any]) -> None:
         typer.echo(text.histograms(results["results"]))
     for table, legend in tables:
         typer.echo("")
-        Console(highlight=False, width=text.WIDTH).print(table)
-        typer.echo(f"\n{legend}")
+        _print_table(table, legend)
+
+
+def _print_table(table: "Table", legend: str) -> None:
+    from rich.console import Console  # noqa: PLC0415
+
+    from sandberth.lab.sim.text import WIDTH  # noqa: PLC0415
+
+    Console(highlight=False, width=WIDTH).print(table)
+    typer.echo(f"\n{legend}")
 
 
 def _check_images(settings: "Settings", changes: dict[str, Any]) -> None:

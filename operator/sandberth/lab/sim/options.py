@@ -1,11 +1,21 @@
 """Parsers for the options of `sandberth simulate`. Each raises ValueError with the reason for invalid text."""
 
 import re
+from typing import NamedTuple
 
 from sandberth.core.modes import AccountingMode
+from sandberth.core.quantity import QuantityError, format_bytes, size_quantity, whole_bytes
 from sandberth.lab.sim.distributions import Distribution, parse_times
 
 LONGEST_RUN_SECONDS = 7 * 86_400
+
+
+class MemorySize(NamedTuple):
+    reserved_bytes: int
+    limit_bytes: int
+
+    def __str__(self) -> str:
+        return "-".join(map(format_bytes, dict.fromkeys(self)))
 
 
 def times_or_none(text: str) -> Distribution | None:
@@ -35,6 +45,32 @@ def rate(text: str) -> tuple[float, bool]:
 def sizes(text: str) -> tuple[float, ...]:
     """Parse a comma-separated list of CPU sizes."""
     return tuple(_number(part, 0.001, 100_000) for part in text.split(","))
+
+
+def factor(text: str) -> float:
+    return _number(text, 0.001, 1000)
+
+
+def memory_bytes(text: str) -> int:
+    try:
+        amount = whole_bytes(size_quantity(text))
+    except QuantityError:
+        amount = 0
+    if amount < 2**20:
+        raise ValueError(f"{text!r} is not a size of at least 1Mi, such as 512Mi or 2Gi")
+    return amount
+
+
+def memory_sizes(text: str) -> tuple[MemorySize, ...]:
+    """Parse a list such as "2Gi,512Mi-4Gi", in which an entry is one size, or the reserved memory and the limit."""
+    found = []
+    for part in text.split(","):
+        first, dash, second = part.partition("-")
+        reserved, limit = memory_bytes(first), memory_bytes(second if dash else first)
+        if limit < reserved:
+            raise ValueError(f"{part!r} has a limit below its reserved memory; put the smaller size first")
+        found.append(MemorySize(reserved, limit))
+    return tuple(found)
 
 
 def sample_size(text: str) -> int | None:

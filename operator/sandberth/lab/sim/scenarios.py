@@ -97,5 +97,13 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "accounting": (AccountingMode.OPTIMISTIC,),
         "projected_usage": True,
     },
+    # `memory.py` runs this scenario, in place of the engine.
+    "memory": {
+        "node_cpu": (16,),
+        "duration": 3000,
+        "group_size": 4,
+        "accounting": (AccountingMode.OPTIMISTIC,),
+        "projected_usage": True,
+    },
 }
 SCENARIOS = {name: Settings(scenario=name, **differences) for name, differences in _DIFFERENCES.items()}

@@ -28,6 +28,10 @@ AUTOSCALER_LEGEND = (
     "+target: the target load is on. NODE-HOURS: what is paid for, from --measure-after on. FILLED: the part that\n"
     "Pods take. BUSIEST: how full the busiest node is on average. WAITED: sandboxes that had to wait for a node."
 )
+MEMORY_LEGEND = (
+    "MEMORY: one size, or reserved-limit. KILLED: share of the ended sandboxes that exceeded their limit. EVICTED:\n"
+    "share that a node without free memory ended. MEAN, MAX: sandboxes on a node. FULLEST: a node's highest memory use."
+)
 
 
 def table(results: dict[str, Any], runs: int) -> Table:
@@ -92,6 +96,22 @@ def autoscaler_table(results: dict[str, Any]) -> Table:
         found = values["autoscaler"]
         hours = (f"{found[key]:.1f}" for key in ("node_hours", "filled_node_hours"))
         result.add_row(label, *hours, f"{found['busiest']:.1%}", f"{found['waited']:.1%}")
+    return result
+
+
+def memory_table(replays: Sequence[dict[str, Any]]) -> Table:
+    """Return a table of how the Sandboxes of each memory size ended, and how full the nodes got."""
+    result = Table("VIEW", "MEMORY", box=None, header_style="bold", pad_edge=False)
+    for heading in ("FINISHED", "KILLED", "EVICTED", "MEAN", "MAX", "FULLEST"):
+        result.add_column(heading, justify="right", no_wrap=True)
+    for found in replays:
+        result.add_row(
+            *(str(found[key]) for key in ("accounting", "memory", "finished")),
+            *(f"{found[key]:.1f}%" for key in ("killed_percent", "evicted_percent")),
+            f"{found['mean_on_a_node']:.1f}",
+            str(found["most_on_a_node"]),
+            f"{found['fullest_percent']:.0f}%",
+        )
     return result
 
 

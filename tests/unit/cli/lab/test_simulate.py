@@ -231,3 +231,42 @@ def test_simulate_error_for_an_unsupported_combination_of_image_options_names_th
 
     assert code == 2
     assert fix in errors
+
+
+def test_simulate_replays_a_traces_file_for_each_memory_size(tmp_path):
+    (tmp_path / "traces.json").write_text(json.dumps([{"mib": [512] * 100}]))
+    arguments = "--scenario memory --nodes 1 --duration 50 --node-memory 4Gi --memory-scale 2 --memory 1Gi,512Mi"
+
+    _, output, _ = run(*arguments.split(), "--traces", str(tmp_path / "traces.json"))
+
+    assert "1Gi 0 0.0% 0.0% 3.9 4 100% optimistic 512Mi 0 100.0% 0.0% 0.0 0 0%" in " ".join(output.split())
+
+
+def test_simulate_memory_scenario_applies_the_ceiling_option_and_repeats_itself_for_a_seed():
+    arguments = "--scenario memory --duration 60 --memory 512Mi-4Gi --memory-ceiling 10 --output json"
+
+    first, second, other = (json.loads(run(*arguments.split(), "--seed", seed)[1]) for seed in "001")
+
+    assert first["replays"] == second["replays"] != other["replays"]
+    assert first["parameters"]["memory_ceiling"] == 10
+    assert first["replays"][0]["most_on_a_node"] < 20
+
+
+@pytest.mark.parametrize(
+    ("arguments", "fix"),
+    [
+        ("--memory 1Gi", "needs --scenario memory"),
+        ("--scenario memory --pool 1", "--pool"),
+        ("--scenario memory --memory 4Gi-1Gi", "smaller size first"),
+        ("--scenario memory --memory 512", "at least 1Mi"),
+        ("--scenario memory --memory 1Gi-", "at least 1Mi"),
+        ("--scenario memory --memory 64Gi", "--node-memory"),
+        ("--scenario memory --memory-scale nan", "--memory-scale"),
+        ("--scenario memory --traces missing.json", "No such file"),
+    ],
+)
+def test_simulate_error_for_invalid_memory_options_names_the_fix(arguments, fix):
+    code, _, errors = run(*arguments.split())
+
+    assert code == 2
+    assert fix in " ".join(errors.replace("│", "").split())

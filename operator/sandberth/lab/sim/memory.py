@@ -1,0 +1,220 @@
+"""Replays memory traces from an endless backlog, through the production placement code and ledger.
+
+Time advances in steps of a second, like the traces. A Sandbox runs as soon as it is placed, and is killed when it
+exceeds its limit. A node that runs out of memory evicts its largest Sandboxes. There is no page cache.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import count
+from random import Random
+from typing import Any, NamedTuple
+
+from sandberth.core.fit import Requirements
+from sandberth.core.fleet import Fleet
+from sandberth.core.ledger import Ledger, PodAllocation
+from sandberth.core.modes import AccountingMode
+from sandberth.core.node import Allocatable, NodeFacts
+from sandberth.core.parameters import Parameters
+from sandberth.core.placement import place
+from sandberth.core.quantity import format_bytes
+from sandberth.core.report import Report
+from sandberth.core.resources import Requests, Resources
+from sandberth.lab.sim.node import GIB, MANY_PODS
+from sandberth.lab.sim.options import MemorySize
+from sandberth.lab.sim.settings import Settings
+from sandberth.lab.sim.traces import Trace, generate_traces
+
+MIB = 2**20
+# The fields of `Settings` that a replay can vary.
+SHARED_SETTINGS = (
+    "nodes",
+    "node_cpu",
+    "duration",
+    "group_size",
+    "accounting",
+    "sample_size",
+    "overcommit",
+    "alpha",
+    "sampler",
+    "projected_usage",
+    "seed",
+    "repeat",
+)
+_SIZE_MILLICORES, _USED_MILLICORES = 1000, 90
+_REPORT_SECONDS = 20
+
+
+@dataclass(frozen=True, slots=True)
+class MemorySettings:
+    """The settings that only a replay has. Each of `sizes` runs separately on the same backlog."""
+
+    sizes: tuple[MemorySize, ...] = (
+        MemorySize(512 * MIB, 512 * MIB),
+        MemorySize(2 * GIB, 2 * GIB),
+        MemorySize(512 * MIB, 4 * GIB),
+    )
+    scale: float = 1
+    ceiling_percent: int = Parameters().memory_ceiling_percent
+    node_bytes: int = 32 * GIB
+    traces: Sequence[Trace] | None = None  # With None, each run generates its own.
+
+
+class _Task(NamedTuple):
+    trace: Trace
+    seconds: int
+    outcome: str  # How the task ends after `seconds`, unless it is evicted.
+
+
+class _Sandbox(NamedTuple):
+    pod: PodAllocation
+    task: _Task
+    started_s: int
+
+
+@dataclass(slots=True)
+class _Node:
+    name: str
+    running: dict[str, _Sandbox] = field(default_factory=dict)
+    used_bytes: int = 0
+
+
+@dataclass(slots=True)
+class _Tally:
+    outcomes: Counter[str] = field(default_factory=Counter)
+    node_seconds: int = 0
+    sandbox_seconds: int = 0
+    most_on_a_node: int = 0
+    most_used_bytes: int = 0
+
+
+class _Replay:
+    """One run of one size in one accounting mode, which adds its figures to `tally`."""
+
+    def __init__(
+        self, settings: Settings, memory: MemorySettings, size: MemorySize, mode: AccountingMode, tally: _Tally
+    ) -> None:
+        self._settings, self._memory, self._size, self._tally = settings, memory, size, tally
+        self._parameters = replace(settings.parameters(mode), memory_ceiling_percent=memory.ceiling_percent)
+        self._bytes_per_sample = MIB * memory.scale
+        reserved, limit = size
+        requests = Requests(_SIZE_MILLICORES, reserved, memory_burst_bytes=limit - reserved)
+        self._requirements = Requirements(requests.size, requests, divides_cpu=True)
+        self._fleet = Fleet(Ledger())
+        self._attempt_ids = map(str, count())
+        self._nodes = {name: _Node(name) for name in (f"node-{index}" for index in range(settings.nodes))}
+        for index, node in enumerate(self._nodes.values()):
+            millicores = round(1000 * settings.node_cpu[index % len(settings.node_cpu)])
+            allocatable = Allocatable(millicores, memory.node_bytes, 0, MANY_PODS)
+            self._fleet.observe_node(NodeFacts(node.name, node.name, {}, (), True, False, allocatable))
+            self._report(node, 0)
+
+    def run(self, number: int) -> None:
+        seed = f"{self._settings.seed}/{number}"
+        backlog, rng = self._backlog(Random(f"{seed}/backlog")), Random(f"{seed}/placement")
+        for now_s in range(1, max(1, round(self._settings.duration)) + 1):
+            # On average, a node starts at most one Pod a second.
+            for _ in self._nodes:
+                if not self._start_next(backlog, rng, now_s):
+                    break
+            for index, node in enumerate(self._nodes.values()):
+                self._advance(node, now_s)
+                if (now_s + index * _REPORT_SECONDS // len(self._nodes)) % _REPORT_SECONDS == 0:
+                    self._report(node, now_s)
+
+    def _backlog(self, rng: Random) -> Iterator[_Task]:
+        tasks = [self._task_of(trace) for trace in self._memory.traces or generate_traces(rng)]
+        while True:
+            yield from [rng.choice(tasks)] * self._settings.group_size
+
+    def _task_of(self, trace: Trace) -> _Task:
+        for second, sample in enumerate(trace):
+            if sample * self._bytes_per_sample > self._size.limit_bytes:
+                return _Task(trace, second, "killed")
+        return _Task(trace, len(trace), "finished")
+
+    def _start_next(self, backlog: Iterator[_Task], rng: Random, now_s: int) -> bool:
+        attempt_id, requirements = next(self._attempt_ids), self._requirements
+        choice = place(self._fleet, attempt_id, requirements, parameters=self._parameters, rng=rng, now_s=now_s)
+        if choice.chosen is None:
+            return False
+        node = self._nodes[choice.chosen.node.facts.name]
+        requests = requirements.requests_at(self._settings.overcommit)
+        pod = PodAllocation(f"pod {attempt_id}", attempt_id, node.name, requirements.nominal, requests)
+        self._fleet.ledger.create_answered(pod, 1)
+        self._fleet.ledger.pod_observed(pod)
+        node.running[attempt_id] = _Sandbox(pod, next(backlog), now_s)
+        return True
+
+    def _advance(self, node: _Node, now_s: int) -> None:
+        samples: dict[str, float] = {}
+        for attempt_id, (_, task, started_s) in list(node.running.items()):
+            if now_s - started_s < task.seconds:
+                samples[attempt_id] = task.trace[now_s - started_s]
+            else:
+                self._end(node, attempt_id, task.outcome)
+        while (used_bytes := round(sum(samples.values()) * self._bytes_per_sample)) > self._memory.node_bytes:
+            # A kubelet evicts the Pod that is furthest above its request, and here all requests are equal.
+            largest = max(samples, key=samples.__getitem__)
+            del samples[largest]
+            self._end(node, largest, "evicted")
+        node.used_bytes, tally = used_bytes, self._tally
+        tally.node_seconds += 1
+        tally.sandbox_seconds += len(samples)
+        tally.most_on_a_node = max(tally.most_on_a_node, len(samples))
+        tally.most_used_bytes = max(tally.most_used_bytes, used_bytes)
+
+    def _end(self, node: _Node, attempt_id: str, outcome: str) -> None:
+        self._fleet.ledger.pod_ended(node.running.pop(attempt_id).pod.pod_uid, attempt_id, node.name)
+        self._tally.outcomes[outcome] += 1
+
+    def _report(self, node: _Node, now_s: int) -> None:
+        running = len(node.running)
+        report = Report(
+            history=node.name,
+            epoch=1,
+            sequence=now_s,
+            node_uid=node.name,
+            interval_seconds=_REPORT_SECONDS,
+            allocated=Resources(running * _SIZE_MILLICORES, running * self._size.reserved_bytes),
+            used=Resources(running * _USED_MILLICORES, node.used_bytes),
+            sandboxes=dict.fromkeys(node.running, self._requirements.nominal),
+        )
+        self._fleet.accept_report(report, now_s)
+
+
+def replay_all(
+    settings: Settings, memory: MemorySettings, progress: Callable[[float], None] = lambda _: None
+) -> list[dict[str, Any]]:
+    """Return the figures of each accounting mode and size. Counts are sums over all runs."""
+    cases = [(mode, size) for mode in settings.accounting for size in memory.sizes]
+    results = []
+    for index, (mode, size) in enumerate(cases):
+        tally = _Tally()
+        for number in range(settings.repeat):
+            _Replay(settings, memory, size, mode, tally).run(number)
+            progress((index + (number + 1) / settings.repeat) / len(cases))
+        outcomes, ended = tally.outcomes, max(1, tally.outcomes.total())
+        results.append(
+            {
+                "accounting": mode.value,
+                "memory": str(size),
+                **{name: outcomes[name] for name in ("finished", "killed", "evicted")},
+                **{f"{name}_percent": round(100 * outcomes[name] / ended, 3) for name in ("killed", "evicted")},
+                "mean_on_a_node": round(tally.sandbox_seconds / tally.node_seconds, 3),
+                "most_on_a_node": tally.most_on_a_node,
+                "fullest_percent": round(100 * tally.most_used_bytes / memory.node_bytes, 3),
+            }
+        )
+    return results
+
+
+def parameters_as_json(settings: Settings, memory: MemorySettings) -> dict[str, Any]:
+    shared = {name: value for name, value in settings.as_json().items() if name in {"scenario", *SHARED_SETTINGS}}
+    return shared | {
+        "memory": [str(size) for size in memory.sizes],
+        "memory_scale": memory.scale,
+        "memory_ceiling": memory.ceiling_percent,
+        "node_memory": format_bytes(memory.node_bytes),
+    }

@@ -1,0 +1,73 @@
+"""Reads memory traces from a file, or generates them. A trace is one run's memory use in MiB, once a second."""
+
+import json
+from bisect import bisect_left
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+
+Trace = Sequence[float]
+
+MAX_FILE_MIB = 16
+_MAX_SAMPLE_MIB = 2**30
+_FORMAT = '[{"mib": [180, 195, 410]}, ...]'
+
+# Quantiles of the coding agents that the AgentCgroup study recorded (github.com/eunomia-bpf/agentcgroup). Of its 144
+# runs, 8 exceed 512Mi and 4 exceed 1Gi.
+_RUNS = 144
+_SECONDS = {0: 70, 0.1: 115, 0.25: 178, 0.5: 323, 0.75: 576, 0.9: 875, 0.99: 1460, 1: 2544}
+_MEAN_MIB = {0: 160, 0.1: 179, 0.25: 192, 0.5: 201, 0.75: 208, 0.9: 218, 0.95: 273, 1: 361}
+_PEAK_MIB = {0: 202, 0.25: 242, 0.5: 273, 0.75: 334, 0.9: 446, 136 / _RUNS: 512, 140 / _RUNS: 1024, 1: 1980}
+_SHARE_AT_PEAK = 0.02
+
+
+def generate_traces(rng: Random) -> list[Trace]:
+    """Return runs with the study's quantiles of duration, mean and peak. Each is flat but for one short peak."""
+    ranks = [number / (_RUNS - 1) for number in range(_RUNS)]
+    traces: list[Trace] = []
+    for rank, duration_rank in zip(ranks, rng.sample(ranks, _RUNS), strict=True):
+        seconds = round(_quantile(_SECONDS, duration_rank))
+        peak, peak_seconds = _quantile(_PEAK_MIB, rank), round(seconds * _SHARE_AT_PEAK)
+        usual_seconds = seconds - peak_seconds
+        usual = round((_quantile(_MEAN_MIB, rank) * seconds - peak * peak_seconds) / usual_seconds)
+        before = rng.randrange(usual_seconds)
+        traces.append([usual] * before + [round(peak)] * peak_seconds + [usual] * (usual_seconds - before))
+    return traces
+
+
+def _quantile(known: dict[float, int], rank: float) -> float:
+    ranks = list(known)
+    above = max(1, bisect_left(ranks, rank))
+    low, high = ranks[above - 1], ranks[above]
+    return known[low] + (known[high] - known[low]) * (rank - low) / (high - low)
+
+
+def read_traces(path: Path) -> list[Trace]:
+    """Read a JSON file in UTF-8, UTF-16 or UTF-32. Raises ValueError with the cause if it holds no valid traces."""
+    try:
+        with path.open("rb") as file:
+            content = file.read(MAX_FILE_MIB * 2**20 + 1)
+    except OSError as error:
+        raise ValueError(f"cannot read {path}: {error.strerror}") from error
+    if len(content) > MAX_FILE_MIB * 2**20:
+        raise ValueError(f"{path} is larger than {MAX_FILE_MIB} MiB; keep fewer runs")
+    try:
+        runs = json.loads(content)
+    except UnicodeDecodeError as error:
+        raise ValueError(f"{path} is not Unicode text at byte {error.start}; save it as UTF-8") from error
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"{path} is not JSON like {_FORMAT}: {error}") from error
+    if not isinstance(runs, list) or not runs:
+        raise ValueError(f"{path} must hold a list of one or more runs, like {_FORMAT}")
+    return [_trace_of(run, f"{path}, run {number}") for number, run in enumerate(runs, start=1)]
+
+
+def _trace_of(run: object, where: str) -> Trace:
+    samples = run.get("mib") if isinstance(run, dict) else None
+    if not isinstance(samples, list) or not samples:
+        raise ValueError(f'{where}: "mib" must be a list of one or more numbers, like {_FORMAT}')
+    for number, sample in enumerate(samples, start=1):
+        if type(sample) not in {int, float} or not 0 <= sample <= _MAX_SAMPLE_MIB:
+            found = json.dumps(sample)[:40]
+            raise ValueError(f"{where}, sample {number}: {found} is not a number of MiB from 0 to {_MAX_SAMPLE_MIB}")
+    return samples
