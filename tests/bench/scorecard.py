@@ -1,8 +1,9 @@
 """Compares placement by Sandberth and by kube-scheduler on one local cluster: `make bench-placement`.
 
 Each case runs for three contenders: Sandboxes, Pods with `schedulerName: sandberth` (scored Pods), and plain Pods of
-the default kube-scheduler. All their Pods have the same requests. The exit code is 1 if a limit is missed, and 2 if the
-benchmark could not finish.
+the default kube-scheduler. All their Pods have the same requests. The case `memory` runs in the simulator instead,
+because the cluster's nodes run no programs. The exit code is 1 if a limit is missed, and 2 if the benchmark could not
+finish.
 """
 
 import argparse
@@ -42,8 +43,10 @@ from sandberth.lab.burst.resources import PODS, SANDBOXES, Body
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.display import Display, display_for_stderr
 from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
+from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
 from tests.bench import scorecard_cases as cases
+from tests.bench import scorecard_memory
 from tests.bench.scorecard_cases import CASES, NODES, Start, Workload
 from tests.bench.scorecard_table import CONTENDERS, Results, table, verdicts
 
@@ -169,6 +172,7 @@ def hidden_load_reported(cluster: LocalCluster, millicores: Mapping[str, int]) -
     yield
     if millicores:
         restart_reporter(cluster, "requests")
+        run_kubectl(cluster, "delete", "--raw", "/apis/metrics.k8s.io/v1beta1/nodes")
 
 
 async def measure_case(
@@ -191,6 +195,7 @@ def measure(selected: Sequence[str], seed: int, cleanup: ExitStack) -> Results:
     cluster = start_cluster(plan, display, cleanup)
     for case in selected:
         workloads = {contender: cases.workload_of(case, contender, seed) for contender in CONTENDERS}
+        services.set_flags(cluster, {"best-of-k-alpha": str(workloads[SANDBOX_TARGET].alpha_percent)})
         with hidden_load_reported(cluster, workloads[SANDBOX_TARGET].hidden_millicores):
             results[case] = run_cancellable(partial(measure_case, cluster, case, workloads, display))
     return results
@@ -211,7 +216,7 @@ def notes(results: Results) -> Iterator[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.scorecard", description=__doc__)
-    parser.add_argument("--case", action="append", choices=CASES, help="run only this case; may be repeated")
+    parser.add_argument("--case", action="append", choices=[*CASES, "memory"], help="run only this; may be repeated")
     parser.add_argument("--seed", type=int, default=1, help="seeds the workloads and the operator (default: 1)")
     parser.add_argument("--output", type=Path, default=Path("build/placement.json"), help="default: %(default)s")
     given = parser.parse_args()
@@ -219,17 +224,19 @@ def main() -> int:
     try:
         given.output.parent.mkdir(parents=True, exist_ok=True)
         selected = [case for case in CASES if case in (given.case or CASES)]
-        results = run_with_cleanup(partial(measure, selected, given.seed))
+        results = run_with_cleanup(partial(measure, selected, given.seed)) if selected else {}
+        memory = scorecard_memory.measure(given.seed) if "memory" in (given.case or ["memory"]) else {}
     except (SandberthError, OSError) as error:
         print(f"bench-placement: {error}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
         print("bench-placement: interrupted; the cluster has been removed", file=sys.stderr)
         return 130
-    found = list(verdicts(results))
-    print(table(results), "", *notes(results), *found, sep="\n")
+    found = [*verdicts(results), *scorecard_memory.verdicts(memory)]
+    tables = [table(results)] * bool(results) + [scorecard_memory.table(memory)] * bool(memory)
+    print("\n\n".join(tables), "", *notes(results), *found, sep="\n")
     missed = [verdict.name for verdict in found if not verdict.holds]
-    document = {"seed": given.seed, "machine": machine, "cases": results, "missed_limits": missed}
+    document = {"seed": given.seed, "machine": machine, "cases": results, "memory": memory, "missed_limits": missed}
     given.output.write_text(json.dumps(document, indent=2) + "\n")
     return 1 if missed else 0
 

@@ -5,12 +5,13 @@ A start is one Sandbox or one plain Pod. This module does no I/O, and takes its 
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import NamedTuple
 
 from sandberth.core.evenness import coefficient_of_variation
 from sandberth.core.fit import divided_cpu
+from sandberth.core.parameters import Parameters
 from sandberth.lab.burst.background import background_millicores
 
 GIB = 2**30
@@ -22,6 +23,8 @@ IMAGE_BYTES = 2 * 10**9
 # CPU requests.
 OVERCOMMIT_PERCENT = 400
 STARTS = 200
+HIGH_ALPHA_PERCENT = 2000
+BUSY_NODE = NODES[0]
 
 # The benchmark case "big" fills the memory of all nodes with equal Sandboxes, and then creates one big Sandbox.
 USUAL_PER_NODE = 8
@@ -52,6 +55,7 @@ class Workload:
     listed: Mapping[str, Sequence[str]]  # Maps each node's name to the images in its `status.images`.
     # Maps each node's name to its background CPU usage, which no Pod has requested.
     hidden_millicores: Mapping[str, int] = field(default_factory=dict)
+    alpha_percent: int = Parameters().alpha_percent
 
 
 def listed_images(prefix: str, rng: Random) -> Workload:
@@ -77,6 +81,16 @@ def hidden_load(prefix: str, rng: Random) -> Workload:
     most_cores = per_node * start.requested_millicores / 1000
     hidden = background_millicores(len(NODES), 0, most_cores, rng.getrandbits(32))
     return Workload([start] * (per_node * len(NODES)), _on_all_nodes(start.image), hidden)
+
+
+def hidden_load_high_alpha(prefix: str, rng: Random) -> Workload:
+    return replace(hidden_load(prefix, rng), alpha_percent=HIGH_ALPHA_PERCENT)
+
+
+def busy_node(prefix: str, _rng: Random) -> Workload:
+    """Return equal starts on idle nodes, and one node that uses 95 % of its CPU without any request."""
+    start, hidden = Start(f"{prefix}:1"), dict.fromkeys(NODES, 0) | {BUSY_NODE: 950 * NODE_CPUS}
+    return Workload([start] * STARTS, _on_all_nodes(start.image), hidden)
 
 
 def full_nodes(prefix: str, _rng: Random) -> Workload:
@@ -105,6 +119,8 @@ CASES = {
     "listed-images": listed_images,
     "new-images": new_images,
     "hidden-load": hidden_load,
+    "hidden-load-high-alpha": hidden_load_high_alpha,
+    "busy-node": busy_node,
     "big": full_nodes,
     "mixed-memory": mixed_memory,
     "equal-sizes": equal_sizes,
@@ -116,7 +132,8 @@ def workload_of(case: str, contender: str, seed: int) -> Workload:
 
     The operator and the extender remember the images of all Pods, so no two runs may share an image name.
     """
-    return CASES[case](f"registry.example/{case}/{contender}", Random(f"{seed}/{case}"))
+    rng = Random(f"{seed}/{case.removesuffix('-high-alpha')}")  # Both values of alpha meet the same load.
+    return CASES[case](f"registry.example/{case}/{contender}", rng)
 
 
 def placement_figures(workload: Workload, nodes: Sequence[str]) -> dict[str, float]:
@@ -137,6 +154,7 @@ def placement_figures(workload: Workload, nodes: Sequence[str]) -> dict[str, flo
         "cv_count": _cv_over_nodes(Counter(nodes)),
         "cv_memory": _cv_over_nodes(memory),
         "cv_real": _cv_over_nodes(load),
+        "on_busy_node": nodes.count(BUSY_NODE),
     }
 
 

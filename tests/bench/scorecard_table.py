@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from sandberth.lab.bench.parameters import POD_TARGET, SANDBOX_TARGET, SCORED_POD_TARGET
 from tests.bench.gate import Verdict
-from tests.bench.scorecard_cases import LONGEST_WAIT_SECONDS
+from tests.bench.scorecard_cases import HIGH_ALPHA_PERCENT, LONGEST_WAIT_SECONDS
 
 # A benchmark measurement is found at `results[case][placement method][measurement name]`.
 Results = Mapping[str, Mapping[str, Mapping[str, Any]]]
@@ -32,6 +32,8 @@ ROWS = (
     Row("new-images", "pulls", "new images: pulls (at least 25)", 0),
     Row("new-images", "cv_count", "new images: CV of counts", 2),
     Row("hidden-load", "cv_real", "hidden load: CV of real load", 2),
+    Row("hidden-load-high-alpha", "cv_real", f"hidden load, alpha {HIGH_ALPHA_PERCENT}: CV of real load", 2),
+    Row("busy-node", "on_busy_node", "one busy node: starts on it", 0),
     Row("big", "wait_seconds", "a big one on full nodes: time until it starts", 0, " s"),
     Row("big", "idle_nodes", "a big one on full nodes: nodes with idle room meanwhile", 0),
     Row("mixed-memory", "cv_memory", "mixed memory sizes: CV of memory", 2),
@@ -75,6 +77,8 @@ def verdicts(results: Results) -> Iterator[Verdict]:
             ratio = new[contender]["pulls"] / new[POD_TARGET]["pulls"]
             yield Verdict(f"new images, {title}: pulls, relative to kube-scheduler", ratio, 0.45)
             yield Verdict(f"new images, {title}: CV of counts", new[contender]["cv_count"], 0.2)
+    if busy := results.get("busy-node"):
+        yield Verdict("one busy node: Sandboxes on it", busy[SANDBOX_TARGET]["on_busy_node"], 0)
     if big := results.get("big"):
         seconds = big[SANDBOX_TARGET]["wait_seconds"]
         name = "a big Sandbox on full nodes: seconds until it starts"
