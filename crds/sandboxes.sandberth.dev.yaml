@@ -227,9 +227,17 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
               resources:
                 description: >-
-                  The nominal size: what the Sandbox may use, and what placement counts. cpu and memory are required
-                  with image; with podTemplate, what is left out is the sum of the containers' requests.
+                  The nominal size, which placement counts. cpu and memory are required with image; with podTemplate,
+                  what is left out is the sum of the containers' requests.
                 type: object
+                x-kubernetes-validations:
+                - rule: >-
+                    !has(self.memoryLimit) || !has(self.memory) ||
+                    !isQuantity(string(self.memoryLimit)) || !isQuantity(string(self.memory)) ||
+                    !quantity(string(self.memoryLimit)).isLessThan(quantity(string(self.memory)))
+                  fieldPath: .memoryLimit
+                  message: memoryLimit must be at least memory
+                  messageExpression: "'memoryLimit must be at least memory, which is %s'.format([self.memory])"
                 properties:
                   cpu:
                     description: CPUs, from 1m to 99999, such as 2, 500m or "0.5" (fractions in quotes). CPU may be overcommitted.
@@ -241,7 +249,7 @@ spec:
                         quantity(string(self)).isLessThan(quantity('100k'))
                       message: cpu must be a quantity from 1m to 99999, such as 2, 500m or "0.5"
                   memory:
-                    description: Bytes of memory, from 1Mi to less than 1Pi, such as 512Mi or 2Gi. Memory is never overcommitted.
+                    description: Bytes of memory that are reserved on the node, from 1Mi to less than 1Pi, such as 512Mi or 2Gi.
                     x-kubernetes-int-or-string: true
                     maxLength: 64
                     x-kubernetes-validations:
@@ -249,6 +257,17 @@ spec:
                         isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(string(self)).isLessThan(quantity('1Pi'))
                       message: memory must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
+                  memoryLimit:
+                    description: >-
+                      Bytes of memory that the Sandbox may use; at least memory, which is also the default. A node that
+                      runs out of memory evicts Sandboxes that use more than they reserve. Only with image.
+                    x-kubernetes-int-or-string: true
+                    maxLength: 64
+                    x-kubernetes-validations:
+                    - rule: >-
+                        isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1Mi')) >= 0 &&
+                        quantity(string(self)).isLessThan(quantity('1Pi'))
+                      message: memoryLimit must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi
                   ephemeralStorage:
                     description: Bytes of local disk, from 1Mi to less than 1Pi, such as 10Gi.
                     x-kubernetes-int-or-string: true

@@ -35,8 +35,8 @@ spec:
   validations:
   - expression: "variables.deleting || variables.labels.all(key, !key.startsWith('sandberth.dev/'))"
     message: "metadata.labels: keys that start with sandberth.dev/ belong to Sandberth"
-  # The one exception keeps operators that predate spec.network from starting a closed Sandbox.
-  - expression: "variables.deleting || variables.annotations.all(key, !key.startsWith('sandberth.dev/') || key == 'sandberth.dev/requires-network-field')"
+  # The excepted annotations keep an operator from starting a Sandbox with a field that it does not know.
+  - expression: "variables.deleting || variables.annotations.all(key, !key.startsWith('sandberth.dev/') || (key.startsWith('sandberth.dev/requires-') && key.endsWith('-field')))"
     message: "metadata.annotations: keys that start with sandberth.dev/ belong to Sandberth"
   - expression: "size(variables.pod) == 0 || !has(variables.spec.runAs)"
     message: "spec.runAs: runAs belongs to image; with podTemplate set securityContext in podTemplate.spec"
@@ -44,6 +44,8 @@ spec:
     message: "spec.stdin: stdin belongs to image; with podTemplate set it on a container in podTemplate.spec"
   - expression: "size(variables.pod) == 0 || variables.spec.?tty.orValue(false) != true"
     message: "spec.tty: tty belongs to image; with podTemplate set it on a container in podTemplate.spec"
+  - expression: "size(variables.pod) == 0 || type(variables.spec.?resources.orValue('')) != map || !has(variables.spec.resources.memoryLimit)"
+    message: "spec.resources.memoryLimit: memoryLimit belongs to image; with podTemplate set resources.limits on its containers"
   - expression: "object.kind != 'SandboxPool' || variables.deleting || variables.spec.?suspended.orValue(false) != true"
     message: "spec.template.spec.suspended: a pool cannot be suspended; set spec.ready to 0"
   - expression: "variables.pod.?hostNetwork.orValue(false) != true || variables.spec.?network.orValue('Open') == 'Open'"

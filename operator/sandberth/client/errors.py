@@ -38,7 +38,7 @@ from typing import Any
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.names import REQUIRES_NETWORK_ANNOTATION
+from sandberth.kube.newfields import NEW_FIELDS
 
 _DENIAL = re.compile(
     r"(?:ValidatingAdmissionPolicy .*? denied request|admission webhook .*? denied the request): (.*)", re.DOTALL
@@ -286,13 +286,15 @@ def fields_of(error: ApiError) -> dict[str, str]:
 
 
 def explain_outdated(fields: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the errors of a Sandbox's fields, reworded if the cause is an installation that predates `network`."""
+    """Return the errors of a Sandbox's fields, reworded if the cause is an installation that predates a field."""
     text = " ".join(f"{field}: {message}" for field, message in fields.items())
-    if 'unknown field "spec.network"' in text:
-        return {"spec.network": f"the cluster's CRDs do not know this field; {_UPGRADE}"}
-    if f"[{REQUIRES_NETWORK_ANNOTATION}]" in text:
-        return {"spec.network": OUTDATED_OPERATOR}
-    return fields
+    outdated = {}
+    for new in NEW_FIELDS:
+        if f'unknown field "{new.path}"' in text:
+            outdated[new.path] = f"the cluster's CRDs do not know this field; {_UPGRADE}"
+        elif f"[{new.annotation}]" in text:
+            outdated[new.path] = OUTDATED_OPERATOR
+    return outdated or fields
 
 
 def about_the_pod(error: SandberthError, namespace: str, name: str) -> SandberthError:

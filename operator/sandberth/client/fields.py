@@ -18,6 +18,7 @@ from sandberth.client.errors import InvalidSandbox
 from sandberth.client.milestones import Milestone
 from sandberth.core.quantity import QuantityError, size_quantity, whole_bytes
 from sandberth.kube import defaults, names
+from sandberth.kube.newfields import NEW_FIELDS
 
 # The kubelet's folder name NAMESPACE_NAME_UID is limited to 255 characters, and the UID takes 36.
 MAX_PATH_LENGTH = 217
@@ -49,7 +50,9 @@ class SandboxFields(TypedDict, total=False):
     """A whole pod spec, or {"metadata": ..., "spec": ...}, instead of `image`."""
     cpu: str | int | float
     memory: str | int
-    """Bytes, or a size such as "512Mi", "2 GB" or "2g". The same goes for `ephemeral_storage`."""
+    """What is reserved: bytes, or a size such as "512Mi", "2 GB" or "2g". The next two fields take the same forms."""
+    memory_limit: str | int
+    """What the Sandbox may use. It is at least `memory`, which is also the default. Only with `image`."""
     ephemeral_storage: str | int
     extended: Mapping[str, int]
     """Extended resources, such as {"nvidia.com/gpu": 1}."""
@@ -87,6 +90,7 @@ _SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec a
     "ephemeral_storage": ("resources", "ephemeralStorage"),
     "cpu": ("resources", "cpu"),
     "memory": ("resources", "memory"),
+    "memory_limit": ("resources", "memoryLimit"),
     "extended": ("resources", "extended"),
     "node_selector": ("placement", "nodeSelector"),
     "preferred_node": ("placement", "preferredNode"),
@@ -95,6 +99,7 @@ _SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec a
     "ttl_seconds_after_finished": ("lifetime", "ttlSecondsAfterFinished"),
     "start_deadline_seconds": ("lifetime", "startDeadlineSeconds"),
 }
+_SIZES = ("memory", "memory_limit", "ephemeral_storage")
 _Type = tuple[TypeAdapter[Any], str]
 _TEXT: _Type = TypeAdapter(str), "a text"
 # Maps each non-string argument of a new Sandbox to its type validator and the type's name for error messages.
@@ -106,7 +111,7 @@ _TYPES: dict[str, _Type] = {
         (("env",), dict[str, str | None] | list[dict[str, Any]], "a dict of strings, or a list of dicts"),
         (("ports",), list[int | dict[str, Any]], "a list of numbers or dicts"),
         (("template",), dict[str, Any], "a dict of JSON values"),
-        (("cpu", "memory", "ephemeral_storage"), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
+        (("cpu", *_SIZES), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
         (("extended",), dict[str, int | str], "a dict of whole numbers"),
         (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of strings"),
         (("stdin", "tty", "suspended"), bool, "True or False"),
@@ -152,14 +157,11 @@ def sandbox_body(namespace: str, name: str, fields: SandboxFields, *, now: datet
     fields = _checked(namespace, name, fields)
     metadata: dict[str, Any] = {"name": name, "namespace": namespace}
     metadata |= {key: dict(fields[key]) for key in ("labels", "annotations") if fields.get(key)}
-    if fields.get("network", names.Network.OPEN) != names.Network.OPEN:
-        metadata.setdefault("annotations", {})[names.REQUIRES_NETWORK_ANNOTATION] = "true"
-    return {
-        "apiVersion": names.API_VERSION,
-        "kind": names.SANDBOX_KIND,
-        "metadata": metadata,
-        "spec": _spec(namespace, name, fields, now),
-    }
+    spec = _spec(namespace, name, fields, now)
+    for field in NEW_FIELDS:
+        if field.matters_in(spec):
+            metadata.setdefault("annotations", {})[field.annotation] = "true"
+    return {"apiVersion": names.API_VERSION, "kind": names.SANDBOX_KIND, "metadata": metadata, "spec": spec}
 
 
 def idle_fields(image: str | None, fields: SandboxFields, *, keep: bool) -> SandboxFields:
@@ -223,7 +225,7 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
     spec: dict[str, Any] = {}
     for argument, (part, key) in _SPELLING.items():
         value = fields.get(argument)
-        if isinstance(value, str) and argument in {"memory", "ephemeral_storage"}:
+        if isinstance(value, str) and argument in _SIZES:
             value = _size(value)
         if value is not None:
             section = spec.setdefault(part, {}) if part else spec

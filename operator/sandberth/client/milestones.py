@@ -17,6 +17,7 @@ from sandberth.client.errors import (
 )
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
+from sandberth.kube.newfields import NETWORK
 from sandberth.kube.podbuilding.building import CONTAINER
 from sandberth.kube.resources.objects import Condition, describe
 from sandberth.kube.resources.sandbox import SandboxStatus
@@ -67,10 +68,8 @@ class Snapshot:
     @property
     def may_have_started_open(self) -> bool:
         """Return whether the Sandbox is closed, but lacks the annotation that makes older operators refuse it."""
-        is_closed = self.manifest.get("spec", {}).get("network", names.Network.OPEN) != names.Network.OPEN
-        return is_closed and names.REQUIRES_NETWORK_ANNOTATION not in (
-            self.manifest["metadata"].get("annotations") or {}
-        )
+        annotations = self.manifest["metadata"].get("annotations") or {}
+        return NETWORK.matters_in(self.manifest.get("spec", {})) and NETWORK.annotation not in annotations
 
     @property
     def is_suspended(self) -> bool:

@@ -32,7 +32,8 @@ from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from sandberth.kube.api.paths import sandbox_path
 from sandberth.kube.api.retries import client_pause
-from sandberth.kube.names import PREFIX, REQUIRES_NETWORK_ANNOTATION, SANDBOXES
+from sandberth.kube.names import PREFIX, SANDBOXES
+from sandberth.kube.newfields import FIELD_ANNOTATIONS, required_by
 
 T = TypeVar("T")
 
@@ -90,12 +91,11 @@ class Requests:
         try:
             return await self.send("create", SANDBOXES, namespace, send, name=name)
         except InvalidSandbox as error:
-            # The client annotates a Sandbox whose `spec.network` is Internet or Isolated. An admission policy from an
-            # older Sandberth version rejects that annotation with a misleading message, so report instead that the
-            # policy is outdated.
-            reserved = [key for key in body["metadata"].get("annotations", ()) if key.startswith(PREFIX)]
-            if reserved == [REQUIRES_NETWORK_ANNOTATION] and PREFIX in error.fields.get("metadata.annotations", ""):
-                raise InvalidSandbox(namespace, name, {"spec.network": OUTDATED_POLICY}) from error
+            # An older admission policy rejects the annotation of a new field with a misleading message. It does not
+            # say which annotation, but the policy surely lacks the newest field.
+            reserved = {key for key in body["metadata"].get("annotations", ()) if key.startswith(PREFIX)}
+            if reserved and reserved <= FIELD_ANNOTATIONS and PREFIX in error.fields.get("metadata.annotations", ""):
+                raise InvalidSandbox(namespace, name, {required_by(reserved)[-1].path: OUTDATED_POLICY}) from error
             raise
         except (ApiError, Unreachable) as error:
             if isinstance(error, Unreachable) or error.is_transient:

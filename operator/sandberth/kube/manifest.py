@@ -21,11 +21,13 @@ class InvalidManifest(SandberthError):  # noqa: N818 - The name reads better wit
     """The input is not a valid Sandbox. The message names the field."""
 
 
-def sized(cpu: str, memory: str, node_selector: Mapping[str, str], namespace: str) -> Sandbox:
+def sized(
+    cpu: str, memory: str, node_selector: Mapping[str, str], namespace: str, *, memory_limit: str | None = None
+) -> Sandbox:
     """Return a Sandbox with the given CPU and memory and a placeholder image. Raises InvalidManifest."""
     spec = {
         "image": _NAME,
-        "resources": {"cpu": cpu, "memory": memory},
+        "resources": {"cpu": cpu, "memory": memory, "memoryLimit": memory_limit},
         "placement": {"nodeSelector": dict(node_selector)},
     }
     return _sandbox({"metadata": {"name": _NAME, "namespace": namespace}, "spec": spec})

@@ -69,9 +69,9 @@ INTERNET_POLICY: Final = "sandberth-internet"
 # An administrator sets these two labels on a namespace to restrict or allow network access for its Sandboxes.
 MINIMUM_NETWORK_LABEL: Final = f"{PREFIX}minimum-network"
 ALLOW_INTERNET_LABEL: Final = f"{PREFIX}allow-internet"
-# An operator that is too old to know `spec.network` would not restrict a Sandbox's network. Such operators reject any
-# Sandbox with an annotation that starts with PREFIX, so the Python client adds this one to every closed Sandbox.
+# These annotations keep an older operator from ignoring a field of a Sandbox. `newfields.py` explains how.
 REQUIRES_NETWORK_ANNOTATION: Final = f"{PREFIX}requires-network-field"
+REQUIRES_MEMORY_LIMIT_ANNOTATION: Final = f"{PREFIX}requires-memory-limit-field"
 NON_ROOT_USER = 65532
 NON_ROOT_HOME: Final = "/home/sandberth"
 ROOT_CAPABILITIES: Final = ("CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID")

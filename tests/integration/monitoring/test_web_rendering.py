@@ -151,7 +151,7 @@ def test_dashboard_has_landmarks_and_accessible_names_for_screen_readers(
         for name in ("Find", "Order", "Scale"):
             expect(page.get_by_label(name)).to_be_visible()
         table = page.get_by_role("table", name="Nodes")
-        expect(table.get_by_role("columnheader")).to_have_count(8)
+        expect(table.get_by_role("columnheader")).to_have_count(9)
         expect(table.get_by_role("rowheader")).to_have_count(9)
         bar = visitor.row("node-0").get_by_role("img")
         expect(bar).to_have_accessible_name(

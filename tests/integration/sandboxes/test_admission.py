@@ -96,6 +96,11 @@ def _with_resources(**fields: Any) -> dict[str, Any]:
     return {"image": "busybox:1.36", "resources": {"cpu": 1, "memory": "1Gi", **fields}}
 
 
+@pytest.mark.parametrize("limit", ["1024Mi", "4Gi", 2**32])
+def test_api_server_accepts_a_memory_limit_that_is_at_least_the_memory(objects: Objects, limit: object) -> None:
+    assert refusal_of(objects, "default", _with_resources(memoryLimit=limit)) == ""
+
+
 @pytest.mark.parametrize(
     ("spec", "message"),
     [
@@ -124,6 +129,10 @@ def _with_resources(**fields: Any) -> dict[str, Any]:
             "spec.env[0]",
         ),
         (an_image_spec(ports=[{"containerPort": 65536}]), "spec.ports[0].containerPort"),
+        (_with_resources(memoryLimit="1023Mi"), "memoryLimit must be at least memory, which is 1Gi"),
+        (_with_resources(memory=2**30, memoryLimit=10**9), "memoryLimit must be at least memory, which is 1073741824"),
+        (_with_resources(memoryLimit="4GiB"), "memoryLimit must be a quantity from 1Mi"),
+        (a_template_spec() | {"resources": {"memoryLimit": "4Gi"}}, "memoryLimit belongs to image; with podTemplate"),
         (_with_resources(ephemeralStorage=0), "ephemeralStorage must be a quantity from 1Mi"),
         (_with_resources(extended={"gpu": 1}), "an extended resource needs a name with a domain"),
         (_with_resources(extended={"kubernetes.io/batch": 1}), "an extended resource needs a name with a domain"),

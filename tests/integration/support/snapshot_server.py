@@ -27,6 +27,7 @@ def a_row(name: str, **fields: Any) -> list[Any]:
         "used": 12_000,
         "memory": 256 * 2**30,
         "memory_held": 64 * 2**30,
+        "memory_used": 32 * 2**30,
         "sandboxes": 26,
         "starting": 1,
         "zombies": 0,

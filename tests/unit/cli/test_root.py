@@ -48,6 +48,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
         ["explain", "pod", "a", "b"],
         ["explain", "sandbox", "box", "more"],
         ["what-if", "--memory", "1"],
+        ["what-if", "--memory-limit", "512Mi"],
         ["what-if", "--count", "0"],
         ["what-if", "--filename", "/nowhere/sandbox.yaml"],
         ["list", "--phase", "Sleeping"],

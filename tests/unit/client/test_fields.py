@@ -20,6 +20,7 @@ EVERYTHING: SandboxFields = {
     "service_account_name": "robot",
     "cpu": 0.5,
     "memory": "1Gi",
+    "memory_limit": "4Gi",
     "ephemeral_storage": "2Gi",
     "extended": {"nvidia.com/gpu": 1},
     "node_selector": {"disk": "ssd"},
@@ -55,7 +56,8 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
         assert part.model_fields_set == type(part).model_fields.keys()
     assert spec.lifetime.shutdown_time == NOW + timedelta(minutes=1)
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
-    assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": {"a": "1"}}
+    annotations = {"a": "1", "sandberth.dev/requires-memory-limit-field": "true"}
+    assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": annotations}
 
 
 def test_client_leaves_fields_that_the_caller_omits_out_of_the_sandbox_spec() -> None:

@@ -70,7 +70,7 @@ def test_dashboard_shows_the_cpu_of_reported_pods_unreported_pods_and_reservatio
         row.confirmed + row.unconfirmed + row.in_progress
         == fleet.ledger.account("uid-of-node-a").reconciled.cpu_millicores
     )
-    assert (row.reported, row.used, row.sandboxes) == (1_500, 300, 3)
+    assert (row.reported, row.used, row.memory_used, row.sandboxes) == (1_500, 300, GIB, 3)
 
 
 def test_dashboard_row_of_a_node_without_a_report_has_no_values_instead_of_zeros() -> None:

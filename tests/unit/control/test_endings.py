@@ -10,9 +10,11 @@ from sandberth.control.sandboxes.transitions import (
     after_terminal_pod,
     ending_of,
 )
+from sandberth.core.resources import Requests
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason
 from sandberth.kube.resources.sandbox import Sandbox
 from tests.unit.pods import a_failed_pod, a_running_pod
+from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 
 def test_pod_with_exit_code_0_has_completed() -> None:
@@ -110,3 +112,52 @@ def test_sandbox_fails_after_three_of_its_pods_never_started(failed_starts, reas
     pod = a_failed_pod(ran=False, exit_code=None)
 
     assert after_terminal_pod(a_placed_sandbox(), pod, failed_starts).reason is reason
+
+
+LOW_ON_MEMORY = (
+    "The node was low on resource: memory. Threshold quantity: 100Mi, available: 91236Ki. "
+    "Container sandbox was using 3Gi, request is 1Gi, has larger consumption of memory. "
+)
+UP_TO_4GI = an_image(resources={"memoryLimit": "4Gi"})
+
+
+@pytest.mark.parametrize("recovery", ["Recreate", "Never"])
+@pytest.mark.parametrize(
+    "eviction",
+    [
+        {"reason": "Evicted", "message": LOW_ON_MEMORY},
+        {"phase": "Succeeded", "disruption": "TerminationByKubelet", "disruption_message": LOW_ON_MEMORY},
+    ],
+)
+@pytest.mark.parametrize(
+    ("spec", "field"), [(UP_TO_4GI, "resources.memory"), (a_template(), "the memory requests in podTemplate")]
+)
+def test_sandbox_evicted_for_memory_says_what_it_had_reserved_and_what_to_raise(spec, field, eviction, recovery):
+    pod = a_failed_pod(requests=Requests(memory_bytes=2**30), **eviction)
+
+    message = after_terminal_pod(a_sandbox(spec | {"recovery": recovery}), pod, 0).message
+
+    assert "was using 3Gi" in message
+    assert message.endswith(f"; it had reserved 1Gi of memory, so raise {field}")
+
+
+@pytest.mark.parametrize(
+    "fields", [{}, {"reason": "Evicted", "message": "The node was low on resource: ephemeral-storage. "}]
+)
+def test_sandbox_that_ends_for_another_reason_gets_no_advice_on_memory(fields):
+    assert "raise" not in after_terminal_pod(a_sandbox(UP_TO_4GI), a_failed_pod(**fields), 0).message
+
+
+@pytest.mark.parametrize(
+    ("spec", "advice"),
+    [
+        (an_image(), "was 1Gi, so raise resources.memory"),
+        (an_image(resources={"memoryLimit": "1Gi"}), "was 1Gi, so raise resources.memoryLimit"),
+        (UP_TO_4GI, "was 4Gi, so raise resources.memoryLimit, or resources.memory if the node itself ran out"),
+        (a_template(), "raise the container's memory limit in podTemplate"),
+    ],
+)
+def test_oom_killed_sandbox_names_the_field_that_sets_its_limit(spec, advice):
+    pod = a_failed_pod(exit_code=137, exit_reason="OOMKilled")
+
+    assert after_terminal_pod(a_sandbox(spec), pod, 0).message.endswith(advice)

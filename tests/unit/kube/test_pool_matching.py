@@ -40,6 +40,8 @@ def differences(pool, spec, **metadata):
         ({"stdin": True, "tty": True}, ["spec.stdin", "spec.tty"]),
         ({"image": "node"}, ["spec.image"]),
         ({"resources": {"cpu": "1001m", "memory": "1Gi"}}, ["spec.resources.cpu"]),
+        ({"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "1024Mi"}}, []),
+        ({"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "4Gi"}}, ["spec.resources.memoryLimit"]),
         ({"env": [SECRET]}, ["spec.env"]),
         ({"runAs": "NonRoot"}, ["spec.runAs"]),
         ({"serviceAccountName": "admin"}, ["spec.serviceAccountName"]),

@@ -43,6 +43,7 @@ _COLUMNS = (
     Column("IN-PROGRESS", is_number=True),
     Column("USED", is_number=True),
     Column("MEMORY", is_number=True),
+    Column("USED-MEMORY", is_number=True),
     Column("AGE", is_number=True),
     Column("STARTING", is_number=True, is_wide=True),
     Column("PODS", is_number=True, is_wide=True),
@@ -92,8 +93,9 @@ def show_top(
 
     ACCOUNTED is the sum that placement uses. REPORTED is the allocation in the last report. UNCONFIRMED was created
     since then. IN-PROGRESS counts creates without a response, and can be ten seconds old. The lowest SCORE wins; a node
-    that cannot take the Sandbox shows why instead. If there are pools, they are listed, and WARM counts their
-    unclaimed Pods. With a target load, STATUS marks the spare nodes, which are used only if no other can serve.
+    that cannot take the Sandbox shows why instead. MEMORY is what is reserved, and USED-MEMORY the use in the last
+    report. If there are pools, they are listed, and WARM counts their unclaimed Pods. With a target load, STATUS marks
+    the spare nodes, which are used only if no other can serve.
 
     Example: sandberth top --cpu 2 --memory 4Gi --sort score
 
@@ -221,6 +223,7 @@ def _cells(row: "NodeRow", *, warm: bool) -> tuple[Cell, ...]:
         str(row.in_progress),
         cpu(row.used),
         f"{memory(row.accounted)}/{memory(row.allocatable)}",
+        None if row.used is None else memory(row.used),
         _age(row),
         str(row.starting),
         f"{row.pods}/{row.allocatable_pods}",

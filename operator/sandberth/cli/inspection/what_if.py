@@ -32,7 +32,8 @@ _SHOWN = 20
 def show_forecast(
     *,
     cpu: Annotated[str, typer.Option(help="Nominal CPU of each.")] = "1",
-    memory: Annotated[str, typer.Option(help="Nominal memory of each.")] = "1Gi",
+    memory: Annotated[str, typer.Option(help="Memory that each reserves.")] = "1Gi",
+    memory_limit: Annotated[str | None, typer.Option(help="Memory that each may use; default: --memory.")] = None,
     count: Annotated[int, typer.Option(min=1, max=1_000_000, help="Number of Sandboxes.")] = 1,
     selector: Annotated[
         str,
@@ -62,7 +63,7 @@ def show_forecast(
 
     Example: sandberth what-if -f sandbox.yaml --count 50
     """
-    sandbox, manifest = _requested_sandbox(file, cpu, memory, labels_of(selector), namespace)
+    sandbox, manifest = _requested_sandbox(file, cpu, memory, labels_of(selector), namespace, memory_limit=memory_limit)
 
     async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
         from sandberth.cli.inspection.analysis.estimate import estimate  # noqa: PLC0415 - Import late to keep --help fast.
@@ -86,22 +87,24 @@ def show_forecast(
 
 
 def _requested_sandbox(
-    file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None
+    file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None, *, memory_limit: str | None
 ) -> "tuple[Sandbox, dict[str, Any] | None]":
     from sandberth.kube.documents import text_of  # noqa: PLC0415
     from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
 
     try:
         if file is None:
-            return sized(cpu, memory, labels, namespace or ""), None
+            return sized(cpu, memory, labels, namespace or "", memory_limit=memory_limit), None
         if labels:
             raise typer.BadParameter("--selector cannot be used with --filename; set the selector in the manifest")
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
         manifest = manifest_of(text_of(content), namespace or "")
         return sandbox_of(manifest), manifest
     except InvalidManifest as error:
-        text = str(error) if file is None else f"--filename {file}: {error}"
-        raise typer.BadParameter(printable(text) if file else text.replace("spec.resources.", "--")) from error
+        if file is not None:
+            raise typer.BadParameter(printable(f"--filename {file}: {error}")) from error
+        text = str(error).replace("spec.resources.", "--").replace("memoryLimit", "memory-limit")
+        raise typer.BadParameter(text) from error
     except (OSError, ValueError) as error:
         raise typer.BadParameter(f"--filename: {error}") from error
 
@@ -163,24 +166,34 @@ def example(obstacle: "Obstacle") -> str:
 
 def _headline(answer: "Estimate", parameters: "Parameters") -> str:
 
-    nominal = answer.requirements.nominal
+    nominal, limit = answer.requirements.nominal, _memory_limit_bytes(answer)
+    up_to = "" if limit is None else f" up to {bytes_text(limit)}"
     selector = "".join(f", {key}={value}" for key, value in answer.requirements.constraints.node_selector)
     k = "all" if parameters.sample_size is None else parameters.sample_size
     return (
         f"{answer.forecast.fit} of {answer.forecast.asked} fit (cpu {cores_text(nominal.cpu_millicores)}, memory "
-        f"{bytes_text(nominal.memory_bytes)}{selector}; {parameters.mode.value} mode, K={k}, "
+        f"{bytes_text(nominal.memory_bytes)}{up_to}{selector}; {parameters.mode.value} mode, K={k}, "
         f"R={parameters.overcommit_percent}%)"
     )
+
+
+def _memory_limit_bytes(answer: "Estimate") -> int | None:
+    """Return the memory that each Sandbox may use, if that is more than it requests."""
+    requests = answer.requirements.requests
+    return requests.memory_bytes + requests.memory_burst_bytes if requests.memory_burst_bytes else None
 
 
 def _document(answer: "Estimate") -> dict[str, Any]:
 
     found, nominal = answer.forecast, answer.requirements.nominal
+    size = {"cpu": format_cpu(nominal.cpu_millicores), "memory": format_bytes(nominal.memory_bytes)}
+    if (limit := _memory_limit_bytes(answer)) is not None:
+        size["memoryLimit"] = format_bytes(limit)
     return {
         "asked": found.asked,
         "fit": found.fit,
         "atOnce": found.at_once,
-        "size": {"cpu": format_cpu(nominal.cpu_millicores), "memory": format_bytes(nominal.memory_bytes)},
+        "size": size,
         "nodes": [
             {"name": name, "now": answer.present[name], "more": more}
             for name, more in sorted(found.by_node.items(), key=lambda item: -item[1])

@@ -12,6 +12,7 @@ from sandberth.cli.common.question import AllNamespaces, Context, Kubeconfig, Na
 from sandberth.cli.doctor.checks.installation import condition_of
 from sandberth.kube import names
 from sandberth.kube.names import ENDING_PHASES, Phase, SandboxCondition
+from sandberth.kube.newfields import MEMORY_LIMIT
 
 QUALIFIED = f"sandbox.{names.GROUP}/"  # The prefix of names in `-o name` output, as in kubectl.
 _KINDS = {"sandbox", "sandboxes", f"sandbox.{names.GROUP}", f"sandboxes.{names.GROUP}"}
@@ -27,6 +28,7 @@ _COLUMNS = (
     Column("RESTARTS", is_number=True, is_wide=True),
     Column("POD IP", is_wide=True),
     Column("SCORE", is_number=True, is_wide=True),
+    Column("MEMORY LIMIT", is_number=True, is_wide=True),
     Column("MESSAGE", folds=True, is_wide=True),
 )
 _PHASE_STYLES: dict[str, str] = {
@@ -106,6 +108,7 @@ def is_asked_for(sandbox: Mapping[str, Any], phases: Collection[Phase] | None, n
 def row(sandbox: Mapping[str, Any], now: datetime, *, with_namespace: bool = False) -> tuple[Cell, ...]:
     metadata, status = sandbox["metadata"], sandbox.get("status") or {}
     size = status.get("resources") or {}
+    limit = MEMORY_LIMIT.value_in(sandbox.get("spec") or {})
     decision = status.get("placement") or {}
     ready = condition_of(sandbox, "Ready").get("status")
     cause = reason_condition(sandbox)
@@ -121,6 +124,7 @@ def row(sandbox: Mapping[str, Any], now: datetime, *, with_namespace: bool = Fal
         str(status.get("restarts") or 0),
         _text(status.get("podIP")),
         None if decision.get("score") is None else f"{decision['score']:.4g}",
+        None if limit is None else readable_memory(str(limit)),
         _text(cause.get("message")),
     )
     return (metadata.get("namespace", ""), *cells) if with_namespace else cells

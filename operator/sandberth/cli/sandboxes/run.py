@@ -15,6 +15,7 @@ from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, variab
 from sandberth.cli.sandboxes.connected import Timeout, with_client
 from sandberth.cli.sandboxes.program import Env, Stdin, Tty, usable_tty, workdir_of
 from sandberth.core.errors import SandberthError
+from sandberth.core.quantity import whole_bytes
 from sandberth.kube import defaults
 from sandberth.kube.names import Network
 
@@ -57,8 +58,15 @@ def run_program(
     env: Env = None,
     cpu: Annotated[str, typer.Option("--cpu", "--cpus", callback=cpu_of, help="CPUs: 2, 0.5, 500m.")] = defaults.CPU,
     memory: Annotated[
-        str, typer.Option("--memory", "-m", callback=memory_of, help="Memory: 512Mi, 2g.")
+        str, typer.Option("--memory", "-m", callback=memory_of, help="Memory to reserve: 512Mi, 2g.")
     ] = defaults.MEMORY,
+    memory_limit: Annotated[
+        str | None,
+        typer.Option(
+            callback=lambda text: None if text is None else memory_of(text),
+            help="Memory that it may use; default: --memory.",
+        ),
+    ] = None,
     run_as: Annotated[
         _User | None,
         typer.Option(
@@ -129,6 +137,10 @@ def run_program(
         raise typer.BadParameter("--keep-alive would delete the Sandbox that --keep or --detach leaves")
     fields: SandboxFields = {"image": image.strip(), "cpu": cpu, "memory": memory, "recovery": "Never"}
     fields["labels"] = labels_of(",".join(labels or ()))
+    if memory_limit is not None:
+        if whole_bytes(memory_limit) < whole_bytes(memory):
+            raise typer.BadParameter(f"--memory-limit must be at least --memory, which is {memory}")
+        fields["memory_limit"] = memory_limit
     if run_as:
         fields["run_as"] = run_as.value
     if network is not None:

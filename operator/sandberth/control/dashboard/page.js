@@ -47,7 +47,7 @@ function addRow(name) {
   const load = make("td", "load"), bar = make("div", "bar"); bar.setAttribute("role", "img");
   const parts = ["confirmed", "unconfirmed", "progress", "used", "reported"].map(part => bar.appendChild(make("i", part)));
   load.append(bar);
-  const cells = ["CPU", "Used", "Memory", scoring ? "Pods" : "Sandboxes", "Report"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
+  const cells = ["CPU", "Used", "Memory", "Memory used", scoring ? "Pods" : "Sandboxes", "Report"].map(label => { const td = make("td", "number"); td.dataset.label = label; return td; });
   const state = make("td", "state"), tag = state.appendChild(make("span", "tag"));
   tr.append(th, load, ...cells, state);
   for (const td of tr.querySelectorAll("td")) td.setAttribute("role", "cell");
@@ -56,7 +56,7 @@ function addRow(name) {
   return row;
 }
 function fill(row, n, end) {
-  put(row.cells[4], n.report_age_seconds === null ? "none" : duration(n.report_age_seconds));
+  put(row.cells[5], n.report_age_seconds === null ? "none" : duration(n.report_age_seconds));
   const drawn = JSON.stringify([n, end], (key, value) => key === "report_age_seconds" ? 0 : value);
   if (drawn === row.drawn) return;
   row.drawn = drawn;
@@ -69,7 +69,8 @@ function fill(row, n, end) {
   put(row.cells[0], `${cores(n.held)} / ${cores(n.limit)}`);
   put(row.cells[1], n.used === null ? "–" : cores(n.used));
   put(row.cells[2], n.memory ? percent(n.memory_held / n.memory) : "–");
-  put(row.cells[3], scoring ? whole.format(n.pods) : whole.format(n.sandboxes) + (n.warm ? ` + ${whole.format(n.warm)} warm` : ""));
+  put(row.cells[3], n.memory && n.memory_used !== null ? percent(n.memory_used / n.memory) : "–");
+  put(row.cells[4], scoring ? whole.format(n.pods) : whole.format(n.sandboxes) + (n.warm ? ` + ${whole.format(n.warm)} warm` : ""));
   put(row.tag, n.state); row.tag.dataset.tone = n.tone; row.tr.classList.toggle("shut", !n.open);
 }
 function drawNodes() {

@@ -26,6 +26,7 @@ class Row(NamedTuple):
     used: int | None
     memory: int
     memory_held: int
+    memory_used: int | None
     sandboxes: int
     starting: int
     zombies: int
@@ -84,6 +85,7 @@ def _sums(account: Account) -> _Sums:
 def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_uids: Container[str]) -> Row:
     account, allocatable = node.account, node.facts.allocatable
     age = account.report_age_seconds(now_s)
+    used = None if account.report is None else account.report.used
     cells = (
         node.facts.name,
         allocatable.cpu_millicores,
@@ -92,6 +94,7 @@ def _row(node: Node, sums: _Sums, overcommit_percent: int, now_s: float, pool_ui
         account.last_report.used_cpu,
         allocatable.memory_bytes,
         max(account.held_memory, account.requested.memory),
+        None if used is None else used.memory_bytes,
         account.sandboxes + sum(attempt_id.rpartition(".")[0] not in pool_uids for attempt_id in account.reported_only),
         account.starting,
         account.zombies,

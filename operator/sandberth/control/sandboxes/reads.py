@@ -7,7 +7,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.paths import node_path, pod_path, sandbox_path
-from sandberth.kube.podbuilding.template import has_lost_network_field
+from sandberth.kube.podbuilding.template import lost_fields
 from sandberth.kube.resources.pods import PodFacts, convert_pod
 
 
@@ -44,7 +44,7 @@ class Reader:
         For about a second after a CRD upgrade, an open watch still drops the fields that the old CRD did not know.
         """
         state, namespace = self._state, work.seen.namespace
-        if has_lost_network_field(work.sandbox):
+        if lost_fields(work.sandbox):
             current = await state.api.get(sandbox_path(namespace, work.seen.name))
             if current is not None and (complete := cached_sandbox(current)).content != work.seen.content:
                 state.stores.sandboxes.revise(complete)

@@ -6,12 +6,12 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from sandberth.core.fit import Requirements
-from sandberth.core.quantity import format_bytes, format_cpu
+from sandberth.core.quantity import bytes_text, format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import ENDING_PHASES, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, moment, next_condition
 from sandberth.kube.resources.pods import ORDINARY_WAITS, UNSEEN_EXITS, PodFacts
-from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxStatus
+from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxSpec, SandboxStatus
 
 _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of the condition Ready.
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
@@ -21,6 +21,7 @@ _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of t
     ),
 }
 _MESSAGE_LIMIT = 1024
+_LOW_ON_MEMORY = "The node was low on resource: memory."  # How a kubelet begins the message of such an eviction.
 _RUNS_ON = re.compile("^runs on ")
 _SUSPENDED = "it is placed once spec.suspended is false and no earlier Pod is left"
 _WITHOUT_POD: Mapping[str, Any] = {"phase": Phase.PENDING, "node_name": None, "pod_name": None, "pod_ip": None}
@@ -291,6 +292,28 @@ def loss_message(pod: PodFacts) -> str:
     return (
         "its program ended unseen, as when its node restarts" if pod.exit_reason in UNSEEN_EXITS else exit_message(pod)
     )
+
+
+def with_memory_advice(message: str, spec: SandboxSpec, pod: PodFacts) -> str:
+    """Add to the message about a terminal Pod which field to raise, if the Pod ended for lack of memory."""
+    advice = _memory_advice(spec, pod)
+    return f"{message.rstrip('. ')}; {advice}" if advice else message
+
+
+def _memory_advice(spec: SandboxSpec, pod: PodFacts) -> str:
+    size = spec.resources
+    if pod.message.startswith(_LOW_ON_MEMORY) or pod.disruption_message.startswith(_LOW_ON_MEMORY):
+        reserved = f"{bytes_text(pod.requests.memory_bytes)} of" if pod.requests.memory_bytes else "no"
+        field = "the memory requests in podTemplate" if spec.pod_template else "resources.memory"
+        return f"it had reserved {reserved} memory, so raise {field}"
+    if pod.exit_reason != "OOMKilled":
+        return ""
+    if spec.pod_template:
+        return "raise the container's memory limit in podTemplate"
+    field = "resources.memory" if size.memory_limit is None else "resources.memoryLimit"
+    advice = f"its memory limit was {size.memory_limit or size.memory}, so raise {field}"
+    # A container is also OOMKilled if its node runs out of memory faster than the kubelet can evict.
+    return f"{advice}, or resources.memory if the node itself ran out" if size.may_exceed_memory else advice
 
 
 # --- patches ---

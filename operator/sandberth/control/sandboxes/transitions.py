@@ -72,6 +72,7 @@ def after_terminal_pod(sandbox: Sandbox, pod: PodFacts, failed_starts: int) -> F
     """Decide what follows a terminal Pod. The program's own exit is final; other endings may lead to a new attempt."""
     ending = ending_of(pod)
     why = statuses.loss_message(pod) if ending is Ending.LOST else statuses.exit_message(pod)
+    why = statuses.with_memory_advice(why, sandbox.spec, pod)
     if ending is Ending.COMPLETED:
         return Finish(Phase.SUCCEEDED, FinishedReason.COMPLETED, why)
     if ending is Ending.FAILED:

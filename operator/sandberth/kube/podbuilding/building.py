@@ -11,6 +11,7 @@ from sandberth.core.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
 from sandberth.kube.names import Network, RunAs
+from sandberth.kube.newfields import FIELD_ANNOTATIONS
 from sandberth.kube.podbuilding.pinning import pin
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.resources.constraints import merged_selector
@@ -21,7 +22,7 @@ from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 CONTAINER = "sandbox"
 DO_NOT_DISRUPT = "karpenter.sh/do-not-disrupt"
 SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
-_NOT_PASSED_ON = ("kubectl.kubernetes.io/last-applied-configuration", names.REQUIRES_NETWORK_ANNOTATION)
+_NOT_PASSED_ON = ("kubectl.kubernetes.io/last-applied-configuration", *FIELD_ANNOTATIONS)
 _USERS: Mapping[RunAs, Mapping[str, Any]] = {
     RunAs.ROOT: {"capabilities": {"add": list(names.ROOT_CAPABILITIES)}},
     RunAs.ALWAYS_ROOT: {"capabilities": {"add": list(names.ROOT_CAPABILITIES)}, "runAsUser": 0, "runAsGroup": 0},
@@ -193,11 +194,12 @@ def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
         "ephemeral-storage": spec.resources.ephemeral_storage,
         **spec.resources.extended,
     }
-    limits = {name: amount for name, amount in amounts.items() if amount is not None}
+    requests = {name: amount for name, amount in amounts.items() if amount is not None}
+    limits = {**requests, "memory": spec.resources.memory_limit or spec.resources.memory}
     container: dict[str, Any] = {
         "name": CONTAINER,
         "image": spec.image,
-        "resources": {"limits": limits, "requests": dict(limits)},
+        "resources": {"limits": limits, "requests": requests},
         "securityContext": _restricted(_USERS[run_as]),
     }
     for key, value in (("command", spec.command), ("args", spec.args)):

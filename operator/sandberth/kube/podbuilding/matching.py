@@ -67,6 +67,8 @@ def shape_of(sandbox: Sandbox, pool: PoolSpec, default_user: RunAs, network: Net
         spec["network"] = network.value
     if sandbox.spec.pod_template is None:
         spec.setdefault("runAs", default_user)
+        if not sandbox.spec.resources.may_exceed_memory:
+            spec["resources"].pop("memoryLimit", None)
         if pool.on_claim:
             spec = launcher.without_program(spec)
     else:

@@ -7,7 +7,8 @@ Typos and invalid fields are left to the API server's Pod validation.
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from sandberth.kube.names import PREFIX, REQUIRES_NETWORK_ANNOTATION
+from sandberth.kube.names import PREFIX
+from sandberth.kube.newfields import FIELD_ANNOTATIONS, NewField, required_by
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec
 
 HOST_FEATURES = ("hostNetwork", "hostPID", "hostIPC", "hostPath", "privileged")
@@ -45,20 +46,19 @@ def refusals(spec: SandboxSpec, allowed_host_features: frozenset[str] = frozense
 
 def sandbox_refusals(sandbox: Sandbox, allowed_host_features: frozenset[str] = frozenset()) -> list[str]:
     """Return one message for each forbidden template field and each reserved label or annotation of a Sandbox."""
-    annotations = dict(sandbox.annotations)
-    annotations.pop(REQUIRES_NETWORK_ANNOTATION, None)
+    annotations = {key: value for key, value in sandbox.annotations.items() if key not in FIELD_ANNOTATIONS}
     found = refusals(sandbox.spec, allowed_host_features)
-    if has_lost_network_field(sandbox):
-        found.append(
-            f"spec.network is missing, although the annotation {REQUIRES_NETWORK_ANNOTATION} requires it; "
-            "an older CRD drops the field, so apply the CRDs of this version"
-        )
+    found += [
+        f"{field.path} is missing, although the annotation {field.annotation} requires it; "
+        "an older CRD drops the field, so apply the CRDs of this version"
+        for field in lost_fields(sandbox)
+    ]
     return [*found, *_reserved_keys("metadata", sandbox.labels, annotations)]
 
 
-def has_lost_network_field(sandbox: Sandbox) -> bool:
-    """Return whether `spec.network` is missing although an annotation says that the Sandbox was created with it."""
-    return sandbox.spec.network is None and REQUIRES_NETWORK_ANNOTATION in sandbox.annotations
+def lost_fields(sandbox: Sandbox) -> list[NewField]:
+    """Return the fields that are missing although an annotation says that the Sandbox was created with them."""
+    return [field for field in required_by(sandbox.annotations) if field.value_in(sandbox.spec.to_api()) is None]
 
 
 def uses_host_network(spec: SandboxSpec) -> bool:

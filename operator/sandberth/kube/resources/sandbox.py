@@ -13,6 +13,7 @@ from pydantic import (
     AwareDatetime,
     Field,
     ValidationError,
+    ValidationInfo,
     ValidatorFunctionWrapHandler,
     WrapValidator,
     field_validator,
@@ -30,6 +31,7 @@ _PEBIBYTE = 2**50
 
 CPU_RANGE = 'cpu must be a quantity from 1m to 99999, such as 2, 500m or "0.5"'
 MEMORY_RANGE = "memory must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi"
+MEMORY_LIMIT_RANGE = "memoryLimit must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi"
 STORAGE_RANGE = "ephemeralStorage must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi"
 EXTENDED_RANGE = "an extended resource must be a whole number from 1 to 1000000000"
 EXTENDED_NAME = "an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu"
@@ -37,6 +39,7 @@ EXTENDED_NAME = "an extended resource needs a name with a domain other than kube
 # CPU is limited to below 100,000 cores, so that a memory size entered by mistake is rejected.
 CpuQuantity = Annotated[AnyQuantity, AfterValidator(bounded(cpu_millicores, 1, 100_000_000, CPU_RANGE))]
 MemoryQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, MEMORY_RANGE))]
+LimitQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, MEMORY_LIMIT_RANGE))]
 StorageQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, STORAGE_RANGE))]
 
 
@@ -50,6 +53,8 @@ def _check_extended(text: str) -> str:
 ExtendedQuantity = Annotated[AnyQuantity, AfterValidator(_check_extended)]
 # The type of optional boolean fields. It converts false to None, so that false and unset compare equal.
 Switch = Annotated[bool | None, AfterValidator(lambda value: value or None)]
+# Marks a field that older operators lack. If unset, it must not change the digests that they wrote on Pods.
+_ADDED_LATER = Field(exclude_if=lambda value: value is None)
 
 
 class SecretReference(ApiModel):
@@ -105,12 +110,26 @@ class PodTemplate(ApiModel):
 
 
 class SandboxResources(ApiModel):
-    """The resources that a Sandbox may use. Quantities are strings in the format that the user wrote."""
+    """The resources of a Sandbox. Quantities are strings in the format that the user wrote."""
 
     cpu: CpuQuantity | None = None
     memory: MemoryQuantity | None = None
+    memory_limit: Annotated[LimitQuantity | None, _ADDED_LATER] = None
     ephemeral_storage: StorageQuantity | None = None
     extended: dict[str, ExtendedQuantity] = Field(default_factory=dict)
+
+    @property
+    def may_exceed_memory(self) -> bool:
+        """Whether the Sandbox may use more memory than it reserves."""
+        return bool(self.memory and self.memory_limit and whole_bytes(self.memory_limit) > whole_bytes(self.memory))
+
+    @field_validator("memory_limit")
+    @classmethod
+    def _is_at_least_memory(cls, limit: str | None, info: ValidationInfo) -> str | None:
+        memory = info.data.get("memory")
+        if limit is not None and memory is not None and whole_bytes(limit) < whole_bytes(memory):
+            raise ValueError(f"memoryLimit must be at least memory, which is {memory}")
+        return limit
 
     @field_validator("extended")
     @classmethod
@@ -158,7 +177,7 @@ class SandboxSpec(ApiModel):
     lifetime: Lifetime = Lifetime()
     recovery: Literal["Recreate", "Never"] = "Recreate"
     suspended: Switch = None
-    network: Literal["Open", "Internet", "Isolated"] | None = None
+    network: Annotated[Literal["Open", "Internet", "Isolated"] | None, _ADDED_LATER] = None
 
     @model_validator(mode="after")
     def _is_one_of_two(self) -> Self:
@@ -173,6 +192,8 @@ class SandboxSpec(ApiModel):
             )
         if self.pod_template is not None and self.run_as is not None:
             raise ValueError("runAs belongs to image; with podTemplate set securityContext in podTemplate.spec")
+        if self.pod_template is not None and self.resources.memory_limit is not None:
+            raise ValueError("memoryLimit belongs to image; with podTemplate set resources.limits on its containers")
         if self.pod_template is not None and (self.stdin or self.tty):
             field = "stdin" if self.stdin else "tty"
             raise ValueError(f"{field} belongs to image; with podTemplate set it on a container in podTemplate.spec")
@@ -189,8 +210,7 @@ class SandboxSpec(ApiModel):
         return hashlib.sha256(self._workload().encode()).hexdigest()[:16]
 
     def _workload(self) -> str:
-        # Omit an unset `spec.network`, so that the spec's digest equals the one that older operators wrote on Pods.
-        return self.model_dump_json(exclude={"lifetime", "suspended", *(() if self.network else ("network",))})
+        return self.model_dump_json(exclude={"lifetime", "suspended"})
 
     def _has_shorthand(self) -> bool:
         return bool(
@@ -199,7 +219,7 @@ class SandboxSpec(ApiModel):
 
 
 class NominalSize(ApiModel):
-    """The CPU and memory that a Sandbox may use, formatted for the columns of `kubectl get`."""
+    """The CPU and memory that placement counts for a Sandbox, formatted for the columns of `kubectl get`."""
 
     cpu: str
     memory: str

@@ -185,6 +185,7 @@ def test_what_if_command_says_why_a_sandbox_does_not_match_a_pool(
     assert text.startswith("2 of 2 fit")
     assert f"pool python: it differs from the template in {OTHER_IMAGE}. 2 warm Pods would give way." in text
     assert "use --filename" in run("what-if")
+    assert "memory 1Gi up to 4Gi;" in run("what-if --memory-limit 4Gi")
 
 
 def test_explain_command_names_the_pool_and_the_pod_of_a_warm_start(cluster: Cluster) -> None:

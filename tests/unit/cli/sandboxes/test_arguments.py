@@ -110,6 +110,7 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run --copy a image", "need a command"),
         ("run -d --keep-alive 1m image", "would delete"),
         ("run --keep-alive 1s image", "at least 3s"),
+        ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
         ("exec -w work box ls", "absolute"),
         ("cp a b", "exactly one"),
         ("cp a:x b:y", "exactly one"),
@@ -134,3 +135,16 @@ def test_run_command_sets_the_sandbox_user_only_if_the_option_for_it_is_given(mo
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
 
     assert seen == [run_as]
+
+
+@pytest.mark.parametrize(
+    ("line", "limit"), [("image", ("512Mi", "--memory")), ("--memory-limit 4g image", ("4Gi", "--memory-limit"))]
+)
+def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, limit):
+    seen = []
+    monkeypatch.setattr(running, "run", lambda _, options: seen.append(options.memory_limit))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+
+    assert seen == [limit]

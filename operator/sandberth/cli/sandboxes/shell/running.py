@@ -51,6 +51,12 @@ class Run:
         """Whether the container only sleeps, so that commands run by exec. A detached command is run directly."""
         return self.by_exec and not (self.detach and self.command)
 
+    @property
+    def memory_limit(self) -> tuple[str | int, str]:
+        """The memory that the program may use, and the option that sets it."""
+        limit = self.fields.get("memory_limit")
+        return (self.fields["memory"], "--memory") if limit is None else (limit, "--memory-limit")
+
 
 async def run(client: AsyncClient, options: Run) -> int:
     """Run a program in a new Sandbox and return its exit code, or 0 after a detached start."""
@@ -60,7 +66,8 @@ async def run(client: AsyncClient, options: Run) -> int:
     fields = _fields(options)
     stays = options.keep or options.detach
     async with client.sandbox(name=options.name, prefix="run", until=None, keep=stays, **fields) as sandbox:
-        LOG.info("%s: cpu %s, memory %s", sandbox.name, fields["cpu"], fields["memory"])
+        up_to = f" up to {fields['memory_limit']}" if "memory_limit" in fields else ""
+        LOG.info("%s: cpu %s, memory %s%s", sandbox.name, fields["cpu"], fields["memory"], up_to)
         try:
             ended = await _prepare(sandbox, options)
             return await (_leave(sandbox, options, ended) if options.detach else _foreground(sandbox, options))
@@ -164,7 +171,7 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
                 _explain(Exit(_KILLED, "OOMKilled", ""), options)
             raise
         if code == _KILLED:
-            LOG.warning("the program was killed; if it needs more than %s, raise --memory", options.fields["memory"])
+            LOG.warning("the program was killed; if it needs more than %s, raise %s", *options.memory_limit)
         if options.keep:
             LOG.info("%s keeps running until you delete it", sandbox.name)
         return code
@@ -181,6 +188,6 @@ async def _foreground(sandbox: AsyncSandbox, options: Run) -> int:
 
 def _explain(ended: Exit, options: Run) -> None:
     if ended.reason == "OOMKilled":
-        LOG.warning("the program needed more than %s of memory; raise --memory", options.fields["memory"])
+        LOG.warning("the program needed more than %s of memory; raise %s", *options.memory_limit)
     elif ended.message:
         LOG.warning("%s: %s", ended.reason, ended.message)

@@ -1,0 +1,75 @@
+"""Tests Sandboxes that may use more memory than they reserve."""
+
+from math import ceil
+
+import pytest
+
+from sandberth import Client
+from sandberth.core.quantity import whole_bytes
+from sandberth.kube import names
+from tests.kind.driver import IMAGE, ClusterDriver, a_sandbox
+from tests.kind.installation import FlagsMap, report_now, report_of
+from tests.kind.resources import allocatable, condition_of
+
+# Holds as many bytes as its argument says until the file /dev/shm/free exists, and then keeps running.
+HOARD = """
+import os, signal, sys, time
+signal.signal(15, lambda *_: sys.exit())
+hoard = b"x" * int(sys.argv[1])
+while not os.path.exists("/dev/shm/free"):
+    time.sleep(0.2)
+del hoard
+signal.pause()
+"""
+
+
+def test_sandbox_may_exceed_its_memory_but_is_killed_at_its_memory_limit(
+    cluster: ClusterDriver, namespace: str, client: Client
+) -> None:
+    for mebibytes in (300, 700):
+        command = ["python3", "-c", f"b'x' * ({mebibytes} * 2**20)"]
+        client.create(
+            name=f"takes-{mebibytes}", image=IMAGE, command=command, cpu=1, memory="64Mi", memory_limit="512Mi"
+        )
+
+    cluster.wait_for_phase("takes-300", names.Phase.SUCCEEDED, namespace)
+    killed = cluster.wait_for_phase("takes-700", names.Phase.FAILED, namespace)
+
+    message = condition_of(killed, "Finished")["message"]
+    assert "OOMKilled; its memory limit was 512Mi, so raise resources.memoryLimit" in message
+
+
+@pytest.mark.alone
+def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
+    cluster: ClusterDriver, namespace: str, flags: FlagsMap
+) -> None:
+    node = cluster.workers[0]
+    # Every kind node claims all memory of the host, so the ceiling is set just above what this one uses now.
+    total, on_node = allocatable(cluster, node).memory_bytes, {"nodeSelector": {"kubernetes.io/hostname": node}}
+
+    def used_percent() -> float:
+        report_now(cluster, node)
+        return 100 * whole_bytes(report_of(cluster, node).used.memory) / total
+
+    def placed() -> dict[str, str]:
+        return condition_of(cluster.get(names.SANDBOX_KIND, "late", namespace), "Placed")
+
+    ceiling = ceil(used_percent()) + 2
+    flags.set({"sandbox-placement-optimistic-resource-accounting": "true", "best-of-k-memory-ceiling": str(ceiling)})
+    size = {"cpu": "1", "memory": "32Mi", "memoryLimit": str(total)}
+    command = ["python3", "-c", HOARD, str(total * 6 // 100)]
+    cluster.apply(a_sandbox("greedy", command=command, resources=size, placement=on_node), namespace)
+    cluster.wait_for_phase("greedy", namespace=namespace)
+    cluster.wait(lambda: used_percent() > ceiling, "the reported use is above the ceiling", namespace=namespace)
+
+    cluster.apply(a_sandbox("late", placement=on_node), namespace)
+
+    assert cluster.wait(placed, "the operator has decided", namespace=namespace)["reason"] == "NoEligibleNode"
+    assert used_percent() > ceiling
+    assert "MemoryCeiling" in placed()["message"]
+
+    cluster.exec("greedy", "touch", "/dev/shm/free", namespace=namespace)
+
+    cluster.wait(lambda: used_percent() < ceiling, "the reported use has fallen", namespace=namespace)
+    cluster.wait_for_phase("late", namespace=namespace)
+    assert cluster.phase("greedy", namespace) == names.Phase.RUNNING

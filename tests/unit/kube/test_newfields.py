@@ -1,0 +1,57 @@
+"""Tests that the client and the operator notice when an older installation would ignore a field."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from sandberth.client.errors import explain_outdated
+from sandberth.client.fields import sandbox_body
+from sandberth.kube.newfields import MEMORY_LIMIT, NETWORK, NEW_FIELDS
+from sandberth.kube.podbuilding.building import pod_metadata
+from sandberth.kube.podbuilding.template import sandbox_refusals
+from tests.unit.sandbox_specs import a_sandbox
+
+ARGUMENTS = {NETWORK: {"network": "Isolated"}, MEMORY_LIMIT: {"memory_limit": "4g"}}
+each_field = pytest.mark.parametrize("field", NEW_FIELDS, ids=lambda field: field.path)
+
+
+def a_body(**fields):
+    return sandbox_body("team", "box", {"image": "busybox", "cpu": 1, "memory": "1Gi", **fields}, now=datetime.now(UTC))
+
+
+@each_field
+def test_client_annotates_a_new_field_and_the_operator_keeps_that_off_the_pod(field):
+    body = a_body(**ARGUMENTS[field])
+    sandbox = a_sandbox(body["spec"], **body["metadata"])
+
+    assert sandbox.annotations == {field.annotation: "true"}
+    assert sandbox_refusals(sandbox) == []
+    assert pod_metadata(sandbox)["annotations"] == {}
+
+
+def test_client_adds_no_annotation_if_an_older_operator_would_build_the_same_pod():
+    assert "annotations" not in a_body(network="Open")["metadata"]
+
+
+@each_field
+def test_operator_refuses_a_sandbox_whose_field_an_older_crd_has_dropped(field):
+    (refusal,) = sandbox_refusals(a_sandbox(a_body()["spec"], **a_body(**ARGUMENTS[field])["metadata"]))
+
+    assert refusal.startswith(f"{field.path} is missing")
+
+
+def test_operator_refuses_a_sandbox_that_requires_a_field_of_a_later_version():
+    annotation = "sandberth.dev/requires-later-field"
+
+    (refusal,) = sandbox_refusals(a_sandbox(a_body()["spec"], annotations={annotation: "true"}))
+
+    assert f"[{annotation}]" in refusal
+
+
+@each_field
+def test_client_names_the_field_that_the_crd_or_the_operator_does_not_know(field):
+    by_crd = explain_outdated({"": f'strict decoding error: unknown field "{field.path}"'})
+    by_operator = explain_outdated({"": f"metadata.annotations[{field.annotation}]: keys that start with"})
+
+    assert "CRDs do not know this field" in by_crd[field.path]
+    assert "operator does not know this field" in by_operator[field.path]
