@@ -8,6 +8,10 @@ from sandberth.lab.sim.distributions import Distribution, fixed
 from sandberth.lab.sim.settings import Settings
 from sandberth.lab.sim.workload import DAY_SECONDS, FIRST_MIDNIGHT_SECONDS
 
+# At 400 % overcommitment a Pod requests a quarter of its size. If it used all of it, a node would be busy long before
+# it is full, and placement would prefer any other node, whatever its images or the target load.
+_USES_ITS_REQUEST = 0.25
+
 _CHURN: dict[str, Any] = {
     "duration": 600,
     "rate": 2,
@@ -73,6 +77,7 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "arrivals": "poisson",
         "lifetime": Distribution("exp", 300),
         "images": 400,
+        "usage_ratio": _USES_ITS_REQUEST,
         "heartbeat_phase": "staggered",
         # Like a default installation of Sandberth, this scenario counts new Sandboxes before their node reports them
         # (optimistic accounting) and estimates their CPU usage (projected usage).
@@ -90,6 +95,7 @@ _DIFFERENCES: dict[str, dict[str, Any]] = {
         "measure_after": FIRST_MIDNIGHT_SECONDS,
         "rate": 1.44,
         "daily": True,
+        "usage_ratio": _USES_ITS_REQUEST,
         "arrivals": "poisson",
         "lifetime": Distribution("lognormal", 180, 1.5),
         "max_lifetime": 8 * 3600,
