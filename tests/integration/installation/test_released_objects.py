@@ -209,6 +209,7 @@ def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests
 
 
 CLOSED = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "network": "Isolated"}
+TWO_SIZES = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "memory_limit": "1Gi"}
 
 
 def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installed_manifests_are_outdated(
@@ -219,9 +220,9 @@ def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installe
     sandboxes = released.a_home(upgrade_cluster.objects, "closed")
     program = upgrade_cluster.operator("now")
 
-    def creation_error():
+    def creation_error(name="box", fields=CLOSED):
         try:
-            client.create(name="box", **CLOSED)
+            client.create(name=name, **fields)
         except InvalidSandbox as error:
             return str(error)
         return ""
@@ -232,9 +233,11 @@ def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installe
         sandboxes.apply("open")
         sandboxes.has_phase("Running", "open")
         assert "spec.network: the cluster's CRDs do not know this field; upgrade" in creation_error()
+        assert "spec.resources.memoryLimit: the cluster's CRDs do not" in creation_error("sized", TWO_SIZES)
 
         run_kubectl(cluster, "apply", "-k", str(ROOT / "crds"))
         wait_for(lambda: "admission policies do not know this field; upgrade" in creation_error())
+        assert "spec.resources.memoryLimit: the cluster's admission policies" in creation_error("sized", TWO_SIZES)
 
         run_kubectl(cluster, "apply", "-f", str(ROOT / "manifests/base/admission-sandboxes.yaml"))
         wait_for(lambda: not creation_error())
@@ -268,6 +271,8 @@ def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sa
 
         with pytest.raises(InvalidSandbox, match="the operator does not know this field; upgrade"):
             client.create(name="box", **CLOSED).wait(timeout=20)
+        with pytest.raises(InvalidSandbox, match="memoryLimit: the operator does not know this field"):
+            client.create(name="sized", **TWO_SIZES).wait(timeout=20)
         assert sandboxes.pod() is None
 
         sandboxes.apply("from-yaml", network="Isolated")

@@ -73,7 +73,9 @@ async def test_sandbox_fails_and_names_the_cause_if_the_kubelet_terminates_its_p
     await harness.exit_with_0(conditions=disrupted("TerminationByKubelet", cause))
 
     phase, message = harness.outcome()
-    assert (phase, message.endswith(f"TerminationByKubelet: {cause}")) == ("Failed", True)
+    assert phase == "Failed"
+    assert f"TerminationByKubelet: {cause.removesuffix('.')}" in message
+    assert message.endswith("so raise resources.memory" if "memory" in cause else cause)
 
 
 async def test_sandbox_that_exits_with_0_succeeds_at_once_if_its_pod_has_disruption_target_set_to_false(harness):
