@@ -7,7 +7,7 @@ from sandberth.core.constraints import Rejection
 from sandberth.core.fit import Requirements, shortage
 from sandberth.core.fleet import Node
 from sandberth.core.parameters import Parameters
-from sandberth.core.pressure import busy_cpu, is_above_ceiling, lacks_unused_memory
+from sandberth.core.pressure import busy_cpu, exceeds_ceiling, lacks_unused_memory
 
 
 class Tier(IntEnum):
@@ -37,7 +37,7 @@ def rejection(
         return why
     # A full node may have warm Pods to offer. So the ceiling is named if it keeps the Sandbox from those too.
     why = _full(node, requirements, parameters)
-    return Rejection.MEMORY_CEILING if is_above_ceiling(node, None if why else requirements, parameters, now_s) else why
+    return Rejection.MEMORY_CEILING if exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=not why) else why
 
 
 def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:
@@ -73,7 +73,7 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters,
         admits(node, requirements)
         and (most is None or account.sandboxes < most)
         and cpu * 100 <= node.overcommit_percent(parameters.overcommit_percent) * account.allocatable.cpu_millicores
-        and not is_above_ceiling(node, None, parameters, now_s)
+        and not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
     )
 
 

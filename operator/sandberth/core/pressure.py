@@ -21,12 +21,21 @@ def overcommits_memory(node: Node, added: Requirements | None = None) -> bool:
     return burst > 0 and requested + burst > account.allocatable.memory_bytes
 
 
-def is_above_ceiling(node: Node, added: Requirements | None, parameters: Parameters, now_s: float) -> bool:
-    """Return whether a node could run out of memory, and already uses too much of it to take another Sandbox."""
-    if not overcommits_memory(node, added) or not parameters.has_memory_ceiling:
+def exceeds_ceiling(
+    node: Node, requirements: Requirements, parameters: Parameters, now_s: float, *, adds_pod: bool
+) -> bool:
+    """Return whether a node could run out of memory, and this Sandbox would take its use above the ceiling.
+
+    The limits of a warm Pod are already counted, so a Sandbox that claims one adds no Pod.
+    """
+    if not overcommits_memory(node, requirements if adds_pod else None) or not parameters.has_memory_ceiling:
         return False
-    used, allocatable = node.account.projected_memory(now_s), node.account.allocatable.memory_bytes
-    return used is not None and used * 100 > parameters.memory_ceiling_percent * allocatable
+    account = node.account
+    if (used := account.projected_memory(now_s)) is None:
+        return False
+    # The first Sandbox may cross the ceiling. Otherwise one that reserves most of a node could never start.
+    used += requirements.nominal.memory_bytes if account.sandboxes else 0
+    return used * 100 > parameters.memory_ceiling_percent * account.allocatable.memory_bytes
 
 
 def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:

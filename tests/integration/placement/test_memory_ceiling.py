@@ -29,7 +29,7 @@ def test_sandboxes_start_neither_warm_nor_cold_until_the_reported_use_falls(node
 
     assert "best-of-k-memory-ceiling" in node_group.refused("box", text="1 MemoryCeiling")
     assert pool.pods().keys() == warm
-    reporter.report(node, 1, 2, "0", **using("6Gi"))
+    reporter.report(node, 1, 2, "0", **using("5Gi"))
     node_group.running("box")
     node_group.apply("next", bursting(node_group))
     assert settled_pod(Sandboxes(objects, namespace), "next")["metadata"]["name"] in warm

@@ -89,7 +89,7 @@ def test_burst_is_what_the_memory_limits_add_to_the_effective_request(pod, burst
 
 
 @pytest.mark.parametrize("requirements", [BURSTING, ONE_SIZE])
-@pytest.mark.parametrize(("used_gib", "why"), [(8, None), (8.01, Rejection.MEMORY_CEILING)])
+@pytest.mark.parametrize(("used_gib", "why"), [(7, None), (7.01, Rejection.MEMORY_CEILING)])
 def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, used_gib, why):
     fleet = overcommitted(used_gib)
 
@@ -102,12 +102,22 @@ def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, use
     [
         (replace(ON, mode=AccountingMode.METRICS), NOW_S),
         (replace(ON, memory_ceiling_percent=0), NOW_S),
-        (replace(ON, memory_ceiling_percent=95), NOW_S),
+        (replace(ON, memory_ceiling_percent=100), NOW_S),
         (ON, NOW_S + 61),
     ],
 )
 def test_ceiling_needs_accounting_and_its_flag_and_a_recent_report(parameters, now_s):
     assert why_not(overcommitted(9), parameters=parameters, now_s=now_s) is None
+
+
+def test_sandbox_that_reserves_more_than_the_ceiling_gets_an_empty_node():
+    fleet = fleet_of("a")
+    report(fleet, used_gib=0.5)
+
+    assert (
+        why_not(fleet, some_requirements(100, 9 * GIB, requests=Requests(100, 9 * GIB, memory_burst_bytes=9 * GIB)))
+        is None
+    )
 
 
 def test_node_whose_report_has_no_usage_fills_up_by_reservations():
@@ -137,24 +147,24 @@ def test_burst_stops_at_the_ceiling_although_measured_sandboxes_have_ended(mode)
     fleet = overcommitted(5.5)
     fleet.ledger.pod_ended("first", "first", "a")
 
-    assert len(fill(fleet, BURSTING, replace(ON, mode=mode))) == 3
+    assert len(fill(fleet, BURSTING, replace(ON, mode=mode))) == 2
 
 
 @pytest.mark.parametrize("complete", [True, False])
 def test_starting_sandbox_counts_with_its_reservation_until_a_report_sees_it_run(complete):
     fleet = fleet_of("a")
     run(fleet, "first", BURSTING, starting=True)
-    report(fleet, used_gib=7.5, complete=complete)
+    report(fleet, used_gib=6.5, complete=complete)
     run(fleet, "first", BURSTING)
     assert why_not(fleet) is Rejection.MEMORY_CEILING
 
-    report(fleet, used_gib=7.5, complete=complete)
+    report(fleet, used_gib=6.5, complete=complete)
 
     assert why_not(fleet) is None
 
 
 def test_warm_pod_counts_with_its_reservation_only_once_it_is_claimed():
-    fleet = overcommitted(7.5, warm=True)
+    fleet = overcommitted(6.5, warm=True)
     run(fleet, "newest", BURSTING, warm=True)
     assert why_not(fleet) is None
 

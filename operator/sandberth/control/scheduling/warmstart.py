@@ -8,7 +8,7 @@ from sandberth.core.eligibility import Tier, admits_claim, tier_of
 from sandberth.core.fit import Requirements
 from sandberth.core.fleet import Node
 from sandberth.core.placement import NodeChoice, choose, choose_among
-from sandberth.core.pressure import is_above_ceiling
+from sandberth.core.pressure import exceeds_ceiling
 from sandberth.kube.defaults import IDLE_COMMANDS
 from sandberth.kube.names import MissReason, Network
 from sandberth.kube.podbuilding.building import pod_metadata
@@ -129,9 +129,8 @@ def _find_in(
     )
     if decision.chosen is None:
         where = "" if preferred is None else " on spec.placement.preferredNode"
-        if any(
-            is_above_ceiling(node, None, parameters, now_s) for node in filter(None, map(state.fleet.by_name, ready))
-        ):
+        nodes = filter(None, map(state.fleet.by_name, ready))
+        if any(exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False) for node in nodes):
             where += " below the memory ceiling"
         return Miss(cached, MissReason.NO_READY_POD, f"no Pod was ready{where}")
     node = decision.chosen.node

@@ -162,7 +162,10 @@ def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_was_reserved_s
 
     obstacle = obstacle_for(fleet, ACCOUNTING)
 
-    assert obstacle.lacking == "node-a uses 9Gi of memory, with 1Gi reserved since its report; its ceiling is 8Gi"
+    assert (
+        obstacle.lacking
+        == "node-a uses 9Gi of memory, with 1Gi reserved since its report; its ceiling of 8Gi leaves no room"
+    )
     assert "best-of-k-memory-ceiling" in obstacle.remedy
 
 
