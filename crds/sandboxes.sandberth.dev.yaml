@@ -144,6 +144,12 @@ spec:
                     containerPort: {description: Number of the port., type: integer, format: int32, minimum: 1, maximum: 65535}
                     name: {description: Name of the port., type: string, maxLength: 15, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
                     protocol: {description: Protocol of the port., type: string, enum: [TCP, UDP, SCTP], default: TCP}
+              imagePullPolicy:
+                description: >-
+                  When the node pulls the image. Left out, it is Always for an image with the tag latest or with neither
+                  tag nor digest, and otherwise IfNotPresent. Only with image.
+                type: string
+                enum: [Always, IfNotPresent, Never]
               imagePullSecrets:
                 description: Secrets with which the image is pulled. Only with image.
                 type: array
@@ -157,6 +163,13 @@ spec:
               serviceAccountName:
                 description: >-
                   ServiceAccount of the Pod, for its pull secrets and policies; its token is not mounted. Only with image.
+                type: string
+                maxLength: 253
+                pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
+              runtimeClassName:
+                description: >-
+                  RuntimeClass of the Pod, such as one for gVisor or Kata Containers. Its overhead, node selector and
+                  tolerations count in placement. Left out, the node's default runtime is used. Only with image.
                 type: string
                 maxLength: 253
                 pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'

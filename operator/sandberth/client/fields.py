@@ -37,8 +37,11 @@ class SandboxFields(TypedDict, total=False):
     env: Mapping[str, str] | Sequence[Mapping[str, Any]]
     """Environment variables as a mapping, or as a container's `env` list if you need `valueFrom`."""
     ports: Sequence[int | Mapping[str, Any]]
+    image_pull_policy: Literal["Always", "IfNotPresent", "Never"]
     image_pull_secrets: Sequence[str]
     service_account_name: str
+    runtime_class_name: str
+    """A RuntimeClass of the cluster, such as "gvisor". Only with `image`."""
     run_as: Literal["Root", "AlwaysRoot", "NonRoot"]
     """Root is the image's own user, AlwaysRoot is user 0 in every image, and NonRoot is user 65532."""
     network: Literal["Open", "Internet", "Isolated"]
@@ -81,6 +84,8 @@ _SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec a
     "command": ("", "command"),
     "args": ("", "args"),
     "service_account_name": ("", "serviceAccountName"),
+    "image_pull_policy": ("", "imagePullPolicy"),
+    "runtime_class_name": ("", "runtimeClassName"),
     "run_as": ("", "runAs"),
     "recovery": ("", "recovery"),
     "network": ("", "network"),

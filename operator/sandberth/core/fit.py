@@ -20,7 +20,8 @@ class Requirements:
 
     With `divides_cpu`, its CPU request is its nominal size divided by the node's overcommit ratio. So a node
     overcommitted to 400 % really fits four times its CPU. The request is at least `least_cpu`, which a LimitRange may
-    demand. Without `divides_cpu`, `requests` are used unchanged.
+    demand. A RuntimeClass's `overhead_cpu` is added to it undivided. Without `divides_cpu`, `requests` are used
+    unchanged.
     """
 
     nominal: Resources
@@ -31,6 +32,7 @@ class Requirements:
     warm: bool = False
     priority_class: str = ""
     least_cpu: int = 0
+    overhead_cpu: int = 0
     # Equality and hash ignore these fields, so that Sandboxes which differ only in them share one waiting queue.
     images: tuple[str, ...] = field(default=(), compare=False)
     namespace: str = field(default="", compare=False)
@@ -42,7 +44,7 @@ class Requirements:
     def cpu_request_at(self, overcommit_percent: int) -> int:
         if not self.divides_cpu:
             return self.requests.cpu_millicores
-        return max(self.least_cpu, divided_cpu(self.nominal.cpu_millicores, overcommit_percent))
+        return max(self.least_cpu, divided_cpu(self.nominal.cpu_millicores, overcommit_percent)) + self.overhead_cpu
 
     def requests_at(self, overcommit_percent: int) -> Requests:
         if not self.divides_cpu:

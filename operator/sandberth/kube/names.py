@@ -72,6 +72,8 @@ ALLOW_INTERNET_LABEL: Final = f"{PREFIX}allow-internet"
 # These annotations keep an older operator from ignoring a field of a Sandbox. `newfields.py` explains how.
 REQUIRES_NETWORK_ANNOTATION: Final = f"{PREFIX}requires-network-field"
 REQUIRES_MEMORY_LIMIT_ANNOTATION: Final = f"{PREFIX}requires-memory-limit-field"
+REQUIRES_IMAGE_PULL_POLICY_ANNOTATION: Final = f"{PREFIX}requires-image-pull-policy-field"
+REQUIRES_RUNTIME_CLASS_ANNOTATION: Final = f"{PREFIX}requires-runtime-class-field"
 NON_ROOT_USER = 65532
 NON_ROOT_HOME: Final = "/home/sandberth"
 ROOT_CAPABILITIES: Final = ("CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID")

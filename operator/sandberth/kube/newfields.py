@@ -30,7 +30,9 @@ class NewField(NamedTuple):
 
 NETWORK: Final = NewField("spec.network", names.REQUIRES_NETWORK_ANNOTATION, names.Network.OPEN)
 MEMORY_LIMIT: Final = NewField("spec.resources.memoryLimit", names.REQUIRES_MEMORY_LIMIT_ANNOTATION)
-NEW_FIELDS: Final = (NETWORK, MEMORY_LIMIT)  # From the oldest to the newest.
+IMAGE_PULL_POLICY: Final = NewField("spec.imagePullPolicy", names.REQUIRES_IMAGE_PULL_POLICY_ANNOTATION)
+RUNTIME_CLASS: Final = NewField("spec.runtimeClassName", names.REQUIRES_RUNTIME_CLASS_ANNOTATION)
+NEW_FIELDS: Final = (NETWORK, MEMORY_LIMIT, IMAGE_PULL_POLICY, RUNTIME_CLASS)  # From the oldest to the newest.
 FIELD_ANNOTATIONS: Final = frozenset(field.annotation for field in NEW_FIELDS)
 
 

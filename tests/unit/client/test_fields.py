@@ -18,6 +18,8 @@ EVERYTHING: SandboxFields = {
     "ports": [80, {"containerPort": 53, "protocol": "UDP"}],
     "image_pull_secrets": ["pull"],
     "service_account_name": "robot",
+    "image_pull_policy": "Never",
+    "runtime_class_name": "gvisor",
     "cpu": 0.5,
     "memory": "1Gi",
     "memory_limit": "4Gi",
@@ -56,7 +58,10 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
         assert part.model_fields_set == type(part).model_fields.keys()
     assert spec.lifetime.shutdown_time == NOW + timedelta(minutes=1)
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
-    annotations = {"a": "1", "sandberth.dev/requires-memory-limit-field": "true"}
+    annotations = {"a": "1"} | {
+        f"sandberth.dev/requires-{name}-field": "true"
+        for name in ("memory-limit", "image-pull-policy", "runtime-class")
+    }
     assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": annotations}
 
 

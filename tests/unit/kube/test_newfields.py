@@ -6,12 +6,17 @@ import pytest
 
 from sandberth.client.errors import explain_outdated
 from sandberth.client.fields import sandbox_body
-from sandberth.kube.newfields import MEMORY_LIMIT, NETWORK, NEW_FIELDS
+from sandberth.kube.newfields import IMAGE_PULL_POLICY, MEMORY_LIMIT, NETWORK, NEW_FIELDS, RUNTIME_CLASS
 from sandberth.kube.podbuilding.building import pod_metadata
 from sandberth.kube.podbuilding.template import sandbox_refusals
 from tests.unit.sandbox_specs import a_sandbox
 
-ARGUMENTS = {NETWORK: {"network": "Isolated"}, MEMORY_LIMIT: {"memory_limit": "4g"}}
+ARGUMENTS = {
+    NETWORK: {"network": "Isolated"},
+    MEMORY_LIMIT: {"memory_limit": "4g"},
+    IMAGE_PULL_POLICY: {"image_pull_policy": "Never"},
+    RUNTIME_CLASS: {"runtime_class_name": "gvisor"},
+}
 each_field = pytest.mark.parametrize("field", NEW_FIELDS, ids=lambda field: field.path)
 
 

@@ -1,8 +1,9 @@
 """`sandberth run`: runs a program in a new Sandbox."""
 
 import os
+from collections.abc import Mapping
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
@@ -22,10 +23,18 @@ from sandberth.kube.names import Network
 if TYPE_CHECKING:
     from sandberth.client import SandboxFields
 
+_PullPolicy = Literal["Always", "IfNotPresent", "Never"]
+
 # With --detach --rm, a finished Sandbox is deleted after this delay. `sandberth run` still waits for the program to
 # start, and would report an error if a short program's Sandbox were already gone.
 _DETACHED_TTL_SECONDS = 5
 _OWN_FAILURE = 125  # Like docker, exit with 125 if Sandberth fails, to differ from the program's exit codes.
+_PULL_POLICIES: Final[Mapping[str, _PullPolicy]] = {
+    "always": "Always",
+    "ifnotpresent": "IfNotPresent",
+    "missing": "IfNotPresent",  # Docker's word.
+    "never": "Never",
+}
 
 
 class _User(StrEnum):
@@ -40,6 +49,18 @@ def _keep_alive_seconds(text: str) -> float:
     if duration_seconds(text) < defaults.SHORTEST_KEEP_ALIVE_SECONDS:
         raise typer.BadParameter(f"give at least {defaults.SHORTEST_KEEP_ALIVE_SECONDS}s, or 0 to turn it off")
     return duration_seconds(text)
+
+
+def _checked_limit(memory_limit: str, memory: str) -> str:
+    if whole_bytes(memory_limit) < whole_bytes(memory):
+        raise typer.BadParameter(f"--memory-limit must be at least --memory, which is {memory}")
+    return memory_limit
+
+
+def _pull_policy(text: str) -> _PullPolicy:
+    if text.lower() not in _PULL_POLICIES:
+        raise typer.BadParameter("--image-pull-policy must be Always, IfNotPresent or Never")
+    return _PULL_POLICIES[text.lower()]
 
 
 def run_program(
@@ -85,6 +106,24 @@ def run_program(
             case_sensitive=False,
             metavar="NETWORK",
             help="What the Sandbox can reach: Open, Internet or Isolated; default: the installation's.",
+        ),
+    ] = None,
+    runtime_class: Annotated[
+        str | None,
+        typer.Option(
+            "--runtime-class",
+            "--runtime",
+            metavar="NAME",
+            help="A RuntimeClass, such as gvisor; default: the node's runtime.",
+        ),
+    ] = None,
+    image_pull_policy: Annotated[
+        str | None,
+        typer.Option(
+            "--image-pull-policy",
+            "--pull",
+            metavar="POLICY",
+            help="Always, IfNotPresent (or missing) or Never; default: as for a Pod.",
         ),
     ] = None,
     entrypoint: Annotated[str | None, typer.Option(help="Replaces the image's entrypoint; '' removes it.")] = None,
@@ -138,13 +177,15 @@ def run_program(
     fields: SandboxFields = {"image": image.strip(), "cpu": cpu, "memory": memory, "recovery": "Never"}
     fields["labels"] = labels_of(",".join(labels or ()))
     if memory_limit is not None:
-        if whole_bytes(memory_limit) < whole_bytes(memory):
-            raise typer.BadParameter(f"--memory-limit must be at least --memory, which is {memory}")
-        fields["memory_limit"] = memory_limit
+        fields["memory_limit"] = _checked_limit(memory_limit, memory)
     if run_as:
         fields["run_as"] = run_as.value
     if network is not None:
         fields["network"] = network.value
+    if runtime_class is not None:
+        fields["runtime_class_name"] = runtime_class
+    if image_pull_policy is not None:
+        fields["image_pull_policy"] = _pull_policy(image_pull_policy)
     if not (keep or detach):
         fields["keep_alive"] = (_keep_alive_seconds(keep_alive) if keep_alive else defaults.KEEP_ALIVE_SECONDS) or None
     elif remove:

@@ -22,7 +22,7 @@ _NAME = re.compile(r"exceeded quota: ([^,]+),")
 
 def quota_demand(spec: SandboxSpec) -> QuotaDemand:
     """Return the amounts and scopes by which a quota judges the Pod of a valid Sandbox."""
-    pod = spec.pod_template.spec if spec.pod_template else {}
+    pod = spec.pod_template.spec if spec.pod_template else {"runtimeClassName": spec.runtime_class_name}
     containers = (*pod.get("containers", ()), *(pod.get("initContainers") or ()))
     amounts = [spec.resources.to_api(), pod.get("resources"), *(each.get("resources") for each in containers)]
     scopes = [pod.get("runtimeClassName"), pod.get("activeDeadlineSeconds") is None, pod.get("affinity") is None]

@@ -88,12 +88,13 @@ class Validator:
 
     async def _runtime_class(self, sandbox: Sandbox) -> RuntimeClass | None:
         template = sandbox.spec.pod_template
-        name = template.spec.get("runtimeClassName") if template is not None else None
+        name = template.spec.get("runtimeClassName") if template is not None else sandbox.spec.runtime_class_name
         if not isinstance(name, str) or not name:
             return None
         found = await self._state.api.get(runtime_class_path(name))
         if found is None:
-            raise PodSpecError(f"podTemplate.spec.runtimeClassName: there is no RuntimeClass {name}")
+            place = "spec" if template is None else "podTemplate.spec"
+            raise PodSpecError(f"{place}.runtimeClassName: there is no RuntimeClass {name}")
         return msgspec.convert(found, RuntimeClass)
 
 
@@ -119,6 +120,7 @@ def requirements_of(
         raise PodSpecError(f"podTemplate.spec: {error}") from error
     _reject_negative(requests)
     cpu, size = spec.resources.cpu, spec.resources.memory
+    overhead = runtime_class.pod_overhead if runtime_class is not None else {}
     return Requirements(
         nominal=Resources(
             requests.cpu_millicores if cpu is None else cpu_millicores(cpu),
@@ -126,8 +128,13 @@ def requirements_of(
         ),
         requests=requests,
         divides_cpu=spec.image is not None,
+        overhead_cpu=cpu_millicores(str(overhead.get("cpu", 0))),
         constraints=constraints_of(
-            pod_spec, architecture=spec.placement.architecture, runtime_class=runtime_class, volumes=volumes
+            pod_spec,
+            architecture=spec.placement.architecture,
+            runtime_class=runtime_class,
+            volumes=volumes,
+            selector_place="podTemplate.spec" if spec.image is None else "spec.placement",
         ),
         preferred_node=spec.placement.preferred_node,
         priority_class=str(pod_spec.get("priorityClassName") or ""),

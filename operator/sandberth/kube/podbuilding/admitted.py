@@ -21,7 +21,7 @@ def changes_placement(asked: Requirements, sent: Mapping[str, Any], stored: Mapp
     requests, constraints = asked.requests, constraints_of(stored)
     if asked.divides_cpu:
         cpu = cpu_millicores(sent["containers"][0]["resources"]["requests"]["cpu"])
-        requests = replace(requests, cpu_millicores=cpu)
+        requests = replace(requests, cpu_millicores=cpu + asked.overhead_cpu)
     selector = {**dict(asked.constraints.node_selector), **(sent.get("nodeSelector") or {})}
     return (
         bool(stored.get("schedulingGates"))

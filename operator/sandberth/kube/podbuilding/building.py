@@ -113,7 +113,7 @@ def _pod(
     network: Network,
 ) -> dict[str, Any]:
     if requirements.divides_cpu:
-        request = requirements.requests_at(overcommit_percent).cpu_millicores
+        request = requirements.cpu_request_at(overcommit_percent) - requirements.overhead_cpu
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
     # Changing the shutdown time raises the Sandbox's generation, but must not cause its Pod to be replaced. So store a
     # digest of the spec without `lifetime` on the Pod, from which any operator replica can see that nothing else has
@@ -210,8 +210,7 @@ def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
             container[key] = [model.to_api() for model in models]
     if spec.stdin:
         container["stdin"] = container["stdinOnce"] = True
-    if spec.tty:
-        container["tty"] = True
+    container |= _given({"tty": spec.tty, "imagePullPolicy": spec.image_pull_policy})
     pod_spec: dict[str, Any] = {"containers": [container], "restartPolicy": "Never"}
     if run_as is RunAs.NON_ROOT:
         # Mount a home folder, because few images have one for the non-root user. Do so even if `env` sets HOME. A warm
@@ -221,6 +220,8 @@ def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
         add_default_home(container)
     if spec.service_account_name:
         pod_spec["serviceAccountName"] = spec.service_account_name
+    if spec.runtime_class_name:
+        pod_spec["runtimeClassName"] = spec.runtime_class_name
     if spec.image_pull_secrets:
         pod_spec["imagePullSecrets"] = [secret.to_api() for secret in spec.image_pull_secrets]
     return _secured(pod_spec)

@@ -97,6 +97,7 @@ def constraints_of(
     architecture: str | None = None,
     runtime_class: RuntimeClass | None = None,
     volumes: tuple[tuple[Term, ...], ...] = (),
+    selector_place: str = "podTemplate.spec",
 ) -> Constraints:
     """Return the node constraints of a pod spec. Raises PodSpecError naming the field."""
     try:
@@ -107,7 +108,7 @@ def constraints_of(
     tolerations = list(spec.tolerations or ())
     if runtime_class is not None and runtime_class.scheduling is not None:
         selector = merged_selector(
-            selector, runtime_class.scheduling.node_selector or {}, "podTemplate.spec", "its RuntimeClass"
+            selector, runtime_class.scheduling.node_selector or {}, selector_place, "its RuntimeClass"
         )
         tolerations += runtime_class.scheduling.tolerations or ()
     required = spec.affinity and spec.affinity.node and spec.affinity.node.required

@@ -178,6 +178,8 @@ class SandboxSpec(ApiModel):
     recovery: Literal["Recreate", "Never"] = "Recreate"
     suspended: Switch = None
     network: Annotated[Literal["Open", "Internet", "Isolated"] | None, _ADDED_LATER] = None
+    image_pull_policy: Annotated[Literal["Always", "IfNotPresent", "Never"] | None, _ADDED_LATER] = None
+    runtime_class_name: Annotated[str | None, _ADDED_LATER] = None
 
     @model_validator(mode="after")
     def _is_one_of_two(self) -> Self:
@@ -185,17 +187,25 @@ class SandboxSpec(ApiModel):
             raise ValueError("exactly one of image and podTemplate must be set")
         if self.image is not None and (self.resources.cpu is None or self.resources.memory is None):
             raise ValueError("resources.cpu and resources.memory are required with image")
-        if self.pod_template is not None and self._has_shorthand():
+        return self
+
+    @model_validator(mode="after")
+    def _has_no_image_field_with_a_template(self) -> Self:
+        if self.pod_template is None:
+            return self
+        if self._has_shorthand():
             raise ValueError(
                 "command, args, env, ports, imagePullSecrets and serviceAccountName belong to image; "
                 "with podTemplate they stand in podTemplate.spec"
             )
-        if self.pod_template is not None and self.run_as is not None:
+        if self.run_as is not None:
             raise ValueError("runAs belongs to image; with podTemplate set securityContext in podTemplate.spec")
-        if self.pod_template is not None and self.resources.memory_limit is not None:
+        if self.runtime_class_name is not None:
+            raise ValueError("runtimeClassName belongs to image; with podTemplate set it in podTemplate.spec")
+        if self.resources.memory_limit is not None:
             raise ValueError("memoryLimit belongs to image; with podTemplate set resources.limits on its containers")
-        if self.pod_template is not None and (self.stdin or self.tty):
-            field = "stdin" if self.stdin else "tty"
+        if self.stdin or self.tty or self.image_pull_policy:
+            field = "stdin" if self.stdin else "tty" if self.tty else "imagePullPolicy"
             raise ValueError(f"{field} belongs to image; with podTemplate set it on a container in podTemplate.spec")
         return self
 
