@@ -11,6 +11,7 @@ from typing import Any, Self, Unpack
 from sandberth.client.batches import T, run_all
 from sandberth.client.changes import Change, Changes
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE, CommandQueues
+from sandberth.client.commands.shells import IdleShells
 from sandberth.client.fields import SandboxFields, a_name, check_wait, idle_fields, keep_alive_of, sandbox_body
 from sandberth.client.keepalive import KeepAlive
 from sandberth.client.milestones import Milestone, Snapshot
@@ -38,6 +39,7 @@ class AsyncClient:
     `namespace` defaults to that of the context or the Pod.
     `request_timeout` limits each request in seconds, including retries. Raises KubeconfigError if no cluster is found.
     `commands_at_once` limits the `exec` and file calls that run in each Sandbox; further calls wait for their turn.
+    `reuse_shells=False` gives each of them a connection of its own; the default is $SANDBERTH_REUSE_SHELLS, else True.
 
     Connections open on first use, which binds the client to that event loop. Use `async with` or call `close`.
     """
@@ -51,7 +53,9 @@ class AsyncClient:
         access: ClusterAccess | None = None,
         request_timeout: float = REQUEST_SECONDS,
         commands_at_once: int = COMMANDS_AT_ONCE,
+        reuse_shells: bool | None = None,
     ) -> None:
+        self._shells = IdleShells(reuse=reuse_shells)
         self._queues = CommandQueues(commands_at_once)
         access = access or cluster_access(kubeconfig, context=context)
         self.namespace = namespace or access.namespace
@@ -76,6 +80,7 @@ class AsyncClient:
             await asyncio.gather(*self._removals, return_exceptions=True)
         await self._tasks.stop_all()
         self._keep_alive = None
+        await self._shells.close()
         await self._follower.stop()
         await self._requests.close()
 
@@ -263,7 +268,9 @@ class AsyncClient:
         return self._keep_alive
 
     def _wrap(self, body: dict[str, Any]) -> AsyncSandbox:
-        return AsyncSandbox(self._requests, self._follower, Snapshot(body), self._tasks, self._queues)
+        return AsyncSandbox(
+            self._requests, self._follower, Snapshot(body), self._tasks, queues=self._queues, shells=self._shells
+        )
 
 
 AsyncSandboxes = list[AsyncSandbox]  # The alias is needed because `AsyncClient.list` shadows the builtin.

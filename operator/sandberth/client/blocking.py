@@ -62,6 +62,7 @@ class Client:
         access: ClusterAccess | None = None,
         request_timeout: float = REQUEST_SECONDS,
         commands_at_once: int = COMMANDS_AT_ONCE,
+        reuse_shells: bool | None = None,
     ) -> None:
         self._loop = BackgroundLoop()
         self._async = AsyncClient(
@@ -71,6 +72,7 @@ class Client:
             access=access,
             request_timeout=request_timeout,
             commands_at_once=commands_at_once,
+            reuse_shells=reuse_shells,
         )
         weakref.finalize(self, self._loop.close, self._async.close)
 

@@ -10,6 +10,7 @@ from sandberth.client.commands.arguments import Env, Timeout, User, Words, bytes
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult, Executor
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import CommandQueues
+from sandberth.client.commands.shells import IdleShells
 from sandberth.client.errors import SandboxNotFound, SandboxTimeout
 from sandberth.client.exits import Exit
 from sandberth.client.exitwaiting import wait_for_exit
@@ -36,15 +37,23 @@ class AsyncSandbox:
     """One Sandbox. Properties show the state last read by `wait`, `refresh` or the call that returned it."""
 
     def __init__(
-        self, requests: Requests, follower: Follower, snapshot: Snapshot, tasks: Tasks, queues: CommandQueues
+        self,
+        requests: Requests,
+        follower: Follower,
+        snapshot: Snapshot,
+        tasks: Tasks,
+        *,
+        queues: CommandQueues,
+        shells: IdleShells,
     ) -> None:
+        self._shells = shells
         self._requests = requests
         self._follower = follower
         self._snapshot = snapshot
         self._locator = Locator(requests, lambda: self._snapshot)
         self._tasks = tasks
         sockets = Sockets(requests, self._locator, snapshot.namespace, snapshot.name)
-        self._executor = Executor(sockets, self._locator, queues)
+        self._executor = Executor(sockets, self._locator, queues, shells)
         self._ports = Ports(sockets, self._locator, self._tasks, snapshot.uid)
 
     def __repr__(self) -> str:
@@ -186,6 +195,7 @@ class AsyncSandbox:
 
     async def stop(self) -> None:
         """End the Sandbox, by moving its shutdown time into the past. Its shutdown policy applies."""
+        self._shells.discard(self.uid)
         await self._tasks.stop(self.name, self.uid)
         await self._patch({"lifetime": {"shutdownTime": _LONG_AGO}})
 
@@ -194,6 +204,7 @@ class AsyncSandbox:
 
     async def delete(self) -> bool:
         """Delete this Sandbox by UID and return whether it existed. Its Pod is deleted immediately."""
+        self._shells.discard(self.uid)
         await self._tasks.stop(self.name, self.uid)
         return await self._requests.delete(self.namespace, self.name, self.uid)
 
@@ -223,7 +234,7 @@ class AsyncSandbox:
         check_byte_limit("max_output_bytes", max_output_bytes)
         content = None if stdin is None else bytes_of("stdin", stdin)
         checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        result = await self._executor.run(replace(checked, stdin=content is not None), content, max_output_bytes)
+        result = await self._executor.run(replace(checked, stdin=content is not None, input=content), max_output_bytes)
         return result.check() if check else result
 
     def process(

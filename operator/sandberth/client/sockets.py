@@ -11,7 +11,7 @@ from sandberth.client.errors import SandboxNotRunning, about_the_pod
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.requests import Requests
 from sandberth.core.errors import SandberthError
-from sandberth.kube.api.errors import ApiError, Unreachable
+from sandberth.kube.api.errors import ApiError, NotConnected, Unreachable
 from sandberth.kube.api.retries import client_pause
 from sandberth.kube.api.websocket import PingingWebSocket
 
@@ -43,12 +43,12 @@ class Sockets:
     async def open(
         self, stack: AsyncExitStack, pod: Pod, subresource: str, query: Sequence[tuple[str, str]]
     ) -> PingingWebSocket:
-        """Open a websocket that closes with `stack`. Retry if the server is busy, but not after a lost response."""
+        """Open a websocket that closes with `stack`. Retry if the server is busy or away, but not after a lost response."""
         if pod.ending:
             raise SandboxNotRunning(self.namespace, self.name, f"has no running container: {pod.ending}")
         path = f"{pod.path}/{subresource}"
         connection = await self.requests.connection()
-        failures = 0
+        failures, last_error = 0, None
         try:
             async with asyncio.timeout(self.requests.timeout_seconds):
                 while True:
@@ -56,14 +56,14 @@ class Sockets:
                         return await stack.enter_async_context(
                             connection.websocket(path, query, protocols=channels.PROTOCOLS)
                         )
-                    except ApiError as error:
-                        if error.status not in _BUSY_CODES:
+                    except (ApiError, NotConnected) as error:
+                        if isinstance(error, ApiError) and error.status not in _BUSY_CODES:
                             raise self._rejection(error, subresource) from error
-                        failures += 1
+                        failures, last_error = failures + 1, error
                         await asyncio.sleep(client_pause(error, failures))
                     await self.locator.confirm(pod)
         except TimeoutError as error:
-            raise Unreachable("GET", path, error) from error
+            raise Unreachable("GET", path, last_error or error) from error
 
     async def check_access(self, pod: Pod, subresource: str) -> None:
         """Raise Forbidden if the user may not use a Pod subresource, or SandboxNotFound if the Pod is gone."""

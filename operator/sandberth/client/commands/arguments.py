@@ -28,6 +28,7 @@ class Command:
     user: str = ""
     timeout_seconds: float | None = None
     stdin: bool = False
+    input: bytes | None = None  # With `stdin`, all of the input if it is known in advance.
     tty: bool = False
     lossless: bool = False
     # If the command is one of the client's internal scripts, `purpose` describes it in error messages in place of its

@@ -12,6 +12,7 @@ from sandberth.client.commands.arguments import Command
 from sandberth.client.commands.containers import Container
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import CommandQueues
+from sandberth.client.commands.shells import IdleShells, Place, Shell
 from sandberth.client.commands.supervising import NoShell, SupervisedProcess, WrappedProcess
 from sandberth.client.errors import CommandFailed, ExecError, ExecTimeout, OutputTooLarge
 from sandberth.client.locating import Locator, Pod
@@ -53,17 +54,18 @@ class ExecResult:
 
 
 class Executor:
-    def __init__(self, sockets: Sockets, locator: Locator, queues: CommandQueues) -> None:
+    def __init__(self, sockets: Sockets, locator: Locator, queues: CommandQueues, shells: IdleShells) -> None:
+        self._shells = shells
         self._sockets = sockets
         self._locator = locator
         self._queues = queues
         # The pairs (container, shell) for which the container is known to lack the shell.
         self._missing_shells: set[tuple[str, str]] = set()
 
-    async def run(self, command: Command, stdin: bytes | None, max_output_bytes: int) -> ExecResult:
+    async def run(self, command: Command, max_output_bytes: int) -> ExecResult:
         printed: dict[str, list[bytes]] = {"stdout": [], "stderr": []}
         try:
-            async with self.queued(command) as process, _sending_input(process, stdin):
+            async with self.queued(command) as process:
                 await _collect_output(process, printed, max_output_bytes)
                 exit_code = await process.wait()
         except (ExecTimeout, OutputTooLarge) as error:
@@ -73,17 +75,18 @@ class Executor:
 
     @asynccontextmanager
     async def queued(self, command: Command) -> AsyncIterator[AsyncProcess]:
-        """Wait for a turn in the Sandbox's queue, then yield a running command as `process` does."""
+        """Wait for a turn in the Sandbox's queue, then yield a running command, and send it its `input`."""
         seconds = _QUEUE_SECONDS if command.timeout_seconds is None else command.timeout_seconds
         queue = self._queues.of(self._locator.last_read().uid)
         async with (
             queue.slot(command.shown[0], max(seconds, self._sockets.requests.timeout_seconds)),
             self.process(command) as process,
+            _sending_input(process, command.input if process.takes_input else None),
         ):
             yield process
 
     @asynccontextmanager
-    async def process(self, command: Command) -> AsyncIterator[AsyncProcess]:
+    async def process(self, command: Command) -> AsyncIterator[SupervisedProcess]:
         """Yield a running command. Leaving the block kills it if it still runs."""
         async with AsyncExitStack() as stack:
             yield await self._locator.with_pod(lambda pod: self._start(stack, pod, command))
@@ -95,15 +98,19 @@ class Executor:
             socket = await self._locator.with_pod(lambda pod: self._sockets.open_confirmed(stack, pod, "attach", query))
             yield AsyncProcess(socket, ("the program",), seconds=None)
 
-    async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> AsyncProcess:
-        """Start a command with the first shell that the image has, or else without one."""
-        for shell in wrapper.SHELLS:
-            if (command.container, shell) not in self._missing_shells:
-                container = Container(self._sockets, self._locator, pod, command.container, shell)
+    async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
+        """Start a command in an idle shell, or with the first shell that the image has, or else without one."""
+        place = Place(self._locator.last_read().uid, pod.identity, command.container)
+        idle = None if command.tty or pod.ending else await self._shells.take(place)
+        for program in wrapper.SHELLS if idle is None else (idle.program,):
+            if idle is not None or (command.container, program) not in self._missing_shells:
+                container = Container(self._sockets, self._locator, pod, command.container, program)
+                wrapped = wrapper.Wrapper(command, self._shells.may_reuse)
                 try:
-                    return await self._start_wrapped(stack, container, shell, command)
+                    shell = idle or await _open_shell(place, container, program, wrapped)
+                    return await self._start_wrapped(stack, shell, container, wrapped)
                 except NoShell:
-                    self._missing_shells.add((command.container, shell))
+                    self._missing_shells.add((command.container, program))
                     await stack.aclose()
         container = Container(self._sockets, self._locator, pod, command.container, None)
         if command.purpose:
@@ -112,21 +119,34 @@ class Executor:
         return SupervisedProcess(socket, command, container)
 
     async def _start_wrapped(
-        self, stack: AsyncExitStack, container: Container, shell: str, command: Command
-    ) -> AsyncProcess:
-        wrapped = wrapper.Wrapper(command)
-        script = wrapped.script().encode("utf-8", "surrogateescape")
-        if not command.tty:
-            socket = await container.exec(stack, wrapped.shell_command(shell), stdin=True, is_idle=True)
-        elif len(script) <= _MAX_TERMINAL_SCRIPT_BYTES:
-            words, script = [shell, "-c", script.decode("utf-8", "replace")], b""
-            socket = await container.exec(stack, words, stdin=command.stdin, tty=True)
-        else:
-            raise ExecError(f"with tty, command and env must have less than {_MAX_TERMINAL_SCRIPT_BYTES} bytes")
-        process = WrappedProcess(socket, wrapped, container, shell)
+        self, stack: AsyncExitStack, shell: Shell, container: Container, wrapped: wrapper.Wrapper
+    ) -> WrappedProcess:
+        process = WrappedProcess(shell, wrapped, container)
+        stack.push_async_callback(self._release, shell, process)
         stack.push_async_callback(process.abandon)
-        await process.start(script, self._sockets.requests.timeout_seconds)
+        script = "" if wrapped.command.tty else wrapped.script(is_first=shell.pid is None)
+        await process.start(script.encode("utf-8", "surrogateescape"), self._sockets.requests.timeout_seconds)
         return process
+
+    async def _release(self, shell: Shell, process: WrappedProcess) -> None:
+        if process.has_left_shell_idle:
+            self._shells.keep(shell)
+        else:
+            await shell.connection.aclose()
+
+
+async def _open_shell(place: Place, container: Container, program: str, wrapped: wrapper.Wrapper) -> Shell:
+    """Open a shell that waits for its script. With a terminal, the script is part of the request and runs at once."""
+    async with AsyncExitStack() as connection:
+        if wrapped.command.tty:
+            script = wrapped.script(is_first=True).encode("utf-8", "surrogateescape")
+            if len(script) > _MAX_TERMINAL_SCRIPT_BYTES:
+                raise ExecError(f"with tty, command and env must have less than {_MAX_TERMINAL_SCRIPT_BYTES} bytes")
+            words = [program, "-c", script.decode("utf-8", "replace")]
+            socket = await container.exec(connection, words, stdin=wrapped.command.stdin, tty=True)
+        else:
+            socket = await container.exec(connection, wrapped.shell_command(program), stdin=True, is_idle=True)
+        return Shell(place, program, socket, connection.pop_all())
 
 
 async def _collect_output(process: AsyncProcess, printed: dict[str, list[bytes]], max_bytes: int) -> None:

@@ -1,7 +1,7 @@
 # Kills all processes of one command, and prints "done" if none is left. $1 is the process ID of its wrapper, or "none",
-# and $2 is its mark in bytes. A process belongs to the command if it has the mark, or if its parent or the leader of
-# its session belongs to the command.
-wrapper=$1 mark=$2 found=" $1 "
+# and $2 is its mark in bytes. With $3, they first get TERM and two seconds to clean up. A process belongs to the command
+# if it has the mark, or if its parent or the leader of its session belongs to the command.
+wrapper=$1 mark=$2 with_grace=$3 found=" $1 "
 PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 exec 2>/dev/null
 
@@ -39,9 +39,29 @@ signal_all() {
   done
 }
 
-# Stop the processes first. Killing a parent would hide its children, and a running process could start new ones.
-passes=0 found_more=yes
-while [ -n "$found_more" ] && [ $((passes += 1)) -le 20 ]; do signal_all STOP; done
+# Killing a parent would hide its children, and a running process could start new ones. So all are stopped first.
+stop_all() {
+  passes=0 found_more=yes
+  while [ -n "$found_more" ] && [ $((passes += 1)) -le 20 ]; do signal_all STOP; done
+}
+
+has_ended() {
+  read -r stat </proc/$1/stat || return 0
+  case ${stat##*) } in Z*) return 0 ;; *) return 1 ;; esac
+}
+
+stop_all
+if [ -n "$with_grace" ]; then
+  # The wrapper and its relays have no mark, and stay stopped.
+  marked= tenths=0
+  for pid in $found; do has_mark /proc/$pid && marked="$marked $pid"; done
+  kill -s TERM $marked
+  kill -s CONT $marked
+  for pid in $marked; do
+    until has_ended $pid || [ $((tenths += 1)) -gt 20 ]; do sleep 0.1; done
+  done
+  stop_all
+fi
 
 passes=0
 while [ $((passes += 1)) -le 50 ]; do

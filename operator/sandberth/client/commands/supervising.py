@@ -12,6 +12,7 @@ from sandberth.client.commands import wrapper
 from sandberth.client.commands.arguments import Command
 from sandberth.client.commands.containers import Container
 from sandberth.client.commands.process import AsyncProcess, Chunk, Stream
+from sandberth.client.commands.shells import Shell
 from sandberth.client.commands.wrapper import StreamReader, Wrapper
 from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout
 from sandberth.kube.api.websocket import PingingWebSocket
@@ -31,8 +32,9 @@ class SupervisedProcess(AsyncProcess):
     def __init__(self, socket: PingingWebSocket, command: Command, container: Container) -> None:
         super().__init__(socket, command.shown, seconds=command.timeout_seconds)
         self._container = container
+        self.takes_input = command.stdin
 
-    async def kill(self) -> bool:
+    async def kill(self, *, with_grace: bool = False) -> bool:  # noqa: ARG002
         """Kill the command and all that it started. Return whether that is confirmed."""
         return False
 
@@ -50,14 +52,15 @@ class SupervisedProcess(AsyncProcess):
         self._fail(ended or ExecInterrupted(f"{symptom}; {fate}"))
 
     async def _time_out(self) -> NoReturn:
-        killed = await self.kill()
+        killed = await self.kill(with_grace=True)
         ended = None if killed else await self._container.ending(self.command[0], wait=False)
         self._fail(ended or ExecTimeout(self.command, self._seconds or 0.0, killed=killed))
 
 
 class WrappedProcess(SupervisedProcess):
-    def __init__(self, socket: PingingWebSocket, wrapped: Wrapper, container: Container, shell: str) -> None:
-        super().__init__(socket, wrapped.command, container)
+    def __init__(self, shell: Shell, wrapped: Wrapper, container: Container) -> None:
+        super().__init__(shell.socket, wrapped.command, container)
+        self.takes_input = wrapped.streams_input
         self._wrapper = wrapped
         self._shell = shell
         streams: tuple[Stream, ...] = ("stdout",) if wrapped.command.tty else ("stdout", "stderr")
@@ -79,8 +82,14 @@ class WrappedProcess(SupervisedProcess):
         except TimeoutError:
             await self._interrupt(f"the node did not start {self.command[0]} within {seconds:g} s")
         self._socket.confirm_sent()
+        self._shell.pid = self._pid
         if self._seconds is not None:
             self._deadline = asyncio.get_running_loop().time() + self._seconds
+
+    @property
+    def has_left_shell_idle(self) -> bool:
+        """Whether the command has ended by itself, and its shell can run another."""
+        return self.exit_code is not None and self._killing is None and self._readers["stdout"].takes_next
 
     async def abandon(self) -> None:
         """Kill the command unless it has ended."""
@@ -92,11 +101,13 @@ class WrappedProcess(SupervisedProcess):
         if not self._is_over:
             await self.kill()
 
-    async def kill(self) -> bool:
+    async def kill(self, *, with_grace: bool = False) -> bool:
         """Kill the command and all that it started, once. Return whether that is confirmed."""
+        pid = self._pid or self._shell.pid
         if self._killing is None:
-            self._killing = asyncio.create_task(self._container.run_script(self._wrapper.killing(self._pid)))
-        return await asyncio.shield(self._killing) and self._pid is not None
+            script = self._wrapper.killing(pid, with_grace=with_grace)
+            self._killing = asyncio.create_task(self._container.run_script(script))
+        return await asyncio.shield(self._killing) and pid is not None
 
     @property
     def _pid(self) -> int | None:
@@ -110,7 +121,8 @@ class WrappedProcess(SupervisedProcess):
     async def _send(self, message: bytes) -> None:
         if self._is_over:
             raise self._error or ExecInterrupted(f"{self.command[0]} has ended and takes no more input")
-        await super()._send(message)
+        if self.takes_input or self._wrapper.command.tty:
+            await super()._send(message)
 
     async def _handle_output(self, chunk: Chunk) -> None:
         if data := self._readers[chunk.stream].feed(chunk.data):
@@ -118,11 +130,11 @@ class WrappedProcess(SupervisedProcess):
         await self._finish_if_reported()
 
     async def _finish_if_reported(self) -> None:
-        """If all streams have their end report, let the wrapper exit and take the exit code."""
+        """If all streams have their end report, take the exit code, and let a shell that is used up exit."""
         stdout = self._readers["stdout"]
         if stdout.exit_code is None or any(reader.exit_code is None for reader in self._readers.values()):
             return
-        if self.can_close_stdin:
+        if self.can_close_stdin and not stdout.takes_next:
             with suppress(ExecInterrupted):
                 await super()._send(channels.end_of_input())
         if stdout.holder:
@@ -146,7 +158,7 @@ class WrappedProcess(SupervisedProcess):
             said = str(error)
         if self._pid is None:
             said = f"{said} {self._messages()}".strip()
-            if channels.is_missing(self._shell, said):
+            if channels.is_missing(self._shell.program, said):
                 self._fail(NoShell(said))
             if "container not found" in said:
                 self._is_over = True

@@ -4,11 +4,17 @@ Kubernetes cannot be trusted with the end of a command. It reports success when 
 slow reader has not taken, waits for background processes, and has no way to kill. So every command runs in a wrapper,
 `wrapper.sh`, which the client sends to the input of `sh`:
 
-1. The wrapper prints a start report on stdout and stderr. Only then does the client send the command's input.
-2. When the command ends, the wrapper prints an end report with the exit code on both streams. A report contains a
+1. The wrapper gives the command pipes of its own, which `cat` relays to the connection. So its output cannot reach a
+   later command, and another user never gets hold of the shell's streams. Under gVisor, this also keeps large writes
+   from being cut short.
+2. It prints a start report on stdout and stderr. Only then does the client send input, unless that was small enough to
+   be part of the script.
+3. When the command ends, the wrapper prints an end report with the exit code on both streams. A report contains a
    random token, so the command's own output is never mistaken for one. Only end reports prove a result.
-3. The wrapper waits until the client has read the reports and closes its input. If the command has used up the input,
-   the wrapper can instead wait for a sleeping process, the holder, which the client then kills.
+4. The report also says whether the shell takes another command. It does not if the command has read from the
+   connection, or has left a process behind, which the next command's signals or timeout could otherwise hit.
+5. After its last command, the wrapper waits until the client has read the reports and closes its input. If the command
+   has used up the input, it can instead wait for a sleeping process, the holder, which the client then kills.
 
 The wrapper also marks the command's processes, so that `kill.sh` can find them. The mark is a huge random value of the
 limit on resident memory, which Linux ignores. Unlike a variable, it is inherited through `env -i`, and the processes of
@@ -30,8 +36,11 @@ DONE: Final = b"done\n"  # The helper scripts built by `killing`, `releasing` an
 # wrapper.sh inserts start and end messages into a command's output, delimited by this byte. The byte is rare in text,
 # so the client seldom has to hold output back to check for a message.
 _SEPARATOR = b"\x1e"
-_REPORT = re.compile(rb"(?:start (\d{1,10})|end (\d{1,3}) (\d{1,10}))\x1e")
-_MAX_REPORT_BYTES = 20
+_REPORT = re.compile(rb"(?:start (\d{1,10})|end (\d{1,3}) (\d{1,10}) (next|last))\x1e")
+_MAX_REPORT_BYTES = 25
+# Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
+_MAX_EMBEDDED_BYTES = 32_000
+_NEEDS_ESCAPE = re.compile(rb"[^\w \n.,:;=(){}/]")
 _MAX_MESSAGE_BYTES = 2_000
 _SMALLEST_MARK_KIB = 2**40
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
@@ -50,18 +59,28 @@ _WRAPPER, _KILL = _script("wrapper.sh"), _script("kill.sh")
 @dataclass(frozen=True, slots=True)
 class Wrapper:
     command: Command
+    may_reuse: bool = False
     token: str = field(default_factory=lambda: secrets.token_hex(16))
     mark_kib: int = field(default_factory=lambda: _SMALLEST_MARK_KIB + secrets.randbelow(_SMALLEST_MARK_KIB))
 
-    def script(self) -> str:
-        """Return the whole script. It is one compound command, so a shell runs nothing if it gets only a part."""
+    @property
+    def embeds_input(self) -> bool:
+        return self.command.input is not None and len(self.command.input) <= _MAX_EMBEDDED_BYTES
+
+    @property
+    def streams_input(self) -> bool:
+        """Whether the command reads from the connection. Anything else that is sent would be run by the shell."""
+        return self.command.stdin and not self.embeds_input
+
+    def script(self, *, is_first: bool) -> str:
+        """Return what to send. It is one compound command, so a shell runs nothing if it gets only a part."""
         command = self.command
         user, _, group = command.user.partition(":")
         removed, added = _env_arguments(command)
         variables = {
             "token": self.token,
             "mark": str(self.mark_kib),
-            "streams": "1" if command.tty else "1 9",
+            "streams": "4" if command.tty else "4 6",
             "wrong_user": str(_WRONG_USER),
             "wrong_cwd": str(_WRONG_CWD),
             "cwd": command.cwd,
@@ -70,15 +89,18 @@ class Wrapper:
             "env_removed": shlex.join(removed),
             "env_added": shlex.join(added),
             "env_can_start": "yes" * _env_can_start(command),
-            "stdin": "yes" * bool(command.stdin),
+            "stdin": "yes" * bool(self.streams_input),
+            "has_input": "yes" * self.embeds_input,
+            "input": _printf_format(command.input or b"") if self.embeds_input else "",
+            "may_reuse": "yes" * bool(self.may_reuse),
             "tty": "yes" * bool(command.tty),
             "lossless": "yes" * bool(command.lossless),
             "is_own_script": "yes" * bool(command.purpose),
         }
         lines = [
+            _WRAPPER * is_first,
             *(f"sb_{name}={shlex.quote(value)}" for name, value in variables.items()),
-            f"set -- {shlex.join(command.words)}",
-            _WRAPPER,
+            f"sb_run {shlex.join(command.words)}",
         ]
         return "{\n" + "\n".join(lines) + "\n}\n"
 
@@ -86,14 +108,19 @@ class Wrapper:
         """Return the command that reads the script from its input."""
         return [shell, "-s", str(self.mark_kib * 1024)]
 
-    def killing(self, pid: int | None) -> str:
+    def killing(self, pid: int | None, *, with_grace: bool) -> str:
         """Return a script that kills the wrapper with this process ID, and all processes of its command."""
-        return f"set -- {pid or 'none'} {self.mark_kib * 1024}\n{_KILL}"
+        return f"set -- {pid or 'none'} {self.mark_kib * 1024} {'yes' * with_grace}\n{_KILL}"
 
 
 def refusal(exit_code: int, message: str) -> ExecError:
     """Return the error for a wrapper that has reported an end without a start."""
     return {_WRONG_USER: UserUnavailable, _WRONG_CWD: CwdUnavailable}.get(exit_code, ExecError)(message)
+
+
+def confirming(token: str) -> bytes:
+    """Return the line to which an idle shell answers with `token`."""
+    return f"sb_confirm {token}\n".encode()
 
 
 def releasing(holder: int) -> str:
@@ -114,6 +141,10 @@ def without_shell(command: Command) -> tuple[str, ...]:
         raise CwdUnavailable("cwd= needs a shell, and the image has no sh")
     removed, added = _env_arguments(command)
     return ("env", *removed, *added, *command.words) if command.env else command.words
+
+
+def _printf_format(content: bytes) -> str:
+    return _NEEDS_ESCAPE.sub(lambda match: b"\\%03o" % match[0][0], content).decode()
 
 
 def _env_arguments(command: Command) -> tuple[list[str], list[str]]:
@@ -138,6 +169,7 @@ class StreamReader:
         # The process ID of a `sleep` that keeps wrapper.sh running, or 0 if there is none. It keeps the connection open
         # until all output has arrived, and the client kills it once the command has ended.
         self.holder = 0
+        self.takes_next = False  # Whether the shell can run another command.
         # What the shell printed before the command started, such as the reason why it could not start.
         self.before_start = b""
         self._prefix = _SEPARATOR + token.encode()
@@ -160,7 +192,7 @@ class StreamReader:
             if report[1]:
                 self.pid = int(report[1])
             else:
-                self.exit_code, self.holder = int(report[2]), int(report[3])
+                self.exit_code, self.holder, self.takes_next = int(report[2]), int(report[3]), report[4] == b"next"
             data = data[report.end() :]
         return output
 

@@ -98,8 +98,8 @@ class AsyncFiles:
         if mode is not None and not (isinstance(mode, int) and 0 <= mode <= 0o777):
             raise FileError(f"mode must be an octal number up to 0o777, such as 0o755, not {mode!r}")
         option = "" if mode is None else f"{mode:o}"
-        async with self._script(scripts.WRITE, path, option, stdin=True, user=user, timeout=timeout) as script:
-            await script.send(lambda _: iter([data]))
+        async with self._script(scripts.WRITE, path, option, stdin=data, user=user, timeout=timeout) as script:
+            await script.read_all(MAX_OUTPUT_BYTES)
 
     async def list(self, path: AnyPath = ".", *, user: User = None, timeout: Timeout = None) -> FileInfos:
         """Return the entries of a folder, sorted by name."""
@@ -136,7 +136,7 @@ class AsyncFiles:
 
     @asynccontextmanager
     async def _script(
-        self, text: str, path: AnyPath, option: str = "", *, stdin: bool = False, user: User, timeout: Timeout
+        self, text: str, path: AnyPath, option: str = "", *, stdin: bytes | bool = False, user: User, timeout: Timeout
     ) -> AsyncIterator[RunningScript]:
         subject = f"{self._name}:{path}"
         command = Command(
@@ -144,7 +144,8 @@ class AsyncFiles:
             self._container,
             user=user_of(user),
             timeout_seconds=seconds_of(timeout),
-            stdin=stdin,
+            stdin=stdin is not False,
+            input=None if isinstance(stdin, bool) else stdin,
             purpose=f"the file call for {path}",
         )
         try:

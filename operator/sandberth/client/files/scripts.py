@@ -48,14 +48,15 @@ _TAR = _COMMON + 'instead="; install it there, or use files.read and files.write
 READ: Final = _COMMON + 'need cat; exists; is_file; exec cat "$path"'
 LIST: Final = f"""{_COMMON}need find stat; exists; [ -d "$path" ] || fail "it is not a folder: Not a directory"
 enter "$path"; exec find . -mindepth 1 -maxdepth 1 -exec stat -c '%f %s %Y %n/' {{}} +"""
-# Scripts that read stdin print one character when they are ready for input. The WRITE script takes a file mode as $2.
+# The WRITE script takes a file mode as $2.
 WRITE: Final = f"""{_COMMON}need cat; make_folder "${{path%/*}}"; is_file; exec 3>"$path" || exit
 [ -z "$2" ] || chmod "$2" "$path" || exit
-printf .; exec cat >&3"""
+exec cat >&3"""
 DOWNLOAD: Final = f"""{_TAR}exists; if [ -d "$path" ]; then enter "$path"; exec tar -cf - .
 else enter "${{path%/*}}/"; exec tar -chf - "./${{path##*/}}"; fi"""
-# The UPLOAD script takes a non-empty $2 if the source is a folder, and prints "d" if the destination is a folder. Its
-# tar option --keep-directory-symlink stops GNU tar from replacing a symlink such as /bin with a folder.
+# The UPLOAD script takes a non-empty $2 if the source is a folder. When it is ready for input, it prints "d" if the
+# destination is a folder, and "." otherwise. The option --keep-directory-symlink stops GNU tar from replacing a
+# symlink such as /bin with a folder.
 UPLOAD: Final = f"""{_TAR}links=--keep-directory-symlink; tar $links --version >/dev/null 2>&1 || links=
 case $path in */|*/.) make_folder "$path";; esac
 if [ -d "$path" ]; then enter "$path"; printf d

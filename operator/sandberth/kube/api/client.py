@@ -20,7 +20,7 @@ import msgspec
 from aiohttp.connector import Connection
 from yarl import URL
 
-from sandberth.kube.api.errors import ApiError, IdleStream, Unreachable
+from sandberth.kube.api.errors import ApiError, IdleStream, NotConnected, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.logins import COMMON_HEADERS, KEEP_ALIVE_SECONDS, Logins
 from sandberth.kube.api.paths import JSON, MERGE_PATCH, resource_of
@@ -344,7 +344,8 @@ class Client:
             raise ApiError(error.status, "", _NOT_UPGRADED) from None
         except _NO_RESPONSE as error:
             cause = _cause(error)
-            raise Unreachable("GET", path, cause) from cause
+            was_never_sent = isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
+            raise (NotConnected if was_never_sent else Unreachable)("GET", path, cause) from cause
         assert isinstance(socket, PingingWebSocket)  # noqa: S101 - The session was created with this class.
         socket.attach(transport)
         return socket

@@ -153,6 +153,10 @@ class Unreachable(SandberthError):  # noqa: N818 - The request may have succeede
         self.path = path
 
 
+class NotConnected(Unreachable):
+    """No connection could be made, so the request has certainly had no effect."""
+
+
 class IdleStream(Unreachable):
     """The API server opened a stream, and then sent nothing for too long. That is normal if nothing has changed."""
 

@@ -215,13 +215,13 @@ async def test_exec_in_an_image_without_a_shell_can_run_commands_but_cannot_kill
             await sandbox.files.read("/etc/passwd")
 
 
-async def test_exec_rejects_stdin_but_otherwise_works_if_the_server_offers_only_protocol_v4(node, sandbox):
+async def test_exec_rejects_large_stdin_but_otherwise_works_if_the_server_offers_only_protocol_v4(node, sandbox):
     node.protocol = "v4.channel.k8s.io"
 
     with pytest.raises(ExecError, match=r"v4\.channel\.k8s\.io only"):
-        await sandbox.exec(["cat"], stdin="x")
+        await sandbox.exec(["cat"], stdin=bytes(100_000))
 
-    assert (await sandbox.exec(["echo", "works"])).stdout == "works\n"
+    assert (await sandbox.exec(["cat"], stdin="works")).stdout == "works"
 
 
 async def test_exec_timeout_error_names_the_command_that_timed_out_and_not_another_running_command(sandbox):

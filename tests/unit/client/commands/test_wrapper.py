@@ -16,7 +16,7 @@ from tests.unit.client.local_node import LocalNode, local_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
 SHELLS = [shell for shell in (["dash"], ["bash", "--posix"], ["busybox", "sh"]) if shutil.which(shell[0])]
-START, END = b"\x1etokenstart 7\x1e", b"\x1etokenend 3 42\x1e"
+START, END = b"\x1etokenstart 7\x1e", b"\x1etokenend 3 42 last\x1e"
 PIECES = [b"\x1e", b"\x1etok", b"\x1etokenend", b"1", b"\xff\n", b"x" * 20]
 
 
