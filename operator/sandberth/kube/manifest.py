@@ -22,11 +22,18 @@ class InvalidManifest(SandberthError):  # noqa: N818 - The name reads better wit
 
 
 def sized(
-    cpu: str, memory: str, node_selector: Mapping[str, str], namespace: str, *, memory_limit: str | None = None
+    cpu: str,
+    memory: str,
+    node_selector: Mapping[str, str],
+    namespace: str,
+    *,
+    memory_limit: str | None = None,
+    runtime_class: str | None = None,
 ) -> Sandbox:
     """Return a Sandbox with the given CPU and memory and a placeholder image. Raises InvalidManifest."""
     spec = {
         "image": _NAME,
+        "runtimeClassName": runtime_class,
         "resources": {"cpu": cpu, "memory": memory, "memoryLimit": memory_limit},
         "placement": {"nodeSelector": dict(node_selector)},
     }

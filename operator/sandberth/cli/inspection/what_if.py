@@ -34,6 +34,9 @@ def show_forecast(
     cpu: Annotated[str, typer.Option(help="Nominal CPU of each.")] = "1",
     memory: Annotated[str, typer.Option(help="Memory that each reserves.")] = "1Gi",
     memory_limit: Annotated[str | None, typer.Option(help="Memory that each may use; default: --memory.")] = None,
+    runtime_class: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Their RuntimeClass, whose overhead and nodes count.")
+    ] = None,
     count: Annotated[int, typer.Option(min=1, max=1_000_000, help="Number of Sandboxes.")] = 1,
     selector: Annotated[
         str,
@@ -63,7 +66,9 @@ def show_forecast(
 
     Example: sandberth what-if -f sandbox.yaml --count 50
     """
-    sandbox, manifest = _requested_sandbox(file, cpu, memory, labels_of(selector), namespace, memory_limit=memory_limit)
+    sandbox, manifest = _requested_sandbox(
+        file, cpu, memory, labels_of(selector), namespace, memory_limit=memory_limit, runtime_class=runtime_class
+    )
 
     async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
         from sandberth.cli.inspection.analysis.estimate import estimate  # noqa: PLC0415 - Import late to keep --help fast.
@@ -87,16 +92,27 @@ def show_forecast(
 
 
 def _requested_sandbox(
-    file: Path | None, cpu: str, memory: str, labels: dict[str, str], namespace: str | None, *, memory_limit: str | None
+    file: Path | None,
+    cpu: str,
+    memory: str,
+    labels: dict[str, str],
+    namespace: str | None,
+    *,
+    memory_limit: str | None,
+    runtime_class: str | None,
 ) -> "tuple[Sandbox, dict[str, Any] | None]":
     from sandberth.kube.documents import text_of  # noqa: PLC0415
     from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
 
     try:
         if file is None:
-            return sized(cpu, memory, labels, namespace or "", memory_limit=memory_limit), None
+            return sized(
+                cpu, memory, labels, namespace or "", memory_limit=memory_limit, runtime_class=runtime_class
+            ), None
         if labels:
             raise typer.BadParameter("--selector cannot be used with --filename; set the selector in the manifest")
+        if runtime_class is not None:
+            raise typer.BadParameter("--runtime-class cannot be used with --filename; set it in the manifest")
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
         manifest = manifest_of(text_of(content), namespace or "")
         return sandbox_of(manifest), manifest
@@ -180,7 +196,9 @@ def _headline(answer: "Estimate", parameters: "Parameters") -> str:
 def _memory_limit_bytes(answer: "Estimate") -> int | None:
     """Return the memory that each Sandbox may use, if that is more than it requests."""
     requests = answer.requirements.requests
-    return requests.memory_bytes + requests.memory_burst_bytes if requests.memory_burst_bytes else None
+    # With `image`, the nominal size is the request without a RuntimeClass's overhead, which a program cannot use.
+    reserved = answer.requirements.nominal if answer.requirements.divides_cpu else requests
+    return reserved.memory_bytes + requests.memory_burst_bytes if requests.memory_burst_bytes else None
 
 
 def _document(answer: "Estimate") -> dict[str, Any]:

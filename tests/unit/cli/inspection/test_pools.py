@@ -17,7 +17,7 @@ from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Miss, find_warm_pod
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
-from sandberth.kube.api.paths import configmap_path, node_path, pod_path, pool_path, sandbox_path
+from sandberth.kube.api.paths import configmap_path, node_path, pod_path, pool_path, runtime_class_path, sandbox_path
 from sandberth.kube.manifest import sandbox_of
 from sandberth.kube.names import RunAs
 from sandberth.kube.podbuilding.matching import shape_of
@@ -244,3 +244,12 @@ def test_top_and_what_if_commands_round_quantities_in_text_output_but_not_in_jso
     assert "Gi of 23.54Gi are taken" in run(too_large)
     assert "24681188Ki" in run("top -o json")
     assert "of 24681188Ki are taken" in run(f"{too_large} -o json")
+
+
+def test_what_if_command_counts_the_overhead_of_a_runtime_class(cluster: Cluster) -> None:
+    cluster.content[runtime_class_path("kata")] = an_object("kata", "", overhead={"podFixed": {"memory": "1Gi"}})
+
+    assert run("what-if --count 9").startswith("4 of 9 fit")
+    assert run("what-if --count 9 --runtime-class kata").startswith("2 of 9 fit")
+    assert run("what-if -f - --count 9", SPEC | {"runtimeClassName": "kata"}).startswith("2 of 9 fit")
+    assert "memory 1Gi up to 2Gi;" in run("what-if --runtime-class kata --memory-limit 2Gi")
