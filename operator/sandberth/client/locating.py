@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from sandberth.client.errors import OUTDATED_OPERATOR, Forbidden, InvalidSandbox, SandboxNotFound, SandboxNotRunning
+from sandberth.client.errors import Forbidden, SandboxNotFound, SandboxNotRunning
 from sandberth.client.milestones import Snapshot
 from sandberth.client.requests import Requests
 from sandberth.kube.api.client import Client as Connection
@@ -21,7 +21,7 @@ from sandberth.kube.api.client import whole_object
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.api.retries import backoff_seconds
-from sandberth.kube.names import NETWORK_LABEL, FinishedReason, Phase, PlacedReason, SandboxCondition
+from sandberth.kube.names import FinishedReason, Phase, PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding import launcher
 
 T = TypeVar("T")
@@ -145,7 +145,7 @@ class Locator:
             try:
                 return await self._owned_pod(snapshot)
             except Forbidden:
-                if snapshot.may_have_started_open:
+                if snapshot.unguarded_isolation:
                     raise
                 self._may_read_pods = False
         return _pod_in_status(await self.read_sandbox())
@@ -167,9 +167,7 @@ class Locator:
         owners = body["metadata"].get("ownerReferences") or ()
         if not any(owner["uid"] == snapshot.uid for owner in owners):
             return None
-        if snapshot.may_have_started_open and NETWORK_LABEL not in body["metadata"].get("labels", {}):
-            problem = f"its Pod is open, so delete the Sandbox: {OUTDATED_OPERATOR}"
-            raise InvalidSandbox(snapshot.namespace, snapshot.name, {"spec.network": problem})
+        snapshot.check_isolation(body)
         return body
 
     async def _read_body(self, path: str) -> dict[str, Any] | None:

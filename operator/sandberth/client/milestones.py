@@ -7,6 +7,7 @@ from typing import Any, Literal
 from pydantic import ValidationError
 
 from sandberth.client.errors import (
+    OUTDATED_OPERATOR,
     InvalidSandbox,
     SandboxFailed,
     SandboxNotFound,
@@ -17,7 +18,7 @@ from sandberth.client.errors import (
 )
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
-from sandberth.kube.newfields import NETWORK
+from sandberth.kube.newfields import NETWORK, RUNTIME_CLASS, NewField
 from sandberth.kube.podbuilding.building import CONTAINER
 from sandberth.kube.resources.objects import Condition, describe
 from sandberth.kube.resources.sandbox import SandboxStatus
@@ -66,10 +67,24 @@ class Snapshot:
         return self.status.pod_name is not None and (pool is not None or self.status.pod_name != self.name)
 
     @property
-    def may_have_started_open(self) -> bool:
-        """Return whether the Sandbox is closed, but lacks the annotation that makes older operators refuse it."""
-        annotations = self.manifest["metadata"].get("annotations") or {}
-        return NETWORK.matters_in(self.manifest.get("spec", {})) and NETWORK.annotation not in annotations
+    def unguarded_isolation(self) -> list[NewField]:
+        """Return the fields that isolate the Sandbox, but lack the annotation that makes older operators refuse it."""
+        annotations, spec = self.manifest["metadata"].get("annotations") or {}, self.manifest.get("spec", {})
+        return [
+            each for each in (NETWORK, RUNTIME_CLASS) if each.matters_in(spec) and each.annotation not in annotations
+        ]
+
+    def check_isolation(self, pod: dict[str, Any]) -> None:
+        """Raise InvalidSandbox if an older operator has started the Sandbox's Pod without its network or runtime."""
+        unguarded = self.unguarded_isolation
+        if NETWORK in unguarded and names.NETWORK_LABEL not in pod["metadata"].get("labels", {}):
+            field, fault = NETWORK, "is open"
+        elif RUNTIME_CLASS in unguarded and not pod["spec"].get("runtimeClassName"):
+            field, fault = RUNTIME_CLASS, "has the node's default runtime"
+        else:
+            return
+        problem = f"its Pod {fault}, so delete the Sandbox: {OUTDATED_OPERATOR}"
+        raise InvalidSandbox(self.namespace, self.name, {field.path: problem})
 
     @property
     def is_suspended(self) -> bool:

@@ -16,7 +16,7 @@ from sandberth.kube import names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.kubectl import run_kubectl
 from tests.integration.support.harness import AuditLog, Objects, operator_program, wait_for
-from tests.integration.support.pools import Pool, settled_pod
+from tests.integration.support.pools import SMALL, Pool, pods_of, settled_pod
 from tests.integration.support.sandboxes import Sandboxes
 from tests.released import objects as released
 
@@ -210,6 +210,7 @@ def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests
 
 CLOSED = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "network": "Isolated"}
 TWO_SIZES = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "memory_limit": "1Gi"}
+GVISOR = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "runtime_class_name": "gvisor"}
 
 
 def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installed_manifests_are_outdated(
@@ -234,10 +235,12 @@ def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installe
         sandboxes.has_phase("Running", "open")
         assert "spec.network: the cluster's CRDs do not know this field; upgrade" in creation_error()
         assert "spec.resources.memoryLimit: the cluster's CRDs do not" in creation_error("sized", TWO_SIZES)
+        assert "spec.runtimeClassName: the cluster's CRDs do not" in creation_error("gvisor", GVISOR)
 
         run_kubectl(cluster, "apply", "-k", str(ROOT / "crds"))
         wait_for(lambda: "admission policies do not know this field; upgrade" in creation_error())
         assert "spec.resources.memoryLimit: the cluster's admission policies" in creation_error("sized", TWO_SIZES)
+        assert "spec.runtimeClassName: the cluster's admission policies" in creation_error("gvisor", GVISOR)
 
         run_kubectl(cluster, "apply", "-f", str(ROOT / "manifests/base/admission-sandboxes.yaml"))
         wait_for(lambda: not creation_error())
@@ -279,6 +282,39 @@ def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sa
         sandboxes.has_phase("Running", "from-yaml")
         with pytest.raises(InvalidSandbox, match="its Pod is open"):
             client.get("from-yaml").exec(["true"])
+
+
+def test_runtime_class_is_never_silently_ignored_during_or_after_an_upgrade_of_the_operator(upgrade_cluster, tmp_path):
+    old = upgrade_cluster.operator("then", PYTHONPATH=str(source_of("77b0173", tmp_path / "source") / "operator"))
+    new, objects = upgrade_cluster.operator("now"), upgrade_cluster.objects
+    objects.create(
+        {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "gvisor"}, "handler": "runsc"}
+    )
+    sandboxes, other = released.a_home(objects, "runtime"), released.a_home(objects, "annotated")
+    template, annotations = SMALL | {"runtimeClassName": "gvisor"}, {names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}
+    with Client(kubeconfig=upgrade_cluster.cluster.kubeconfig, namespace="runtime") as client, ExitStack() as stack:
+        stack.callback(old.kill)
+        stack.callback(new.kill)
+        old.restart()
+
+        # The old operator refuses the annotated pool, but fills the other one with Pods that lack the runtime.
+        annotated = Pool(objects, other.namespace, template, metadata={"annotations": annotations})
+        wait_for(lambda: names.REQUIRES_RUNTIME_CLASS_ANNOTATION in annotated.status().get("message", ""))
+        assert annotated.pods() == {}
+        Pool(objects, sandboxes.namespace, template, ready=2).full()
+        with pytest.raises(InvalidSandbox, match="runtimeClassName: the operator does not know this field"):
+            client.create(name="box", **GVISOR).wait(timeout=20)
+        assert pods_of(sandboxes) == []
+        sandboxes.apply("from-yaml", runtimeClassName="gvisor")
+        sandboxes.has_phase("Running", "from-yaml")
+        with pytest.raises(InvalidSandbox, match="its Pod has the node's default runtime"):
+            client.get("from-yaml").exec(["true"])
+
+        old.kill()
+        new.restart()
+
+        assert settled_pod(sandboxes)["spec"]["runtimeClassName"] == "gvisor"
+        assert [pod["spec"]["runtimeClassName"] for pod in annotated.full().pods().values()] == ["gvisor"]
 
 
 def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_release(upgrade_cluster, tmp_path):
