@@ -48,6 +48,7 @@ class ContainerPort(Slim):
 class ContainerSpec(Slim):
     name: str = ""
     image: str | None = None
+    image_pull_policy: Any = None
     command: Any = None
     args: Any = None
     working_dir: Any = None

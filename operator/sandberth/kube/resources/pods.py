@@ -509,7 +509,14 @@ def _start_failure(container: ContainerStatus) -> str:
 def _start_hash(spec: PodSpec) -> int:
     """Leave out arguments and variables, which often differ between Pods that start alike."""
     containers = [
-        (each.image, _program(each.command or each.args), each.working_dir, each.security_context, _limits_of(each))
+        (
+            each.image,
+            each.image_pull_policy,
+            _program(each.command or each.args),
+            each.working_dir,
+            each.security_context,
+            _limits_of(each),
+        )
         for each in (*spec.containers, *(spec.init_containers or ()))
     ]
     pod = (spec.security_context, spec.runtime_class_name, spec.service_account_name, spec.image_pull_secrets)
