@@ -54,6 +54,8 @@ MANIFEST = {
         "ports": [{"containerPort": 80}],
         "imagePullSecrets": [{"name": "registry"}],
         "serviceAccountName": "agent",
+        "imagePullPolicy": "Never",
+        "runtimeClassName": "gvisor",
         "runAs": "NonRoot",
         "network": "Internet",
         "stdin": True,

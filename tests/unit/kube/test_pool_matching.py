@@ -44,6 +44,8 @@ def differences(pool, spec, **metadata):
         ({"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "4Gi"}}, ["spec.resources.memoryLimit"]),
         ({"env": [SECRET]}, ["spec.env"]),
         ({"runAs": "NonRoot"}, ["spec.runAs"]),
+        ({"runtimeClassName": "gvisor"}, ["spec.runtimeClassName"]),
+        ({"imagePullPolicy": "Always"}, ["spec.imagePullPolicy"]),
         ({"serviceAccountName": "admin"}, ["spec.serviceAccountName"]),
         ({"placement": {"nodeSelector": {"a.b/c": "d"}}}, ["spec.placement.nodeSelector[a.b/c]"]),
     ],

@@ -22,10 +22,11 @@ _NAME = re.compile(r"exceeded quota: ([^,]+),")
 
 def quota_demand(spec: SandboxSpec) -> QuotaDemand:
     """Return the amounts and scopes by which a quota judges the Pod of a valid Sandbox."""
-    pod = spec.pod_template.spec if spec.pod_template else {"runtimeClassName": spec.runtime_class_name}
+    pod = spec.pod_template.spec if spec.pod_template else {}
     containers = (*pod.get("containers", ()), *(pod.get("initContainers") or ()))
     amounts = [spec.resources.to_api(), pod.get("resources"), *(each.get("resources") for each in containers)]
-    scopes = [pod.get("runtimeClassName"), pod.get("activeDeadlineSeconds") is None, pod.get("affinity") is None]
+    runtime_class = pod.get("runtimeClassName", spec.runtime_class_name)
+    scopes = [runtime_class, pod.get("activeDeadlineSeconds") is None, pod.get("affinity") is None]
     digest = hash(msgspec.json.encode((amounts, scopes), order="sorted"))
     return QuotaDemand(str(pod.get("priorityClassName") or ""), digest)
 

@@ -111,6 +111,7 @@ def test_run_command_separates_its_own_options_from_those_of_the_container_comma
         ("run -d --keep-alive 1m image", "would delete"),
         ("run --keep-alive 1s image", "at least 3s"),
         ("run --memory-limit 256m image", "at least --memory, which is 512Mi"),
+        ("run --pull sometimes image", "must be Always, IfNotPresent or Never"),
         ("exec -w work box ls", "absolute"),
         ("cp a b", "exactly one"),
         ("cp a:x b:y", "exactly one"),
@@ -148,3 +149,22 @@ def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, lim
     CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
 
     assert seen == [limit]
+
+
+@pytest.mark.parametrize(
+    ("line", "wanted"),
+    [
+        ("image", (None, None)),
+        ("--runtime-class gvisor --image-pull-policy Never image", ("gvisor", "Never")),
+        ("--runtime=gvisor --pull=missing image", ("gvisor", "IfNotPresent")),
+        ("--runtime-class= image", ("", None)),  # An empty shell variable must be rejected, not mean the default.
+    ],
+)
+def test_run_command_takes_runtime_and_pull_policy_as_kubectl_and_docker_spell_them(monkeypatch, line, wanted):
+    seen = {}
+    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+
+    assert (seen.get("runtime_class_name"), seen.get("image_pull_policy")) == wanted
