@@ -43,7 +43,7 @@ class Sockets:
     async def open(
         self, stack: AsyncExitStack, pod: Pod, subresource: str, query: Sequence[tuple[str, str]]
     ) -> PingingWebSocket:
-        """Open a websocket that closes with `stack`. Retry if the server is busy or away, but not after a lost response."""
+        """Open a websocket that closes with `stack`. Retry a busy or absent server, but not a lost response."""
         if pod.ending:
             raise SandboxNotRunning(self.namespace, self.name, f"has no running container: {pod.ending}")
         path = f"{pod.path}/{subresource}"

@@ -33,7 +33,13 @@ class LocalNode:
         self.streams = []
         self.processes = []
         self._shell = shell
-        self._folder = folder
+        self.folder = folder
+        self.client = self.runner = self.site = self.port = None  # `local_sandbox` sets them.
+
+    async def refuse_connections(self):
+        """Stop listening, but keep serving open connections. Return the function that listens again."""
+        await self.site.stop()
+        return web.TCPSite(self.runner, "127.0.0.1", self.port).start
 
     async def end_stream(self, index):
         """End an exec stream as a restarting kubelet does: with success, although the process still runs."""
@@ -61,7 +67,7 @@ class LocalNode:
                 return {"status": "Failure", "message": f'exec: "{words[0]}": executable file not found in $PATH'}
             words = [*self._shell, *words[1:]]
         process = await asyncio.create_subprocess_exec(
-            *words, stdin=PIPE, stdout=PIPE, stderr=PIPE, cwd=self._folder, env=self.environment, start_new_session=True
+            *words, stdin=PIPE, stdout=PIPE, stderr=PIPE, cwd=self.folder, env=self.environment, start_new_session=True
         )
         self.processes.append(process)
         feeding = asyncio.create_task(_feed(socket, process))
@@ -97,8 +103,10 @@ async def local_sandbox(node, **client_options):
     app.router.add_route("*", "/{path:.*}", node.handle)
     server = TestServer(app, host="127.0.0.1")
     await server.start_server(shutdown_timeout=1)
+    node.runner, (node.site,), node.port = server.runner, server.runner.sites, server.port
     try:
         async with AsyncClient(access=ClusterAccess(str(server.make_url("")).rstrip("/")), **client_options) as client:
+            node.client = client
             yield await client.get("box")
     finally:
         for process in node.processes:

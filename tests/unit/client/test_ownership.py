@@ -255,10 +255,11 @@ async def test_client_without_get_on_pods_does_not_trust_a_status_that_names_a_w
     assert node.commands == []
 
 
-async def test_command_costs_two_reads(node, sandbox):
+async def test_command_costs_one_read_and_one_more_if_it_opens_a_shell(node, sandbox):
     await run(sandbox)
     node.reads.clear()
+    node.commands.clear()
 
-    await run(sandbox)
+    await asyncio.gather(run(sandbox), run(sandbox))
 
-    assert node.reads == ["pods" if node.may_get_pods else "sandboxes"] * 2
+    assert node.reads == ["pods" if node.may_get_pods else "sandboxes"] * (2 + len(node.commands))

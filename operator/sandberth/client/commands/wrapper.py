@@ -2,7 +2,7 @@
 
 Kubernetes cannot be trusted with the end of a command. It reports success when a kubelet restarts, drops output that a
 slow reader has not taken, waits for background processes, and has no way to kill. So every command runs in a wrapper,
-`wrapper.sh`, which the client sends to the input of `sh`:
+`wrapper.sh` and `reuse.sh`, which the client sends to the input of `sh`:
 
 1. The wrapper gives the command pipes of its own, which `cat` relays to the connection. So its output cannot reach a
    later command, and another user never gets hold of the shell's streams. Under gVisor, this also keeps large writes
@@ -53,7 +53,7 @@ def _script(name: str) -> str:
     return "\n".join(line for line in lines if line and not line.startswith("#"))
 
 
-_WRAPPER, _KILL = _script("wrapper.sh"), _script("kill.sh")
+_WRAPPER, _REUSE, _KILL = map(_script, ("wrapper.sh", "reuse.sh", "kill.sh"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,14 +93,14 @@ class Wrapper:
             "has_input": "yes" * self.embeds_input,
             "input": _printf_format(command.input or b"") if self.embeds_input else "",
             "may_reuse": "yes" * bool(self.may_reuse),
-            "tty": "yes" * bool(command.tty),
             "lossless": "yes" * bool(command.lossless),
             "is_own_script": "yes" * bool(command.purpose),
         }
         lines = [
             _WRAPPER * is_first,
+            _REUSE * (is_first and not command.tty),
             *(f"sb_{name}={shlex.quote(value)}" for name, value in variables.items()),
-            f"sb_run {shlex.join(command.words)}",
+            f"{'sb_run_in_terminal' if command.tty else 'sb_run'} {shlex.join(command.words)}",
         ]
         return "{\n" + "\n".join(lines) + "\n}\n"
 

@@ -1,6 +1,6 @@
-# Defines sb_run, which runs one command and reports its start and its exit code. wrapper.py explains the protocol, and
-# sets the variables that describe the command. The prefix sb_ keeps names apart from the container's own variables.
-# This must work in dash, bash and BusyBox. Starting a program is slow under gVisor, so builtins do most of the work.
+# Starts a command as its folder, user and variables demand, and reports that. wrapper.py explains the protocol, and sets
+# the variables that describe the command. The prefix sb_ keeps names apart from the container's own variables.
+# This must work in dash, bash and BusyBox. With a terminal it is part of a URL, of which some proxies allow only 8 KiB.
 #
 # File descriptors: 1 and 9 are the connection's stdout and stderr, and 4 and 6 those of the command.
 
@@ -103,133 +103,12 @@ sb_start() {
   exec "$@" 4>&- 6>&-
 }
 
-# Opens the reading end of a new pipe as 3. A here-document is one, except in bash before 5.1.
-sb_open_pipe() {
-  command exec 3<<END && read -r sb_line <&3
-.
-END
-  [ -p /proc/self/fd/3 ] && return
-  [ -n "$BASH_VERSION" ] && set +o posix && eval 'exec 3< <(:)' && set -o posix
-}
-
-# Gives the command pipes of its own, and starts a relay for each that copies it to the connection.
-sb_start_relays() {
-  [ -z "$sb_tty" ] && [ -n "$sb_cat" ] || return
-  sb_open_pipe && command exec 6>/proc/self/fd/3 5<&3 && sb_open_pipe && command exec 4>/proc/self/fd/3 || return
-  trap '' $sb_signals
-  "$sb_cat" <&3 3<&- 4>&- 5<&- 6>&- 9>&- &
-  sb_relays=$!
-  "$sb_cat" <&5 >&9 3<&- 4>&- 5<&- 6>&- 9>&- &
-  sb_relays="$sb_relays $!"
-  trap : $sb_signals
-}
-
-sb_list_processes() {
-  set -- /proc/[0-9]*
-  sb_processes=" $* "
-}
-
-# Sets $sb_parent and $sb_session for the process whose folder is $1. Fails if it is gone.
-sb_read_process() {
-  sb_stat=
-  while IFS= read -r sb_line; do sb_stat=$sb_line; done <$1/stat
-  set -- ${sb_stat##*) }
-  sb_parent=$2 sb_session=$4
-  [ -n "$sb_stat" ]
-}
-
-# Succeeds if the command may have left a process behind: a new one that is in this session, or is an orphan.
-sb_has_leftovers() {
-  for sb_pass in 1 2 3 4 5; do
-    sb_known=$sb_processes sb_has_vanished=
-    sb_list_processes
-    [ "$sb_processes" = "$sb_known" ] && return 1
-    for sb_process in $sb_processes; do
-      case $sb_known in *" $sb_process "*) continue ;; esac
-      sb_read_process $sb_process || sb_has_vanished=yes
-      [ "$sb_session" = "$sb_own_session" ] || [ "$sb_parent" = 1 ] && return 0
-    done
-    # A process that ended meanwhile may have forked first.
-    [ -n "$sb_has_vanished" ] || return 1
-  done
-  return 0
-}
-
-sb_count_oom_kills() {
-  sb_oom_kills=
-  for sb_file in /sys/fs/cgroup/memory.events /sys/fs/cgroup/memory/memory.oom_control; do
-    [ -r $sb_file ] && while read -r sb_1 sb_2; do [ "$sb_1" = oom_kill ] && sb_oom_kills=$sb_2; done <$sb_file
-  done
-}
-
-# Exits if a relay was killed. The client would otherwise wait for the end report in vain.
-sb_close_output() {
-  exec 4>&- 6>&-
-  for sb_relay in $sb_relays; do wait $sb_relay || exit; done
-}
-
-# Waits until the client has read the end report, and exits.
-sb_retire() {
-  [ -n "$sb_leftovers" ] || sb_close_output
-  # Input that the command has not read would block the connection, so discard it.
-  [ -n "$sb_stdin" ] && cat >/dev/null 4>&- 6>&- || while read -r sb_line; do :; done
-  [ $sb_holder = 0 ] || wait $sb_holder
-  # Discard what the remaining processes print from now on. Without a reader they would block or die of SIGPIPE.
-  if [ -n "$sb_leftovers" ] && { [ -z "$sb_stdin" ] || [ $sb_holder != 0 ]; }; then
-    exec 3</proc/self/fd/4 5</proc/self/fd/6 4>&- 6>&- >/dev/null 9>&-
-    kill -s KILL $sb_relays
-    cat <&3 &
-    cat <&5
-  fi
-  exec 4>&- 6>&-
-  wait
+sb_run_in_terminal() {
+  exec 4>&1 6>&9
+  [ -z "$sb_user" ] || sb_own_uid=$(id -u)
+  (sb_start "$@")
+  sb_report "end $? 0 last"
   exit 0
-}
-
-# Runs the command in "$@". Returns only if the shell can run another one.
-sb_run() {
-  sb_relays= sb_leftovers= sb_holder=0
-  sb_start_relays || exec 4>&1 6>&9
-  exec 3<&- 5<&-
-  [ -z "$sb_user" ] || [ -n "$sb_own_uid" ] || sb_own_uid=$(id -u)
-  sb_count_oom_kills
-  sb_earlier_oom_kills=$sb_oom_kills
-  sb_list_processes
-
-  if [ -n "$sb_stdin$sb_tty" ]; then
-    (sb_start "$@")
-  elif [ -n "$sb_has_input" ]; then
-    printf "$sb_input" 4>&- 6>&- 9>&- | (sb_start "$@")
-  else
-    (sb_start "$@" </dev/null)
-  fi
-  sb_code=$?
-
-  [ $sb_code = 137 ] && sb_count_oom_kills
-  [ "$sb_oom_kills" = "$sb_earlier_oom_kills" ] ||
-    echo "sandberth: the command was killed because the Sandbox ran out of memory; raise its memory limit" >&6
-  if [ -n "$sb_tty" ]; then
-    sb_report "end $sb_code 0 last"
-    exit
-  fi
-
-  sb_has_leftovers && sb_leftovers=yes
-  if [ -n "$sb_relays" ] && [ -n "$sb_may_reuse" ] && [ -z "$sb_stdin$sb_leftovers" ]; then
-    sb_report "end $sb_code 0 next"
-    sb_close_output
-    return
-  fi
-  if [ -n "$sb_stdin" ] && [ -n "$sb_lossless$sb_leftovers" ] && command -v sleep >/dev/null; then
-    sleep 86400 >/dev/null 4>&- 6>&- 9>&- &
-    sb_holder=$!
-  fi
-  sb_report "end $sb_code $sb_holder last"
-  sb_retire
-}
-
-# Prints $1 if a command would find this shell as it finds a new one, and exits otherwise.
-sb_confirm() {
-  [ . -ef "$PWD" ] && command -v "$sb_cat" >/dev/null && printf %s $1 || exit
 }
 
 set +euf
@@ -237,6 +116,4 @@ sb_path=$PATH PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 exec 9>&2 2>/dev/null # The shell's own messages, such as "Killed", are not output of the command.
 sb_signals='HUP INT QUIT TERM USR1 USR2' # These reach the wrapper with Ctrl-C, `kill 0` or `pkill sh`.
 trap : $sb_signals
-sb_cat=$(command -v cat) sb_environment=$(tr '\000\n' '\n\001' </proc/$$/environ) sb_own_uid=
-sb_read_process /proc/$$
-sb_own_session=$sb_session
+sb_environment=$(tr '\000\n' '\n\001' </proc/$$/environ)

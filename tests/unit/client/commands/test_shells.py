@@ -1,0 +1,204 @@
+"""Tests that a shell which stays open is invisible to commands, and that idle shells are closed."""
+
+import asyncio
+import os
+import shutil
+import signal
+import sys
+
+import pytest
+
+from sandberth import AsyncClient, ExecInterrupted, ExecTimeout, SandboxNotFound
+from sandberth.client.commands import shells
+from sandberth.kube.api.kubeconfig import ClusterAccess
+from tests.unit.client.commands.test_wrapper import SHELLS, is_alive
+from tests.unit.client.local_node import LocalNode, local_sandbox
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
+EVERY_BYTE = bytes(range(256))
+
+
+@pytest.fixture(params=SHELLS, ids=lambda shell: shell[0])
+def node(request, tmp_path):
+    return LocalNode(request.param, tmp_path)
+
+
+@pytest.fixture
+async def sandbox(node):
+    async with local_sandbox(node) as sandbox:
+        yield sandbox
+
+
+async def shell_of(sandbox):
+    return int((await sandbox.exec(["sh", "-c", "echo $PPID"])).stdout)
+
+
+async def until(claim):
+    async with asyncio.timeout(20):
+        while not claim():  # noqa: ASYNC110 - Processes end without an event.
+            await asyncio.sleep(0.02)
+
+
+def all_closed(node):
+    return all(process.returncode is not None for process in node.processes)
+
+
+async def test_commands_and_small_files_share_a_connection_but_no_state(node, sandbox, tmp_path):
+    (tmp_path / "sub").mkdir()
+    before = await sandbox.exec(["sh", "-c", "env; pwd; umask; cat"])
+
+    for _ in range(5):
+        await sandbox.exec(["sh", "-c", "umask 077; trap '' TERM; kill 0"], env={"A": "b"}, cwd="sub", stdin="unread")
+        await sandbox.files.write("file", b"-%s\\n" + EVERY_BYTE * 100)
+        assert await sandbox.files.read_bytes("file") == b"-%s\\n" + EVERY_BYTE * 100
+        assert await sandbox.exec(["sh", "-c", "env; pwd; umask; cat"]) == before
+
+    # The test's processes share /proc with the machine's, whose orphans can make a shell retire.
+    assert len(node.commands) < 10
+
+
+async def test_bash_that_keeps_here_documents_in_files_is_reused_too(tmp_path):
+    node = LocalNode(["env", "BASH_COMPAT=50", "bash", "--posix"], tmp_path)
+    async with local_sandbox(node) as sandbox:
+        results = [await sandbox.exec(["sh", "-c", "cat; echo b >&2"], stdin="a") for _ in range(10)]
+
+    assert {(each.stdout, each.stderr) for each in results} == {("a", "b\n")}
+    assert len(node.commands) < 5
+
+
+async def test_input_for_a_process_without_stdin_is_never_run_by_the_shell(sandbox, tmp_path):
+    async with sandbox.process(["sh", "-c", "until [ -e go ]; do sleep 0.02; done"]) as process:
+        await process.write("touch ran\n")
+        (tmp_path / "go").touch()
+        await process.wait()
+
+    assert (await sandbox.exec(["ls"])).stdout == "go\n"
+
+
+@pytest.mark.parametrize("start", ["", "setsid"])
+async def test_background_process_neither_prints_into_later_commands_nor_gets_their_signals(sandbox, start):
+    noisy = "while echo noise && echo noise >&2; do sleep 0.01; done"
+    first = await sandbox.exec(["sh", "-c", f"{start} sh -c '{noisy}' & echo $! >pid"])
+    pid = int(await sandbox.files.read("pid"))
+
+    try:
+        later = await sandbox.exec(["sh", "-c", "sleep 0.2; trap '' TERM; kill 0; echo mine"])
+        with pytest.raises(ExecTimeout):
+            await sandbox.exec(["sleep", "60"], timeout=0.1)
+
+        assert (first.exit_code, later.stdout, later.stderr, is_alive(pid)) == (0, "mine\n", "", True)
+    finally:
+        os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP])
+async def test_next_command_runs_once_after_a_signal_to_the_idle_shell(sandbox, tmp_path, monkeypatch, number):
+    monkeypatch.setattr(shells, "_ANSWER_SECONDS", 0.3)
+    os.kill(await shell_of(sandbox), number)
+
+    await sandbox.exec(["sh", "-c", "echo ran >>log"], check=True)
+
+    assert (tmp_path / "log").read_text() == "ran\n"
+
+
+async def test_command_whose_relay_is_killed_raises_instead_of_waiting_for_its_end(sandbox):
+    kill_relays = "for p in $(cat /proc/$PPID/task/$PPID/children); do [ $p = $$ ] || kill -9 $p; done"
+
+    with pytest.raises(ExecInterrupted):
+        await sandbox.exec(["sh", "-c", kill_relays], timeout=20)
+
+
+async def test_command_starts_in_the_new_working_folder_if_that_was_replaced(node, tmp_path):
+    node.folder = tmp_path / "work"
+    node.folder.mkdir()
+    async with local_sandbox(node) as sandbox:
+        await sandbox.exec(["true"])
+        shutil.rmtree(node.folder)
+        node.folder.mkdir()
+
+        await sandbox.exec(["touch", "new"], check=True)
+
+    assert (node.folder / "new").exists()
+
+
+async def test_idle_shell_is_not_used_once_another_pod_has_the_name(node, sandbox):
+    await sandbox.exec(["true"])
+    node.pod["metadata"] = node.pod["metadata"] | {"uid": "another", "ownerReferences": []}
+
+    with pytest.raises(SandboxNotFound):
+        await sandbox.exec(["true"])
+
+
+async def test_timeout_lets_a_command_clean_up_and_then_kills_one_that_goes_on(sandbox, tmp_path):
+    script = "trap 'echo bye; rm lock' TERM; touch lock; echo $$; while :; do sleep 0.05; done"
+
+    with pytest.raises(ExecTimeout, match="was killed") as raised:
+        await sandbox.exec(["sh", "-c", script], timeout=1)
+
+    assert not (tmp_path / "lock").exists()
+    assert not is_alive(raised.value.stdout)
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can switch users")
+@pytest.mark.parametrize(("home", "expected"), [("/root", "/nonexistent"), ("/data", "/data")])
+async def test_user_gets_its_home_unless_the_container_has_set_one(tmp_path, home, expected):
+    node = LocalNode(["sh"], tmp_path)
+    node.environment["HOME"] = home
+    async with local_sandbox(node) as sandbox:
+        assert (await sandbox.exec(["printenv", "HOME"], user="nobody")).stdout == f"{expected}\n"
+
+
+async def test_client_with_200_idle_sandboxes_holds_no_connection_after_the_idle_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(shells, "IDLE_SECONDS", 1.0)
+    node = LocalNode(["sh"], tmp_path)
+    async with local_sandbox(node):
+        for number in range(200):
+            node.sandbox["metadata"]["uid"] = node.pod["metadata"]["ownerReferences"][0]["uid"] = f"uid-{number}"
+            await (await node.client.get("box")).exec(["true"])
+        assert (len(node.streams), all_closed(node)) == (200, False)
+
+        await until(lambda: all_closed(node) and all(stream.closed for stream in node.streams))
+
+
+async def test_shell_in_constant_use_is_replaced_at_its_age_limit(sandbox, monkeypatch):
+    monkeypatch.setattr(shells, "MAX_AGE_SECONDS", 0.2)
+    first = await shell_of(sandbox)
+
+    await sandbox.exec(["sleep", "0.2"])
+
+    assert await shell_of(sandbox) != first
+    await until(lambda: not is_alive(first))
+
+
+async def test_closing_the_client_ends_its_idle_shells(node, sandbox):
+    await asyncio.gather(*(sandbox.exec(["sleep", "0.1"]) for _ in range(3)))
+
+    await node.client.close()
+
+    await until(lambda: all_closed(node))
+
+
+@pytest.mark.parametrize(("variable", "options"), [(" False\r", {}), ("true", {"reuse_shells": False})])
+async def test_reuse_can_be_turned_off(node, monkeypatch, variable, options):
+    monkeypatch.setenv(shells.REUSE_VARIABLE, variable)
+    async with local_sandbox(node, **options) as sandbox:
+        assert await shell_of(sandbox) != await shell_of(sandbox)
+        await until(lambda: all_closed(node))
+
+
+def test_unreadable_value_of_the_variable_is_rejected(monkeypatch):
+    monkeypatch.setenv(shells.REUSE_VARIABLE, "nope")
+
+    with pytest.raises(ValueError, match="SANDBERTH_REUSE_SHELLS must be true or false"):
+        AsyncClient(access=ClusterAccess("http://127.0.0.1:1"))
+
+
+async def test_command_waits_while_the_api_server_refuses_new_connections(tmp_path):
+    node = LocalNode(["sh"], tmp_path)
+    async with local_sandbox(node) as sandbox:
+        listener = await node.refuse_connections()
+        running = asyncio.create_task(sandbox.exec(["echo", "sent"]))
+        await asyncio.sleep(0.5)
+        await listener()
+
+        assert (await running).stdout == "sent\n"
