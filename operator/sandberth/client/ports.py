@@ -7,8 +7,10 @@ Source: k8s.io/cri-streaming, package portforward.
 import asyncio
 import logging
 import math
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, closing, suppress
+from functools import partial
 from typing import NamedTuple
 
 import aiohttp
@@ -27,6 +29,7 @@ _PIECE_BYTES = 65_536
 _LINGER_SECONDS = 2.0
 # The time limit for diagnosing a failed port forward. It is short, because the local connection stays open meanwhile.
 _EXPLAIN_SECONDS = 2.0
+_GVISOR = re.compile("gvisor|runsc")  # The usual names of its RuntimeClass, which few users may read.
 
 
 class Address(NamedTuple):
@@ -62,6 +65,8 @@ class Ports:
         server = self._servers.get((port, local))
         if server is None or not server.is_serving():
             await self._locator.with_pod(lambda pod: self._sockets.check_access(pod, "portforward"))
+            if _GVISOR.search(await self._read_runtime_class()):
+                await self._probe(port)
             server = self._servers[port, local] = await self._listen(port, local)
         return Address(*server.sockets[0].getsockname()[:2])
 
@@ -76,25 +81,45 @@ class Ports:
         return server
 
     async def _serve(self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        async def connect(stack: AsyncExitStack) -> PingingWebSocket:
-            query = [("ports", str(port))]
-            return await self._locator.with_pod(
-                lambda pod: self._sockets.open_confirmed(stack, pod, "portforward", query)
-            )
+        target = f"port {port} of Sandbox {self._sockets.name}"
+        await relay(reader, writer, partial(self._connect, port), target, self._explain)
 
-        await relay(reader, writer, connect, f"port {port} of Sandbox {self._sockets.name}", self._explain)
+    async def _connect(self, port: int, stack: AsyncExitStack) -> PingingWebSocket:
+        query = [("ports", str(port))]
+        return await self._locator.with_pod(lambda pod: self._sockets.open_confirmed(stack, pod, "portforward", query))
 
-    async def _explain(self, failure: str) -> str:
-        """Add the Pod's runtime class to a failure that the node reported, because the class may be the cause."""
+    async def _probe(self, port: int) -> None:
+        """Connect once, and raise PortError if the node reports a failure.
+
+        The node connects in the Pod's network namespace. gVisor has its own network stack, so no port is open there,
+        unless runsc is configured to use the host's stack.
+        """
+        async with AsyncExitStack() as stack:
+            socket = await self._connect(port, stack)
+            try:
+                failure = await _first_failure(socket)
+            except TimeoutError:  # The program waits for a request.
+                return
+        if failure:
+            reason = await self._explain(failure)
+            raise PortError(f"cannot forward port {port} of Sandbox {self._sockets.name}: {reason}")
+
+    async def _read_runtime_class(self) -> str:
+        """Return the Pod's runtime class, or "" if it has none or cannot be read."""
         if self._runtime_class is None:
             with suppress(SandberthError, TimeoutError):
                 async with asyncio.timeout(_EXPLAIN_SECONDS):
                     self._runtime_class = (await self._locator.read_pod())["spec"].get("runtimeClassName") or ""
-        if not self._runtime_class:
+        return self._runtime_class or ""
+
+    async def _explain(self, failure: str) -> str:
+        """Add the Pod's runtime class to a failure that the node reported, because the class may be the cause."""
+        if not await self._read_runtime_class():
             return failure
         return (
             f"{failure}, or the Pod's runtimeClassName {self._runtime_class} does not support port forwarding; "
-            "with gVisor or Kata, connect to the Pod's IP address from inside the cluster instead"
+            "with gVisor or Kata, connect with a command in the Sandbox, or to its Pod's IP address from inside the "
+            "cluster"
         )
 
 
@@ -167,5 +192,20 @@ async def _receive(socket: PingingWebSocket, writer: asyncio.StreamWriter, sendi
             writer.write(content)
             await writer.drain()
         else:
-            text = content.decode("utf-8", "replace")
-            return "no program listens there" if "connection refused" in text else text
+            return _failure_of(content)
+
+
+async def _first_failure(socket: PingingWebSocket) -> str | None:
+    """Return the node's failure, or None as soon as data arrives or the websocket ends."""
+    opened: set[bytes] = set()
+    while (message := await socket.receive(_EXPLAIN_SECONDS)).type is aiohttp.WSMsgType.BINARY:
+        channel, content = message.data[:1], message.data[1:]
+        if channel in opened:
+            return None if channel == _DATA else _failure_of(content)
+        opened.add(channel)
+    return None
+
+
+def _failure_of(content: bytes) -> str:
+    text = content.decode("utf-8", "replace")
+    return "no program listens there" if "connection refused" in text else text

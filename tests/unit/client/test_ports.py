@@ -7,12 +7,14 @@ import pytest
 from aiohttp import WSMsgType, web
 
 from sandberth.client.asynchronous import AsyncClient
+from sandberth.client.errors import PortError
 from sandberth.kube.api import websocket
 from tests.scripted_server import document, scripted_server, status
 from tests.unit.client.test_requests import a_sandbox
 
 REFUSED = b"\x01dial tcp4 127.0.0.1:80: connect: connection refused"
 FORBIDDEN = document(status(403, "Forbidden"), status=403)
+RUNNING = document(a_sandbox() | {"status": {"phase": "Running", "podName": "box"}})
 
 
 def node(*messages, is_cut=False):
@@ -37,33 +39,60 @@ def a_pod(**spec):
 
 
 @asynccontextmanager
-async def forwarded(connection, *responses):
-    """Yield the reader of a connection to a forwarded port."""
+async def a_running_sandbox(*responses):
+    """Yield a Sandbox whose server passes the access check of `port`, and then gives the responses."""
     async with scripted_server() as server, AsyncClient(access=server.access) as client:
         server.answer(a_sandbox(phase="Running"))
-        no_upgrade = document(status(400, "BadRequest"), status=400)
-        server.requests.extend([a_pod(), no_upgrade, a_pod(), connection, a_pod(), *responses])
-        reader, writer = await asyncio.open_connection(*await (await client.get("box")).port(80))
+        server.requests.extend([a_pod(), document(status(400, "BadRequest"), status=400), *responses])
+        yield await client.get("box")
+
+
+def connecting(connection):
+    return a_pod(), connection, a_pod()
+
+
+@asynccontextmanager
+async def connected(*responses):
+    """Yield the reader of a connection to a forwarded port. The first response is for reading the runtime class."""
+    async with a_running_sandbox(*responses) as sandbox:
+        reader, writer = await asyncio.open_connection(*await sandbox.port(80))
         with closing(writer):
             yield reader
 
 
+def forwarded(connection):
+    return connected(a_pod(), *connecting(connection))
+
+
 @pytest.mark.parametrize(
-    ("reads", "is_named"),
+    ("responses", "is_named"),
     [
-        ([a_pod(runtimeClassName="gvisor")], True),
-        ([a_pod()], False),
-        ([FORBIDDEN, document(a_sandbox() | {"status": {"phase": "Running", "podName": "box"}}), FORBIDDEN], False),
+        ([a_pod(runtimeClassName="kata"), *connecting(node(REFUSED))], True),
+        ([a_pod(), *connecting(node(REFUSED))], False),
+        ([FORBIDDEN, RUNNING, FORBIDDEN, RUNNING, node(REFUSED), RUNNING, RUNNING, FORBIDDEN], False),
     ],
 )
 async def test_refused_port_forward_names_the_runtime_class_as_a_possible_cause_only_if_the_pod_has_one(
-    reads, is_named, caplog
+    responses, is_named, caplog
 ):
-    async with forwarded(node(REFUSED), *reads) as reader:
+    async with connected(*responses) as reader:
         assert await reader.read() == b""
 
     assert "port 80 of Sandbox box failed: no program listens there" in caplog.text
-    assert ("runtimeClassName gvisor does not support port forwarding" in caplog.text) is is_named
+    assert ("runtimeClassName kata does not support port forwarding" in caplog.text) is is_named
+
+
+async def test_port_raises_an_error_with_the_alternative_if_a_connection_is_refused_under_gvisor():
+    async with a_running_sandbox(a_pod(runtimeClassName="gvisor"), *connecting(node(REFUSED))) as sandbox:
+        with pytest.raises(PortError, match=r"gvisor does not support port forwarding.*IP address"):
+            await sandbox.port(80)
+
+
+async def test_port_is_forwarded_under_gvisor_if_the_node_can_connect():
+    probe = [a_pod(runtimeClassName="gvisor"), *connecting(node(b"\x00hello"))]
+
+    async with connected(*probe, *connecting(node(b"\x00hello"))) as reader:
+        assert await reader.read() == b"hello"
 
 
 async def test_port_forward_delivers_the_whole_response_to_a_slow_reader_even_if_the_node_closes_first(
