@@ -95,7 +95,8 @@ class SandberthEnvironment(SandboxEnvironment):
         start = _seconds("SANDBERTH_INSPECT_START_TIMEOUT", _START_SECONDS)
         async with AsyncClient() as client:
             await client.list(labels=TASK_KEY)
-        _SAMPLES.set(Samples(client, keep_alive_seconds=keep_alive, start_seconds=start))
+        runtime_class = os.environ.get("SANDBERTH_INSPECT_RUNTIME_CLASS", "")
+        _SAMPLES.set(Samples(client, keep_alive_seconds=keep_alive, start_seconds=start, runtime_class=runtime_class))
 
     @classmethod
     async def sample_init(

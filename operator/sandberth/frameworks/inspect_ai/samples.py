@@ -39,10 +39,13 @@ def marks(task: str, sample: object) -> tuple[dict[str, str], dict[str, str]]:
 
 
 class Samples:
-    def __init__(self, client: AsyncClient, *, keep_alive_seconds: float, start_seconds: float) -> None:
+    def __init__(
+        self, client: AsyncClient, *, keep_alive_seconds: float, start_seconds: float, runtime_class: str = ""
+    ) -> None:
         self.client = client
         self._keep_alive_seconds = keep_alive_seconds
         self._start_seconds = start_seconds
+        self._runtime_class = runtime_class
         self._names: set[str] = set()
 
     async def start(self, plan: Plan, task: str, sample: object) -> AsyncSandbox:
@@ -50,6 +53,8 @@ class Samples:
         labels, annotations = marks(task, sample)
         fields = idle_fields(None, plan.fields, keep=False)
         fields["keep_alive"] = self._keep_alive_seconds
+        if self._runtime_class:
+            fields["runtime_class_name"] = self._runtime_class
         fields["labels"] = {**(fields.get("labels") or {}), **labels}
         fields["annotations"] = {**(fields.get("annotations") or {}), **annotations}
         name = a_name("inspect")
