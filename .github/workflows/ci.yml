@@ -1,4 +1,4 @@
-# The commands of .ci/run, side by side, and the tests with Karpenter.
+# The commands of .ci/run, side by side, and the tests with gVisor and Karpenter.
 name: ci
 on:
   push: {branches: [main]}
@@ -56,6 +56,25 @@ jobs:
       - if: failure()
         uses: actions/upload-artifact@v4
         with: {name: kind-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
+  gvisor:
+    name: tests under gVisor
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11"}
+      - uses: actions/setup-go@v5
+        with: {go-version: "1.26", cache: false}  # make test-gvisor installs the newer Go that gVisor needs
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/sandberth/programs
+          key: "gvisor-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/gvisor/programs.py') }}"
+          restore-keys: "gvisor-${{ runner.os }}-"
+      - run: make test-gvisor
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: {name: gvisor-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
   autoscaler:
     name: tests with Karpenter
     runs-on: ubuntu-24.04

@@ -2,6 +2,7 @@
 
 The fixtures never read $KUBECONFIG or ~/.kube/config. Several tests run at once, each in
 a separate namespace. Tests marked `alone` have the cluster to themselves.
+With SANDBERTH_TEST_GVISOR=1, the last worker gets gVisor, and the Python client's Sandboxes ask for it.
 """
 
 import os
@@ -13,11 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from sandberth import Client
+from sandberth import AsyncClient, Client
 from sandberth.lab.cluster.kind.cluster import KindCluster
 from sandberth.lab.cluster.kind.deploy import deploy
 from sandberth.lab.cluster.places import locked
 from sandberth.lab.cluster.progress import PlainProgress
+from tests.gvisor.node import RUNTIME, RUNTIME_CLASS, UNDER_GVISOR, add_gvisor
 from tests.kind.driver import ClusterDriver, new_namespace
 from tests.kind.installation import FlagsMap
 from tests.kind.resources import wait_until_quiet
@@ -72,9 +74,26 @@ def cluster(pytestconfig: pytest.Config, session_folder: Path) -> ClusterDriver:
             note.write_text("failed")
             progress = PlainProgress(sys.stderr)
             deploy(KindCluster.up(NAME, workers=WORKERS, closed=True, progress=progress), progress)
+            if UNDER_GVISOR:
+                driver = ClusterDriver(KindCluster(NAME))
+                add_gvisor(driver, driver.workers[-1], progress)
             note.write_text("deployed")
     assert note.read_text() == "deployed", "another pytest worker failed to set up the cluster; see its output"
     return ClusterDriver(KindCluster(NAME))
+
+
+@pytest.fixture(scope="session", autouse=UNDER_GVISOR)
+def _clients_ask_for_gvisor() -> Iterator[None]:
+    create = AsyncClient.create
+
+    async def create_under_gvisor(self, **fields):
+        if template := fields.get("template"):
+            return await create(self, **fields | {"template": template | RUNTIME})
+        return await create(self, **{"runtime_class_name": RUNTIME_CLASS} | fields)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AsyncClient, "create", create_under_gvisor)
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import signal
-import statistics
 import subprocess
 import sys
 import time
@@ -22,10 +21,12 @@ from xml.etree import ElementTree as ET
 import pytest
 import yaml
 
+from sandberth import Client
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.image import ensure_base
 from sandberth.lab.cluster.places import cache_directory, locked
 from sandberth.lab.cluster.progress import QuietProgress
+from tests.gvisor.node import RUNTIME_CLASS, UNDER_GVISOR
 from tests.kind.busybox import BUSYBOX, load_busybox_images
 from tests.kind.driver import ClusterDriver
 
@@ -138,6 +139,8 @@ def user(cluster: ClusterDriver, namespace: str, python: Path, prepared: Path, t
         "INSPECT_DISPLAY": "plain",
         "INSPECT_LOG_FORMAT": "json",
     }
+    if UNDER_GVISOR:
+        environment |= {"SANDBOX_RUNTIME_CLASS": RUNTIME_CLASS, "SANDBERTH_INSPECT_RUNTIME_CLASS": RUNTIME_CLASS}
     return User(python, tmp_path, environment)
 
 
@@ -177,9 +180,13 @@ def test_deepagents_backend_passes_the_test_suite_of_deepagents_apart_from_expec
 
 @pytest.mark.alone  # Twenty concurrent Inspect samples would leave other tests too little CPU time on two cores.
 @pytest.mark.parametrize("start", ["cold", "warm"])
-def test_inspect_eval_scores_twenty_samples_of_a_task_written_for_the_docker_provider(
-    cluster, namespace, client, user, start
-):
+def test_inspect_eval_scores_twenty_samples_of_a_task_written_for_the_docker_provider(cluster, client, user, start):
+    score_twenty_samples(cluster, client, user, start)
+
+
+def score_twenty_samples(cluster: ClusterDriver, client: Client, user: User, start: str) -> list[dict]:
+    """Run the task `report` with "warm" or "cold" starts, check the results, and return the samples of its log."""
+    namespace = client.namespace
     pool_path = f"/apis/{names.API_VERSION}/namespaces/{namespace}/{names.SANDBOXPOOLS}/warm"
     if start == "warm":
         pool = yaml.safe_load((ROOT / "docs/examples/inspect/pool.yaml").read_text())
@@ -209,21 +216,7 @@ def test_inspect_eval_scores_twenty_samples_of_a_task_written_for_the_docker_pro
     if start == "warm":
         cluster.wait(lambda: cluster.read(pool_path)["status"].get("hits") == SAMPLES, "20 warm starts", 30, namespace)
     assert client.list() == []
-    print(f"{start}: {seconds_of(samples)}")
-
-
-def seconds_of(samples: list[dict]) -> str:
-    """Describe how long the samples took until the model's first call, and until their last event."""
-    starts, totals = [], []
-    for sample in samples:
-        times = [datetime.fromisoformat(event["timestamp"]) for event in sample["events"]]
-        first_call = [event["event"] for event in sample["events"]].index("model")
-        starts.append((times[first_call] - min(times)).total_seconds())
-        totals.append((max(times) - min(times)).total_seconds())
-    return "; ".join(
-        f"{what} p50 {statistics.median(seconds):.1f} s, max {max(seconds):.1f} s"
-        for what, seconds in (("ready", starts), ("scored", totals))
-    )
+    return samples
 
 
 def wait_until_sleeping(cluster, client):

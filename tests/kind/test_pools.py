@@ -7,6 +7,7 @@ import pytest
 
 from sandberth import ExecTimeout, SandboxEnded
 from sandberth.kube import names
+from tests.gvisor.node import RUNTIME, UNDER_GVISOR
 from tests.kind.driver import GREETING, IMAGE
 from tests.kind.resources import condition_of
 
@@ -17,6 +18,8 @@ COLD = {"other": "label"}
 
 def ready_pod(cluster, namespace, start, **template):
     """Create a SandboxPool of size one, and return its Pod once a Sandbox can claim it."""
+    if "podTemplate" not in template:
+        template |= RUNTIME
     spec = {"ready": 1, "start": start, "freeKeys": ["job"], "template": {"spec": {"resources": SIZE, **template}}}
     pool = {"apiVersion": names.API_VERSION, "kind": names.SANDBOXPOOL_KIND, "metadata": {"name": "pool"}, "spec": spec}
     cluster.apply(pool, namespace)
@@ -69,6 +72,7 @@ def test_missing_command_fails_the_same_way_in_warm_and_cold_starts(cluster, nam
         assert 'exec: "nonesuch": executable file not found in $PATH' in ended["message"]
 
 
+@pytest.mark.skipif(UNDER_GVISOR, reason="The node cannot see the processes inside gVisor")
 def test_launcher_that_waits_in_a_warm_pod_needs_no_shell_or_privileges_and_uses_few_resources(
     cluster, namespace, client
 ):

@@ -30,7 +30,9 @@ OUTDATED = (
 
 @pytest.fixture(scope="module")
 def opened():
-    with Client() as client, client.open(os.environ["SANDBOX_IMAGE"], run_as="Root") as sandbox:
+    image, runtime_class = os.environ["SANDBOX_IMAGE"], os.environ.get("SANDBOX_RUNTIME_CLASS")
+    with Client() as client, client.open(image, run_as="Root", runtime_class_name=runtime_class) as sandbox:
+        assert ("gvisor" in sandbox.files.read("/proc/version")) == bool(runtime_class)
         yield sandbox
 
 

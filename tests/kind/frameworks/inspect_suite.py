@@ -58,6 +58,7 @@ async def sandboxes_of(sample):
 @pytest.fixture(scope="module")
 async def root():
     async with started(IMAGE, "root") as environment:
+        assert ("gvisor" in await environment.read_file("/proc/version")) == ("SANDBOX_RUNTIME_CLASS" in os.environ)
         yield environment
 
 
