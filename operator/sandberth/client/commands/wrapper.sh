@@ -84,8 +84,9 @@ sb_start() {
       export USER="${sb_name:-$sb_uid}" LOGNAME="${sb_name:-$sb_uid}"
       # Otherwise the user could not open /dev/stdout and the like, which belong to root. No later command uses them.
       sb_pipes=
-      for sb_stream in 0 1 2; do [ -p /proc/self/fd/$sb_stream ] && sb_pipes="$sb_pipes /proc/self/fd/$sb_stream"; done
-      [ -z "$sb_pipes" ] || chmod a+rw $sb_pipes
+      for sb_stream in 0 4 6; do [ -p /proc/self/fd/$sb_stream ] && sb_pipes="$sb_pipes /proc/self/fd/$sb_stream"; done
+      # gVisor can change only the owner of a pipe.
+      [ -z "$sb_pipes" ] || { chmod a+rw $sb_pipes || chown "$sb_uid" $sb_pipes; } 2>/dev/null
     fi
   fi
 
