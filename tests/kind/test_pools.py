@@ -68,8 +68,12 @@ def test_missing_command_fails_the_same_way_in_warm_and_cold_starts(cluster, nam
 
     for sandbox in warm_and_cold(client, "finished", image=IMAGE, command=["nonesuch"], run_as="NonRoot"):
         ended = cluster.get("Pod", sandbox.pod_name, namespace)["status"]["containerStatuses"][0]["state"]["terminated"]
-        assert (sandbox.phase, ended["exitCode"], sandbox.logs()) == ("Failed", 128, "")
-        assert 'exec: "nonesuch": executable file not found in $PATH' in ended["message"]
+        assert (sandbox.phase, ended["exitCode"]) == ("Failed", 128)
+        if UNDER_GVISOR and not sandbox.status.placement.pool:  # gVisor has its own wording, and also logs it.
+            assert 'error finding executable "nonesuch"' in ended["message"]
+        else:
+            assert 'exec: "nonesuch": executable file not found in $PATH' in ended["message"]
+            assert sandbox.logs() == ""
 
 
 @pytest.mark.skipif(UNDER_GVISOR, reason="The node cannot see the processes inside gVisor")
