@@ -371,6 +371,7 @@ class Sandbox:
         check: bool = False,
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
+        detach: bool = False,
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
 
@@ -378,6 +379,9 @@ class Sandbox:
         "USER:GROUP"; only a container that runs as root can switch users. A command that cannot start has exit code 127
         (not found) or 126, as in a shell. After `timeout` seconds, Ctrl-C or more than `max_output_bytes` of
         output, the command and all that it started are killed; see `ExecTimeout.killed`.
+
+        `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
+        container's log if its user may.
 
         Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, SandboxEnded, ExecInterrupted, CwdUnavailable,
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.
@@ -395,6 +399,7 @@ class Sandbox:
                     check=check,
                     container=container,
                     max_output_bytes=max_output_bytes,
+                    detach=detach,
                 )
             ),
         )

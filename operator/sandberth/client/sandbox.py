@@ -220,6 +220,7 @@ class AsyncSandbox:
         check: bool = False,
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
+        detach: bool = False,
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
 
@@ -228,13 +229,19 @@ class AsyncSandbox:
         (not found) or 126, as in a shell. After `timeout` seconds, cancellation or more than `max_output_bytes` of
         output, the command and all that it started are killed; see `ExecTimeout.killed`.
 
+        `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
+        container's log if its user may.
+
         Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, SandboxEnded, ExecInterrupted, CwdUnavailable,
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.
         """
         check_byte_limit("max_output_bytes", max_output_bytes)
+        if detach and stdin is not None:
+            raise ValueError("stdin cannot be combined with detach; write the input to a file")
         content = None if stdin is None else bytes_of("stdin", stdin)
         checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        result = await self._executor.run(replace(checked, stdin=content is not None, input=content), max_output_bytes)
+        checked = replace(checked, stdin=content is not None, input=content, detach=detach)
+        result = await self._executor.run(checked, max_output_bytes)
         return result.check() if check else result
 
     def process(

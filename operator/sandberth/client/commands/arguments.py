@@ -31,6 +31,7 @@ class Command:
     input: bytes | None = None  # With `stdin`, all of the input if it is known in advance.
     tty: bool = False
     lossless: bool = False
+    detach: bool = False
     # If the command is one of the client's internal scripts, `purpose` describes it in error messages in place of its
     # text. Such a script looks for programs in the standard folders, whatever the container's PATH is.
     purpose: str = ""

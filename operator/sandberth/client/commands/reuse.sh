@@ -36,7 +36,7 @@ sb_read_process() {
   [ -n "$sb_stat" ]
 }
 
-# Succeeds if the command may have left a process behind: a new one that is in this session, or is an orphan.
+# Succeeds if the command may have left a process: a new one in this session, or an orphan that could hold its pipes.
 sb_has_leftovers() {
   for sb_pass in 1 2 3 4 5; do
     sb_known=$sb_processes sb_has_vanished=
@@ -45,7 +45,8 @@ sb_has_leftovers() {
     for sb_process in $sb_processes; do
       case $sb_known in *" $sb_process "*) continue ;; esac
       sb_read_process $sb_process || sb_has_vanished=yes
-      [ "$sb_session" = "$sb_own_session" ] || [ "$sb_parent" = 1 ] && return 0
+      [ "$sb_session" = "$sb_own_session" ] && return 0
+      [ "$sb_parent" = 1 ] && [ -z "$sb_detaches" ] && return 0
     done
     # A process that ended meanwhile may have forked first.
     [ -n "$sb_has_vanished" ] || return 1

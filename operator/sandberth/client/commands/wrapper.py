@@ -45,6 +45,10 @@ _MAX_MESSAGE_BYTES = 2_000
 _SMALLEST_MARK_KIB = 2**40
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
 _WRONG_USER, _WRONG_CWD = 77, 78
+# Starts a program in a session of its own and without the command's pipes, so that the shell can be used again.
+_DETACH = """command -v "$1" >/dev/null || { echo "$1 was not found" >&2; exit 127; }
+log=/proc/1/fd/1; [ -w $log ] || log=/dev/null
+exec $(command -v setsid) /bin/sh -c '"$@" &' sh "$@" </dev/null >>$log 2>&1"""
 
 
 def _script(name: str) -> str:
@@ -77,6 +81,7 @@ class Wrapper:
         command = self.command
         user, _, group = command.user.partition(":")
         removed, added = _env_arguments(command)
+        words = ("/bin/sh", "-c", _DETACH, "sh", *command.words) if command.detach else command.words
         variables = {
             "token": self.token,
             "mark": str(self.mark_kib),
@@ -93,6 +98,7 @@ class Wrapper:
             "has_input": "yes" * self.embeds_input,
             "input": _printf_format(command.input or b"") if self.embeds_input else "",
             "may_reuse": "yes" * bool(self.may_reuse),
+            "detaches": "yes" * bool(command.detach),
             "lossless": "yes" * bool(command.lossless),
             "is_own_script": "yes" * bool(command.purpose),
         }
@@ -100,7 +106,7 @@ class Wrapper:
             _WRAPPER * is_first,
             _REUSE * (is_first and not command.tty),
             *(f"sb_{name}={shlex.quote(value)}" for name, value in variables.items()),
-            f"{'sb_run_in_terminal' if command.tty else 'sb_run'} {shlex.join(command.words)}",
+            f"{'sb_run_in_terminal' if command.tty else 'sb_run'} {shlex.join(words)}",
         ]
         return "{\n" + "\n".join(lines) + "\n}\n"
 
@@ -137,6 +143,8 @@ def without_shell(command: Command) -> tuple[str, ...]:
     """Return the words that start a command in an image without a shell. Raises ExecError if that is impossible."""
     if command.user:
         raise UserUnavailable("user= needs a shell, and the image has no sh")
+    if command.detach:
+        raise ExecError("detach= needs a shell, and the image has no sh")
     if command.cwd:
         raise CwdUnavailable("cwd= needs a shell, and the image has no sh")
     removed, added = _env_arguments(command)

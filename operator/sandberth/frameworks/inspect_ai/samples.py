@@ -18,11 +18,6 @@ _LONGEST_LABEL = 63
 _LONGEST_ANNOTATION = 4096
 _SHOWN_OUTPUT = 2000
 _MAKE_FOLDER = 'PATH=/usr/bin:/bin:$PATH; [ -d "$1" ] || mkdir -p "$1"'
-# This script starts the Compose service's command in the background. The output goes to the container's log if the
-# command's user may write to it.
-_START_PROGRAM = """command -v "$1" >/dev/null || { echo "$1 was not found" >&2; exit 127; }
-log=/proc/1/fd/1; [ -w $log ] || log=/dev/null
-"$@" </dev/null >$log 2>&1 &"""
 
 
 class StartError(SandberthError):
@@ -100,9 +95,8 @@ async def _prepare(sandbox: AsyncSandbox, plan: Plan) -> None:
             fix = "create it in the image, or set `user`"
             raise StartError(f"working_dir cannot be created ({made.stderr.strip()}); {fix}")
     if plan.program:
-        command = ["/bin/sh", "-c", _START_PROGRAM, "sh", *plan.program]
         try:
-            await sandbox.exec(command, cwd=plan.working_dir, user=plan.user, check=True)
+            await sandbox.exec(plan.program, cwd=plan.working_dir, user=plan.user, check=True, detach=True)
         except ExecError as error:
             raise StartError(f"the service's command did not start: {error}") from error
     if plan.health_check:

@@ -91,6 +91,20 @@ async def test_background_process_neither_prints_into_later_commands_nor_gets_th
         os.kill(pid, signal.SIGKILL)
 
 
+async def test_detached_command_keeps_running_and_its_shell_is_used_again(sandbox, tmp_path):
+    shell = await shell_of(sandbox)
+
+    await sandbox.exec(["sh", "-c", "echo $$ >new; mv new pid; exec sleep 20"], detach=True, check=True)
+
+    await until((tmp_path / "pid").exists)
+    assert await shell_of(sandbox) == shell
+    await sandbox.exec(["sh", "-c", "trap '' TERM; kill 0"])
+    pid = int((tmp_path / "pid").read_text())
+    assert is_alive(pid)
+    os.kill(pid, signal.SIGKILL)
+    assert (await sandbox.exec(["nonesuch"], detach=True)).exit_code == 127
+
+
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP])
 async def test_next_command_runs_once_after_a_signal_to_the_idle_shell(sandbox, tmp_path, monkeypatch, number):
     monkeypatch.setattr(shells, "_ANSWER_SECONDS", 0.3)
