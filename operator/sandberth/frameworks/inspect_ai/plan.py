@@ -1,12 +1,34 @@
 """What a task's configuration asks for: the Sandbox of a sample, and the steps that prepare it."""
 
 from dataclasses import dataclass
+from pathlib import Path
 
 from sandberth.client import SandberthError, SandboxFields
 
 
 class ConfigError(SandberthError):
     """A task's configuration cannot run on Sandberth. The message names the key and the alternative."""
+
+
+@dataclass(frozen=True, slots=True)
+class Build:
+    """An image to build. Its paths are absolute, so that equal builds of different services compare equal."""
+
+    context: Path
+    dockerfile: Path
+    args: tuple[tuple[str, str], ...] = ()
+    target: str = ""
+    platform: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Image:
+    """What is known about an image. None means unknown, and a `user` of "" means root."""
+
+    reference: str
+    user: str | None = None
+    entrypoint: tuple[str, ...] | None = None
+    command: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
