@@ -10,7 +10,7 @@ import yaml
 
 from sandberth.client.fields import idle_fields, sandbox_body
 from sandberth.frameworks.inspect_ai.config import plan_of
-from sandberth.frameworks.inspect_ai.plan import ConfigError, HealthCheck, Plan
+from sandberth.frameworks.inspect_ai.plan import ConfigError, HealthCheck, Plan, Service
 from sandberth.frameworks.inspect_ai.samples import marks
 from sandberth.frameworks.inspect_ai.variables import Variables, metadata_variables
 from sandberth.kube.names import RunAs
@@ -135,10 +135,7 @@ def test_compose_file_with_yaml_anchors_gives_the_same_sandbox_for_any_encoding_
             "network": "Isolated",
             "run_as": "AlwaysRoot",
         },
-        name="main",
-        user="1000",
-        working_dir="/work",
-        program=("sh", "-c", 'echo "é"; sleep infinity'),
+        (Service("main", user="1000", working_dir="/work", program=("sh", "-c", 'echo "é"; sleep infinity')),),
     )
 
 
@@ -204,7 +201,7 @@ def test_inspect_provider_substitutes_variables_like_docker_compose(text, expect
 def test_compose_service_without_a_command_runs_the_default_command_of_its_image(read):
     plan = read(SERVICE)
 
-    assert plan.program == ()
+    assert plan.services[0].program == ()
     assert "command" not in body_of(plan)["spec"]
 
 
@@ -223,7 +220,7 @@ def test_compose_service_without_a_command_runs_the_default_command_of_its_image
 def test_inspect_provider_converts_a_compose_healthcheck_to_a_command_with_interval_timeout_and_deadline(
     read, check, expected
 ):
-    assert read(service(f"healthcheck: {check}")).health_check == expected
+    assert read(service(f"healthcheck: {check}")).services[0].health_check == expected
 
 
 @pytest.mark.parametrize(

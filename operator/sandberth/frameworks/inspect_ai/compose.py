@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 from sandberth.client import SandboxFields
 from sandberth.core.quantity import format_bytes, format_cpu
-from sandberth.frameworks.inspect_ai.plan import ConfigError, HealthCheck, Plan
+from sandberth.frameworks.inspect_ai.plan import ConfigError, HealthCheck, Plan, Service
 from sandberth.frameworks.inspect_ai.variables import Variables
 
 BUILD_FIX = "build the image, push it to a registry, and name it in `image`"
@@ -172,7 +172,8 @@ def compose_plan(document: Mapping[str, Any], values: Mapping[str, str]) -> Plan
     if not re.fullmatch(r"\S+", fields["image"]):
         unset = f" (not set: {', '.join(sorted(variables.missing))})" if variables.missing else ""
         service.reject("image", f"must name an image, such as python:3.12{unset}")
-    return Plan(fields | program_fields, name, user, working_dir, program, health_check, tuple(warnings))
+    found_service = Service(name, None, user, working_dir, program, health_check)
+    return Plan(fields | program_fields, (found_service,), warnings=tuple(warnings))
 
 
 def _program(

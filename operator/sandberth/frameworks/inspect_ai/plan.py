@@ -42,15 +42,36 @@ class HealthCheck:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """The Sandbox of one sample. `user` and `working_dir` apply to `program`, the health check and the task's calls."""
+class Service:
+    """A container that the task finds by `name`. `user` and `working_dir` apply to everything that runs in it."""
 
-    fields: SandboxFields
     name: str = "default"
-    """The name by which the task finds the Sandbox."""
+    container: str | None = None
+    """None means the Sandbox's only or default container."""
     user: str | None = None
     working_dir: str | None = None
     program: tuple[str, ...] = ()
-    """A command to start in the background."""
+    """A command for the provider to start in the background."""
     health_check: HealthCheck | None = None
+    image: str | None = None
+    """The image's name, if the plan would change with knowledge of the image's user."""
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """A file or folder of the task, and the path in the Sandbox's first init container that it is copied to."""
+
+    source: Path
+    target: str
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The Sandbox of one sample. The default service comes first."""
+
+    fields: SandboxFields
+    services: tuple[Service, ...] = (Service(),)
+    builds: tuple[Build, ...] = ()
+    """All builds that the plan needs. `fields` names a placeholder for each one whose image was not given."""
+    copies: tuple[Copy, ...] = ()
     warnings: tuple[str, ...] = ()

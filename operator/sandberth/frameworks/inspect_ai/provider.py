@@ -71,7 +71,7 @@ class SandberthEnvironment(SandboxEnvironment):
         super().__init__()
         self._samples = samples
         self._sandbox = sandbox
-        self._plan = plan
+        self._plan = plan.services[0]
 
     @classmethod
     def config_files(cls) -> list[str]:
@@ -107,7 +107,7 @@ class SandberthEnvironment(SandboxEnvironment):
         if samples is None:
             raise RuntimeError("task_init must be called before sample_init")
         sandbox = await _in_own_task(samples.start(plan, task_name, metadata.get(_SAMPLE_ID, "")))
-        return {plan.name: cls(samples, sandbox, plan)}
+        return {plan.services[0].name: cls(samples, sandbox, plan)}
 
     @classmethod
     async def sample_cleanup(

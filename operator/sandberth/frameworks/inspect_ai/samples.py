@@ -7,7 +7,7 @@ from itertools import count
 
 from sandberth.client import AsyncClient, AsyncSandbox, ExecError, ExecTimeout, SandberthError, SandboxNotFound
 from sandberth.client.fields import a_name, idle_fields
-from sandberth.frameworks.inspect_ai.plan import HealthCheck, Plan
+from sandberth.frameworks.inspect_ai.plan import HealthCheck, Plan, Service
 from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import INSPECT_PREFIX
 
@@ -58,7 +58,7 @@ class Samples:
         try:
             sandbox = await asyncio.shield(creation)
             await sandbox.wait(timeout=self._start_seconds)
-            await _prepare(sandbox, plan)
+            await _prepare(sandbox, plan.services[0])
         except BaseException:
             # Wait for the create request, because a delete that overtakes it would leave the Sandbox behind.
             await asyncio.gather(creation, return_exceptions=True)
@@ -88,7 +88,7 @@ class Samples:
         return [result.name for result in results if isinstance(result, AsyncSandbox)]
 
 
-async def _prepare(sandbox: AsyncSandbox, plan: Plan) -> None:
+async def _prepare(sandbox: AsyncSandbox, plan: Service) -> None:
     if plan.working_dir:
         made = await sandbox.exec(["/bin/sh", "-c", _MAKE_FOLDER, "sh", plan.working_dir])
         if made.exit_code:
@@ -103,7 +103,7 @@ async def _prepare(sandbox: AsyncSandbox, plan: Plan) -> None:
         await _wait_until_healthy(sandbox, plan, plan.health_check)
 
 
-async def _wait_until_healthy(sandbox: AsyncSandbox, plan: Plan, check: HealthCheck) -> None:
+async def _wait_until_healthy(sandbox: AsyncSandbox, plan: Service, check: HealthCheck) -> None:
     loop_time = asyncio.get_running_loop().time
     deadline = loop_time() + check.deadline_seconds
     for tries in count(1):
