@@ -280,6 +280,12 @@ spec:
                         type: string
                         maxLength: 253
                         pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
+                      allowPrivilegeEscalation:
+                        description: >-
+                          Lets setuid programs such as sudo and su gain root, and gives root Docker's default capabilities except
+                          NET_RAW, whatever runAs says. Leave it off for untrusted code. A namespace with the restricted level of
+                          Pod Security rejects it. Only with image.
+                        type: boolean
                       runAs:
                         description: >-
                           Root: the image's own user, with the capabilities that package managers and servers need. AlwaysRoot: the

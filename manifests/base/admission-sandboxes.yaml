@@ -44,6 +44,8 @@ spec:
     message: "spec.runtimeClassName: runtimeClassName belongs to image; with podTemplate set it in podTemplate.spec"
   - expression: "size(variables.pod) == 0 || !has(variables.spec.imagePullPolicy)"
     message: "spec.imagePullPolicy: imagePullPolicy belongs to image; with podTemplate set it on a container in podTemplate.spec"
+  - expression: "size(variables.pod) == 0 || variables.spec.?allowPrivilegeEscalation.orValue(false) != true"
+    message: "spec.allowPrivilegeEscalation: allowPrivilegeEscalation belongs to image; with podTemplate set it in a container's securityContext"
   - expression: "size(variables.pod) == 0 || variables.spec.?stdin.orValue(false) != true"
     message: "spec.stdin: stdin belongs to image; with podTemplate set it on a container in podTemplate.spec"
   - expression: "size(variables.pod) == 0 || variables.spec.?tty.orValue(false) != true"

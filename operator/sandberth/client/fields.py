@@ -44,6 +44,8 @@ class SandboxFields(TypedDict, total=False):
     """A RuntimeClass of the cluster, such as "gvisor". Only with `image`."""
     run_as: Literal["Root", "AlwaysRoot", "NonRoot"]
     """Root is the image's own user, AlwaysRoot is user 0 in every image, and NonRoot is user 65532."""
+    allow_privilege_escalation: bool
+    """Lets setuid programs such as `sudo` gain root. Leave it off for untrusted code. Only with `image`."""
     network: Literal["Open", "Internet", "Isolated"]
     """Internet reaches only DNS and public addresses, and Isolated nothing. Nobody can connect to either."""
     stdin: bool
@@ -87,6 +89,7 @@ _SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec a
     "image_pull_policy": ("", "imagePullPolicy"),
     "runtime_class_name": ("", "runtimeClassName"),
     "run_as": ("", "runAs"),
+    "allow_privilege_escalation": ("", "allowPrivilegeEscalation"),
     "recovery": ("", "recovery"),
     "network": ("", "network"),
     "stdin": ("", "stdin"),
@@ -119,7 +122,7 @@ _TYPES: dict[str, _Type] = {
         (("cpu", *_SIZES), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
         (("extended",), dict[str, int | str], "a dict of whole numbers"),
         (("node_selector", "labels", "annotations"), dict[str, str | None], "a dict of strings"),
-        (("stdin", "tty", "suspended"), bool, "True or False"),
+        (("stdin", "tty", "suspended", "allow_privilege_escalation"), bool, "True or False"),
         (
             ("keep_alive",),
             Annotated[

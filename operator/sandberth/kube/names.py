@@ -74,9 +74,20 @@ REQUIRES_NETWORK_ANNOTATION: Final = f"{PREFIX}requires-network-field"
 REQUIRES_MEMORY_LIMIT_ANNOTATION: Final = f"{PREFIX}requires-memory-limit-field"
 REQUIRES_IMAGE_PULL_POLICY_ANNOTATION: Final = f"{PREFIX}requires-image-pull-policy-field"
 REQUIRES_RUNTIME_CLASS_ANNOTATION: Final = f"{PREFIX}requires-runtime-class-field"
+REQUIRES_PRIVILEGE_ESCALATION_ANNOTATION: Final = f"{PREFIX}requires-allow-privilege-escalation-field"
 NON_ROOT_USER = 65532
 NON_ROOT_HOME: Final = "/home/sandberth"
 ROOT_CAPABILITIES: Final = ("CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID")
+# Docker's default set without NET_RAW, which is exactly what the baseline level of Pod Security allows.
+BASELINE_CAPABILITIES: Final = (
+    *ROOT_CAPABILITIES,
+    "AUDIT_WRITE",
+    "FSETID",
+    "MKNOD",
+    "SETFCAP",
+    "SETPCAP",
+    "SYS_CHROOT",
+)
 # Changing this annotation in a pool's template replaces all warm Pods of the pool.
 RESTARTED_ANNOTATION = "kubectl.kubernetes.io/restartedAt"
 # A container ends for one of these reasons if the runtime could not start its program.

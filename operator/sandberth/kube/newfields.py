@@ -32,7 +32,11 @@ NETWORK: Final = NewField("spec.network", names.REQUIRES_NETWORK_ANNOTATION, nam
 MEMORY_LIMIT: Final = NewField("spec.resources.memoryLimit", names.REQUIRES_MEMORY_LIMIT_ANNOTATION)
 IMAGE_PULL_POLICY: Final = NewField("spec.imagePullPolicy", names.REQUIRES_IMAGE_PULL_POLICY_ANNOTATION)
 RUNTIME_CLASS: Final = NewField("spec.runtimeClassName", names.REQUIRES_RUNTIME_CLASS_ANNOTATION)
-NEW_FIELDS: Final = (NETWORK, MEMORY_LIMIT, IMAGE_PULL_POLICY, RUNTIME_CLASS)  # From the oldest to the newest.
+PRIVILEGE_ESCALATION: Final = NewField(
+    "spec.allowPrivilegeEscalation", names.REQUIRES_PRIVILEGE_ESCALATION_ANNOTATION, default=False
+)
+# From the oldest to the newest.
+NEW_FIELDS: Final = (NETWORK, MEMORY_LIMIT, IMAGE_PULL_POLICY, RUNTIME_CLASS, PRIVILEGE_ESCALATION)
 FIELD_ANNOTATIONS: Final = frozenset(field.annotation for field in NEW_FIELDS)
 
 

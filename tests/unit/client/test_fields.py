@@ -37,6 +37,7 @@ EVERYTHING: SandboxFields = {
     "suspended": True,
     "shutdown_policy": "Delete",
     "run_as": "NonRoot",
+    "allow_privilege_escalation": True,
     "network": "Open",
     "labels": {"l": "1"},
     "annotations": {"a": "1"},
@@ -60,7 +61,7 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
     annotations = {"a": "1"} | {
         f"sandberth.dev/requires-{name}-field": "true"
-        for name in ("memory-limit", "image-pull-policy", "runtime-class")
+        for name in ("memory-limit", "image-pull-policy", "runtime-class", "allow-privilege-escalation")
     }
     assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": annotations}
 

@@ -6,7 +6,14 @@ import pytest
 
 from sandberth.client.errors import explain_outdated
 from sandberth.client.fields import sandbox_body
-from sandberth.kube.newfields import IMAGE_PULL_POLICY, MEMORY_LIMIT, NETWORK, NEW_FIELDS, RUNTIME_CLASS
+from sandberth.kube.newfields import (
+    IMAGE_PULL_POLICY,
+    MEMORY_LIMIT,
+    NETWORK,
+    NEW_FIELDS,
+    PRIVILEGE_ESCALATION,
+    RUNTIME_CLASS,
+)
 from sandberth.kube.podbuilding.building import pod_metadata
 from sandberth.kube.podbuilding.template import sandbox_refusals
 from tests.unit.sandbox_specs import a_sandbox
@@ -16,6 +23,7 @@ ARGUMENTS = {
     MEMORY_LIMIT: {"memory_limit": "4g"},
     IMAGE_PULL_POLICY: {"image_pull_policy": "Never"},
     RUNTIME_CLASS: {"runtime_class_name": "gvisor"},
+    PRIVILEGE_ESCALATION: {"allow_privilege_escalation": True},
 }
 each_field = pytest.mark.parametrize("field", NEW_FIELDS, ids=lambda field: field.path)
 
@@ -35,7 +43,7 @@ def test_client_annotates_a_new_field_and_the_operator_keeps_that_off_the_pod(fi
 
 
 def test_client_adds_no_annotation_if_an_older_operator_would_build_the_same_pod():
-    assert "annotations" not in a_body(network="Open")["metadata"]
+    assert "annotations" not in a_body(network="Open", allow_privilege_escalation=False)["metadata"]
 
 
 @each_field

@@ -96,6 +96,9 @@ def run_program(
             help="Root (the image's own user), AlwaysRoot (user 0) or NonRoot (user 65532); default: the operator's.",
         ),
     ] = None,
+    allow_privilege_escalation: Annotated[
+        bool, typer.Option("--allow-privilege-escalation", help="Let setuid programs such as sudo gain root.")
+    ] = False,
     labels: Annotated[
         list[str] | None, typer.Option("--label", "-l", metavar="KEY=VALUE", help="A label. Repeatable.")
     ] = None,
@@ -176,6 +179,7 @@ def run_program(
         raise typer.BadParameter("--keep-alive would delete the Sandbox that --keep or --detach leaves")
     fields: SandboxFields = {"image": image.strip(), "cpu": cpu, "memory": memory, "recovery": "Never"}
     fields["labels"] = labels_of(",".join(labels or ()))
+    fields["allow_privilege_escalation"] = allow_privilege_escalation
     if memory_limit is not None:
         fields["memory_limit"] = _checked_limit(memory_limit, memory)
     if run_as:

@@ -27,7 +27,10 @@ class Template:
 
     def build(self, state: State, memory: PoolMemory, node: NodeFacts, overcommit_percent: int) -> dict[str, Any]:
         """Return the Pod for `memory.last_slot`."""
-        run_as = RunAs(self.pool.spec.template.spec.run_as or state.settings.run_as)
+        spec = self.pool.spec.template.spec
+        run_as = RunAs(spec.run_as or state.settings.run_as)
+        if run_as is RunAs.ROOT and spec.may_fall_back_to_non_root and state.now_s() < memory.non_root_until_s:
+            run_as = RunAs.NON_ROOT
         return build_warm_pod(
             self.pool,
             memory.last_slot,
@@ -36,5 +39,5 @@ class Template:
             node=node,
             network=self.network,
             overcommit_percent=overcommit_percent,
-            run_as=RunAs.NON_ROOT if state.now_s() < memory.non_root_until_s and run_as is RunAs.ROOT else run_as,
+            run_as=run_as,
         )

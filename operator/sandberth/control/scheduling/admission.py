@@ -35,7 +35,7 @@ class DryRun(NamedTuple):
 
 def needs_non_root(sandbox: Sandbox, run_as: RunAs, error: SandberthError) -> bool:
     """Return whether Pod Security has rejected a Pod that the operator may build again to run as non-root."""
-    return sandbox.spec.image is not None and run_as is RunAs.ROOT and "violates PodSecurity" in str(error)
+    return sandbox.spec.may_fall_back_to_non_root and run_as is RunAs.ROOT and "violates PodSecurity" in str(error)
 
 
 async def dry_run(
@@ -46,7 +46,7 @@ async def dry_run(
     If `asked` is given, the operator remembers whether admission changes those requirements.
     """
     run_as = RunAs(sandbox.spec.run_as or state.settings.run_as)
-    is_non_root = False if sandbox.spec.image is not None and run_as is RunAs.ROOT else None
+    is_non_root = False if sandbox.spec.may_fall_back_to_non_root and run_as is RunAs.ROOT else None
     while (pod := build(run_as)) is not None:
         try:
             stored = await state.api.try_pod(pod)

@@ -30,6 +30,11 @@ _USERS: Mapping[RunAs, Mapping[str, Any]] = {
     RunAs.NON_ROOT: {"runAsNonRoot": True, "runAsUser": names.NON_ROOT_USER},
     RunAs.ROOT_WITHOUT_CAPABILITIES: {},
 }
+# A setuid program gains only the container's capabilities, so a non-root user needs them too.
+_SETUID: Mapping[str, Any] = {
+    "allowPrivilegeEscalation": True,
+    "capabilities": {"add": list(names.BASELINE_CAPABILITIES)},
+}
 _ESCALATING_CAPABILITIES = frozenset({"SYS_ADMIN", "CAP_SYS_ADMIN"})
 
 
@@ -200,7 +205,7 @@ def _image_pod_spec(spec: SandboxSpec, run_as: RunAs) -> dict[str, Any]:
         "name": CONTAINER,
         "image": spec.image,
         "resources": {"limits": limits, "requests": requests},
-        "securityContext": _restricted(_USERS[run_as]),
+        "securityContext": _restricted({**_USERS[run_as], **(_SETUID if spec.allow_privilege_escalation else {})}),
     }
     for key, value in (("command", spec.command), ("args", spec.args)):
         if value:

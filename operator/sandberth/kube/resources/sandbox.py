@@ -180,6 +180,7 @@ class SandboxSpec(ApiModel):
     network: Annotated[Literal["Open", "Internet", "Isolated"] | None, _ADDED_LATER] = None
     image_pull_policy: Annotated[Literal["Always", "IfNotPresent", "Never"] | None, _ADDED_LATER] = None
     runtime_class_name: Annotated[str | None, _ADDED_LATER] = None
+    allow_privilege_escalation: Annotated[Switch, _ADDED_LATER] = None
 
     @model_validator(mode="after")
     def _is_one_of_two(self) -> Self:
@@ -202,12 +203,21 @@ class SandboxSpec(ApiModel):
             raise ValueError("runAs belongs to image; with podTemplate set securityContext in podTemplate.spec")
         if self.runtime_class_name is not None:
             raise ValueError("runtimeClassName belongs to image; with podTemplate set it in podTemplate.spec")
+        if self.allow_privilege_escalation:
+            raise ValueError(
+                "allowPrivilegeEscalation belongs to image; with podTemplate set it in a container's securityContext"
+            )
         if self.resources.memory_limit is not None:
             raise ValueError("memoryLimit belongs to image; with podTemplate set resources.limits on its containers")
         if self.stdin or self.tty or self.image_pull_policy:
             field = "stdin" if self.stdin else "tty" if self.tty else "imagePullPolicy"
             raise ValueError(f"{field} belongs to image; with podTemplate set it on a container in podTemplate.spec")
         return self
+
+    @property
+    def may_fall_back_to_non_root(self) -> bool:
+        """Whether a Pod Security level that forbids root would admit the Pod with `runAs: NonRoot`."""
+        return self.image is not None and not self.allow_privilege_escalation
 
     @property
     def fingerprint(self) -> int:
