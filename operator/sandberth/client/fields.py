@@ -89,7 +89,6 @@ _SPELLING = {  # Maps each keyword argument to the section of the Sandbox spec a
     "image_pull_policy": ("", "imagePullPolicy"),
     "runtime_class_name": ("", "runtimeClassName"),
     "run_as": ("", "runAs"),
-    "allow_privilege_escalation": ("", "allowPrivilegeEscalation"),
     "recovery": ("", "recovery"),
     "network": ("", "network"),
     "stdin": ("", "stdin"),
@@ -239,6 +238,8 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
             section = spec.setdefault(part, {}) if part else spec
             # Send a float, such as cpu=0.5, as a string, because the Sandbox CRD accepts no floats.
             section[key] = f"{value:.3f}" if isinstance(value, float) else value
+    if fields.get("allow_privilege_escalation"):  # An older CRD would reject even the value false.
+        spec["allowPrivilegeEscalation"] = True
     if "env" in fields:
         env = fields["env"]
         spec["env"] = (

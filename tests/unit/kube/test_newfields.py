@@ -43,7 +43,11 @@ def test_client_annotates_a_new_field_and_the_operator_keeps_that_off_the_pod(fi
 
 
 def test_client_adds_no_annotation_if_an_older_operator_would_build_the_same_pod():
-    assert "annotations" not in a_body(network="Open", allow_privilege_escalation=False)["metadata"]
+    assert "annotations" not in a_body(network="Open")["metadata"]
+
+
+def test_client_sends_nothing_new_if_privilege_escalation_is_off():
+    assert a_body(allow_privilege_escalation=False) == a_body()
 
 
 @each_field
