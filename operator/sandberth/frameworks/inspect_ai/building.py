@@ -1,0 +1,274 @@
+"""Builds a task's images with the user's docker or podman, and pushes them to the registry that the user has named.
+
+An image's tag is a fingerprint of all that went into it, so a build is skipped if the engine has that tag. The engine's
+cache alone would not do: each run adds a log to the task's folder, which repeats every step after a `COPY . .`.
+The push is never skipped. It uploads only what the registry lacks, and it tells the image's digest.
+"""
+
+import asyncio
+import hashlib
+import json
+import os
+import re
+import shutil
+import signal
+import sys
+import tempfile
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from sandberth.client import SandberthError
+from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Image
+
+REGISTRY_VARIABLE = "SANDBERTH_INSPECT_REGISTRY"
+_REPOSITORY = "sandberth-inspect"  # All images share it, because some registries do not create repositories on a push.
+_BUILDS_AT_ONCE = 4
+_LAST_LINES = 20
+_LINE_CHARACTERS = 1000
+_SHORTEST_SECRET = 4  # Hiding a value such as "1" would garble the output.
+_ANSWER_SECONDS = 30.0
+_CHECK_PAUSE_SECONDS = 10.0
+_STOP_SECONDS = 5.0
+# The engines take a first part without a dot or a port for an account on Docker Hub, which the user may not mean.
+_PREFIX = re.compile(r"(localhost|[\w-]+(\.[\w-]+)+|([\w.-]+|\[[\da-f:]+\]):\d+)(/[a-z\d]+([._-]+[a-z\d]+)*)*")
+_UNREACHABLE = re.compile(r"dial tcp|Timeout exceeded|handshake timeout|deadline exceeded|x509:|response to HTTPS")
+_INSPECT_LOG = re.compile(r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d.*_.+\.(eval|json)")
+# Build arguments travel in the engine's environment, except for these, which would change how the engine itself runs.
+_ENGINE_VARIABLE = re.compile(
+    r"PATH|HOME|TMPDIR|(LD|XDG|BUILDX|BUILDKIT|BUILDAH|CONTAINERS)_\w+|CONTAINER_(HOST|CONNECTION)"
+    r"|DOCKER_(HOST|CONTEXT|CONFIG|CERT_PATH|TLS\w*|API_VERSION|BUILDKIT|DEFAULT_PLATFORM)"
+)
+
+
+class BuildError(SandberthError):
+    """An image could not be built or pushed. The message ends with the engine's own output."""
+
+
+def _print(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)  # Inspect may be writing JSON to stdout.
+
+
+class Builder:
+    """The builds of one run. `show` gets each line of their progress."""
+
+    def __init__(self, show: Callable[[str], None] = _print) -> None:
+        self._show = show
+        self._slots = asyncio.Semaphore(_BUILDS_AT_ONCE)
+        self._locks: defaultdict[Build, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._results: dict[Build, Image | str] = {}
+
+    async def image(self, build: Build) -> Image:
+        """Return the pushed image. Raises ConfigError or BuildError, and does not try a failed build again.
+
+        Cancelling the call stops the engine. Another caller who waits for the same build then takes over.
+        """
+        async with self._locks[build]:
+            if build not in self._results:
+                job = _Job(build, self._show)
+                try:
+                    async with self._slots:
+                        self._results[build] = await job.run()
+                except (BuildError, OSError) as error:
+                    self._results[build] = f"{build.dockerfile}: {error}"
+        result = self._results[build]
+        if isinstance(result, str):
+            raise BuildError(result)
+        return result
+
+
+class _Job:
+    """The engine's commands for one image."""
+
+    def __init__(self, build: Build, show: Callable[[str], None]) -> None:
+        self._build = build
+        self._show = show
+        self._repository = f"{_registry(build)}/{_REPOSITORY}"
+        self._name = re.sub(r"[^a-z\d]+", "-", build.context.name.lower(), flags=re.ASCII)[:40].strip("-") or "image"
+        engine = shutil.which("docker") or shutil.which("podman")
+        if engine is None:
+            raise ConfigError(f"{build.dockerfile}: building it needs docker or podman on PATH; install one of them")
+        self._engine = Path(engine)
+        parts = ((part.strip(), name) for name, value in build.args for part in value.splitlines())
+        secrets = (each for each in parts if len(each[0]) >= _SHORTEST_SECRET)
+        self._secrets = sorted(secrets, key=lambda each: -len(each[0]))
+
+    async def run(self) -> Image:
+        inputs = await asyncio.to_thread(_fingerprint, self._build)
+        await self._check_registry()
+        tag = await self._tag(inputs)
+        try:
+            config = await self._config(tag)
+        except BuildError:
+            built = tag
+            await self._build_image(built)
+            # The build may have pulled a base image, which the next run will find.
+            if (tag := await self._tag(inputs)) != built:
+                await self._call("tag", built, tag)
+            config = await self._config(tag)
+        user, entrypoint, command = config
+        return Image(f"{self._repository}@{await self._push(tag)}", user, entrypoint, command)
+
+    async def _tag(self, inputs: str) -> str:
+        """Return a tag for the inputs and for the local images that they mention, which may be base images."""
+        text = " ".join([self._build.dockerfile.read_text(errors="replace"), *dict(self._build.args).values()])
+        bases = []
+
+        def note(line: str) -> None:
+            name = line.partition(" ")[0].rpartition("/")[2]
+            if name != _REPOSITORY and name in text:
+                bases.append(line)
+
+        await self._call("images", "--no-trunc", "--format={{.Repository}} {{.Tag}} {{.ID}}", read=note)
+        fingerprint = hashlib.sha256(repr((inputs, sorted(bases))).encode()).hexdigest()
+        return f"{self._repository}:{self._name}-{fingerprint[:24]}"
+
+    async def _config(self, tag: str) -> tuple[str, tuple[str, ...], tuple[str, ...]]:
+        """Return the USER, ENTRYPOINT and CMD of a local image."""
+        lines: list[str] = []
+        await self._call("image", "inspect", "--format={{json .Config}}", tag, read=lines.append)
+        config = json.loads(next((line for line in lines if line.startswith("{")), "{}"))
+        user = config.get("User") or ""
+        is_root = set(user.split(":")) <= {"root", "0"}
+        return "" if is_root else user, tuple(config.get("Entrypoint") or ()), tuple(config.get("Cmd") or ())
+
+    async def _build_image(self, tag: str) -> None:
+        build = self._build
+        hidden = {name: value for name, value in build.args if not _ENGINE_VARIABLE.fullmatch(name)}
+        options = [f"--build-arg={name}" + ("" if name in hidden else f"={value}") for name, value in build.args]
+        options += [f"--target={build.target}"] if build.target else []
+        options += [f"--platform={build.platform}"] if build.platform else []
+        options += ["--force-rm", f"--file={build.dockerfile}", f"--tag={tag}"]
+        self._report(f"Building {build.dockerfile}")
+        # In its default format, podman would ignore the instruction SHELL.
+        variables = hidden | {"BUILDAH_FORMAT": "docker"}
+        await self._call("build", *options, str(build.context), read=self._report, variables=variables)
+
+    async def _push(self, tag: str) -> str:
+        """Push an image, and return its digest in the registry."""
+        is_podman = "podman" in (await self._call("--version")).lower()  # It may be installed as `docker`.
+        with tempfile.NamedTemporaryFile("r") as file:
+            options = [f"--digestfile={file.name}"] if is_podman else []
+            digests: deque[str] = deque(maxlen=1)
+
+            def note(line: str) -> None:
+                digests.extend(re.findall(r"digest: (sha256:[\da-f]{64})", line))
+                self._report(line)
+
+            pushing = asyncio.create_task(self._call("push", *options, tag, read=note))
+            try:
+                # A large layer and a registry that hangs are equally silent, so ask the registry in between.
+                while not (await asyncio.wait([pushing], timeout=_CHECK_PAUSE_SECONDS))[0]:
+                    await self._check_registry()
+            finally:
+                pushing.cancel()
+                await asyncio.gather(pushing, return_exceptions=True)
+            output = pushing.result()
+            if digest := file.read().strip() or "".join(digests):
+                return digest
+        raise BuildError(f"{self._engine.name} push did not tell the image's digest:\n{output}")
+
+    async def _check_registry(self) -> None:
+        """Ask for a tag that does not exist. The engine does it, because it may have its own proxy and certificates."""
+        problem = f"{self._engine.name} cannot reach {self._repository}; check the registry and {REGISTRY_VARIABLE}"
+        try:
+            async with asyncio.timeout(_ANSWER_SECONDS):
+                await self._call("pull", f"{self._repository}:connection-check")
+        except TimeoutError:
+            raise BuildError(f"{problem}: no answer within {_ANSWER_SECONDS:.0f} s") from None
+        except BuildError as error:
+            if _UNREACHABLE.search(str(error)):
+                raise BuildError(f"{problem}: {str(error).splitlines()[-1]}") from None
+
+    async def _call(
+        self, *arguments: str, read: Callable[[str], None] | None = None, variables: Mapping[str, str] | None = None
+    ) -> str:
+        """Run the engine, pass each line of its output to `read`, and return the last lines without secrets."""
+        process = await asyncio.create_subprocess_exec(
+            self._engine,
+            *arguments,
+            env={**os.environ, **(variables or {})},
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+            limit=2**20,
+            start_new_session=True,  # Its plugins and helpers can then be stopped with it.
+        )
+        last: deque[str] = deque(maxlen=_LAST_LINES)
+        try:
+            while process.stdout and not process.stdout.at_eof():
+                try:
+                    line = (await process.stdout.readline()).decode(errors="replace").rstrip()
+                except ValueError:  # The reader has dropped a line that exceeds its limit.
+                    continue
+                if line:
+                    last.append(self._printable(line))
+                    if read:
+                        read(line)
+            await process.wait()
+        except BaseException:
+            await _stop(process)
+            raise
+        output = "\n".join(last)
+        if process.returncode:
+            raise BuildError(f"{self._engine.name} {arguments[0]} exited with code {process.returncode}:\n{output}")
+        return output
+
+    def _report(self, line: str) -> None:
+        self._show(f"[{self._name}] {self._printable(line)}")
+
+    def _printable(self, line: str) -> str:
+        for secret, name in self._secrets:
+            line = line.replace(secret, f"${{{name}}}")
+        return re.sub(r"\x1b\[[\d;]*[A-Za-z]", "", line)[-_LINE_CHARACTERS:]
+
+
+async def _stop(process: asyncio.subprocess.Process) -> None:
+    """End a process and its children. podman needs a moment to remove the container of the current step."""
+    try:
+        with suppress(ProcessLookupError, TimeoutError):
+            os.killpg(process.pid, signal.SIGTERM)
+            await asyncio.wait_for(process.communicate(), _STOP_SECONDS)
+    finally:
+        with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a group of zombies.
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def _registry(build: Build) -> str:
+    typed = os.environ.get(REGISTRY_VARIABLE, "").strip().strip("\"'").lower()
+    prefix = re.sub(r"^[a-z]+://", "", typed).rstrip("/")
+    prefix = re.sub(r"^([^/]+)/v2$", r"\1", prefix)  # The address at which a browser finds the registry.
+    if not _PREFIX.fullmatch(prefix):
+        # The value is not repeated, because it may hold a password.
+        problem = "must be HOST[:PORT][/PATH], with a dot or a port in the host" if typed else "is not set"
+        raise ConfigError(
+            f"{build.dockerfile} must be built, but {REGISTRY_VARIABLE} {problem}. Set it to a registry that you can "
+            "push to and the cluster can pull from, such as registry.example.com/team or localhost:5001"
+        )
+    return prefix
+
+
+def _fingerprint(build: Build) -> str:
+    """Return a digest that changes with the build's options and files, but not with what running Inspect leaves.
+
+    It reads only the times of the context's files, and also those that .dockerignore excludes. A needless change costs
+    little, because the engine's cache then has every step.
+    """
+    if not build.context.is_dir():
+        raise BuildError(f"its context {build.context} is not a folder")
+    ignore = Path(f"{build.dockerfile}.dockerignore")
+    files = (build.dockerfile.read_bytes(), ignore.read_bytes() if ignore.is_file() else b"")
+    platform = build.platform or os.environ.get("DOCKER_DEFAULT_PLATFORM")
+    digest = hashlib.sha256(repr((files, build.args, build.target, platform)).encode())
+    for folder, folders, names in os.walk(build.context):
+        folders[:] = sorted(set(folders) - {"__pycache__"})
+        for name in sorted(folders + names):
+            path = Path(folder, name)
+            with suppress(OSError):  # The engine reports a file that it needs and cannot read.
+                status = path.lstat()
+                if path.is_dir() and not path.is_symlink():
+                    digest.update(b"" if name == "logs" else repr((path, status.st_mode)).encode())
+                elif not _INSPECT_LOG.fullmatch(name):
+                    digest.update(repr((path, status.st_size, status.st_mtime_ns, status.st_ctime_ns)).encode())
+    return digest.hexdigest()
