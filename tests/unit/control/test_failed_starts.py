@@ -153,6 +153,23 @@ async def test_third_pod_waits_for_its_image_unless_the_registry_says_that_there
     assert (answer in str(cluster.status())) == (phase == "Failed")
 
 
+@pytest.mark.parametrize(("other_policy", "blamed"), [("IfNotPresent", []), ("Never", ["uid-of-a"])])
+def test_node_is_not_blamed_for_pods_that_may_not_pull_an_image_that_another_pod_has_pulled(other_policy, blamed):
+    cluster = Cluster("ab")
+
+    def report(name, node, policy, outcome):
+        spec = {"nodeName": node, "containers": [{"name": "sandbox", "image": "busybox", "imagePullPolicy": policy}]}
+        for status in (CREATING, outcome):
+            metadata = {"name": name, "namespace": "team", "uid": name, "resourceVersion": cluster.api.next_version()}
+            cluster.deliver_pod_event({"metadata": metadata, "spec": spec, "status": status})
+
+    report("first", "a", "Never", waits("ErrImageNeverPull"))
+    report("second", "a", "Never", waits("ErrImageNeverPull"))
+    report("other", "b", other_policy, RUNS)
+
+    assert [health.node_uid for health in cluster.state.fleet.starts.failing()] == blamed
+
+
 async def test_invalid_image_name_fails_at_once_and_frees_its_node():
     cluster = Cluster()
     await cluster.start()
