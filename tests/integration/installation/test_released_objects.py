@@ -211,6 +211,7 @@ def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests
 CLOSED = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "network": "Isolated"}
 TWO_SIZES = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "memory_limit": "1Gi"}
 GVISOR = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "runtime_class_name": "gvisor"}
+SETUID = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "allow_privilege_escalation": True}
 
 
 def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installed_manifests_are_outdated(
@@ -236,11 +237,14 @@ def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installe
         assert "spec.network: the cluster's CRDs do not know this field; upgrade" in creation_error()
         assert "spec.resources.memoryLimit: the cluster's CRDs do not" in creation_error("sized", TWO_SIZES)
         assert "spec.runtimeClassName: the cluster's CRDs do not" in creation_error("gvisor", GVISOR)
+        assert "spec.allowPrivilegeEscalation: the cluster's CRDs do not" in creation_error("setuid", SETUID)
+        assert not creation_error("no-setuid", SETUID | {"allow_privilege_escalation": False})
 
         run_kubectl(cluster, "apply", "-k", str(ROOT / "crds"))
         wait_for(lambda: "admission policies do not know this field; upgrade" in creation_error())
         assert "spec.resources.memoryLimit: the cluster's admission policies" in creation_error("sized", TWO_SIZES)
         assert "spec.runtimeClassName: the cluster's admission policies" in creation_error("gvisor", GVISOR)
+        assert "spec.allowPrivilegeEscalation: the cluster's admission policies" in creation_error("setuid", SETUID)
 
         run_kubectl(cluster, "apply", "-f", str(ROOT / "manifests/base/admission-sandboxes.yaml"))
         wait_for(lambda: not creation_error())
@@ -284,7 +288,7 @@ def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sa
             client.get("from-yaml").exec(["true"])
 
 
-def test_runtime_class_is_never_silently_ignored_during_or_after_an_upgrade_of_the_operator(upgrade_cluster, tmp_path):
+def test_new_fields_are_never_silently_ignored_during_or_after_an_upgrade_of_the_operator(upgrade_cluster, tmp_path):
     old = upgrade_cluster.operator("then", PYTHONPATH=str(source_of("77b0173", tmp_path / "source") / "operator"))
     new, objects = upgrade_cluster.operator("now"), upgrade_cluster.objects
     objects.create(
@@ -304,6 +308,8 @@ def test_runtime_class_is_never_silently_ignored_during_or_after_an_upgrade_of_t
         Pool(objects, sandboxes.namespace, template, ready=2).full()
         with pytest.raises(InvalidSandbox, match="runtimeClassName: the operator does not know this field"):
             client.create(name="box", **GVISOR).wait(timeout=20)
+        with pytest.raises(InvalidSandbox, match="allowPrivilegeEscalation: the operator does not know this field"):
+            client.create(name="setuid", **SETUID).wait(timeout=20)
         assert pods_of(sandboxes) == []
         sandboxes.apply("from-yaml", runtimeClassName="gvisor")
         sandboxes.has_phase("Running", "from-yaml")
@@ -314,6 +320,7 @@ def test_runtime_class_is_never_silently_ignored_during_or_after_an_upgrade_of_t
         new.restart()
 
         assert settled_pod(sandboxes)["spec"]["runtimeClassName"] == "gvisor"
+        assert settled_pod(sandboxes, "setuid")["spec"]["containers"][0]["securityContext"]["allowPrivilegeEscalation"]
         assert [pod["spec"]["runtimeClassName"] for pod in annotated.full().pods().values()] == ["gvisor"]
 
 

@@ -135,6 +135,7 @@ def test_api_server_accepts_a_memory_limit_that_is_at_least_the_memory(objects: 
         (a_template_spec() | {"resources": {"memoryLimit": "4Gi"}}, "memoryLimit belongs to image; with podTemplate"),
         (a_template_spec() | {"runtimeClassName": "gvisor"}, "runtimeClassName belongs to image; with podTemplate"),
         (a_template_spec() | {"imagePullPolicy": "Never"}, "imagePullPolicy belongs to image; with podTemplate"),
+        (a_template_spec() | {"allowPrivilegeEscalation": True}, "allowPrivilegeEscalation belongs to image; with"),
         (an_image_spec(runtimeClassName=""), "spec.runtimeClassName"),
         (an_image_spec(imagePullPolicy="never"), "spec.imagePullPolicy"),
         (_with_resources(ephemeralStorage=0), "ephemeralStorage must be a quantity from 1Mi"),

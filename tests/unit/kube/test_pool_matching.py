@@ -46,6 +46,8 @@ def differences(pool, spec, **metadata):
         ({"runAs": "NonRoot"}, ["spec.runAs"]),
         ({"runtimeClassName": "gvisor"}, ["spec.runtimeClassName"]),
         ({"imagePullPolicy": "Always"}, ["spec.imagePullPolicy"]),
+        ({"allowPrivilegeEscalation": True}, ["spec.allowPrivilegeEscalation"]),
+        ({"allowPrivilegeEscalation": False}, []),
         ({"serviceAccountName": "admin"}, ["spec.serviceAccountName"]),
         ({"placement": {"nodeSelector": {"a.b/c": "d"}}}, ["spec.placement.nodeSelector[a.b/c]"]),
     ],

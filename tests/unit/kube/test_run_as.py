@@ -34,6 +34,21 @@ async def test_run_as_field_of_a_sandbox_overrides_the_default_configured_for_th
     assert harness.pod()["spec"]["containers"][0]["securityContext"] == context
 
 
+@pytest.mark.parametrize(
+    ("user", "context"),
+    [("Root", ROOT), ("AlwaysRoot", ALWAYS_ROOT), ("NonRoot", NON_ROOT), ("RootWithoutCapabilities", NOTHING)],
+)
+async def test_privilege_escalation_adds_the_same_capabilities_for_every_user(user, context):
+    harness = Harness()
+    harness.state.settings = replace(harness.state.settings, run_as=user)
+
+    await harness.step(harness.apply(allowPrivilegeEscalation=True))
+
+    added = [*ADDED, "AUDIT_WRITE", "FSETID", "MKNOD", "SETFCAP", "SETPCAP", "SYS_CHROOT"]
+    setuid = {"allowPrivilegeEscalation": True, "capabilities": {"drop": ["ALL"], "add": added}}
+    assert harness.pod()["spec"]["containers"][0]["securityContext"] == context | setuid
+
+
 async def test_sandbox_status_reports_a_refusal_if_pod_security_rejects_both_its_root_pod_and_its_non_root_pod():
     harness = Harness()
     harness.api.refusals = [ApiError(403, "Forbidden", 'violates PodSecurity "restricted:latest"')] * 5
@@ -44,11 +59,12 @@ async def test_sandbox_status_reports_a_refusal_if_pod_security_rejects_both_its
     assert harness.status()["conditions"][0]["reason"] == "RefusedByPolicy"
 
 
-async def test_sandbox_that_must_run_as_root_is_not_retried_as_non_root_if_pod_security_rejects_its_pod():
+@pytest.mark.parametrize("fields", [{"runAs": "AlwaysRoot"}, {"allowPrivilegeEscalation": True}])
+async def test_sandbox_that_needs_root_is_not_retried_as_non_root_if_pod_security_rejects_its_pod(fields):
     harness = Harness()
     harness.api.refusals = [ApiError(403, "Forbidden", 'violates PodSecurity "restricted:latest"')]
 
-    await harness.step(harness.apply(runAs="AlwaysRoot"), 4)
+    await harness.step(harness.apply(**fields), 4)
 
     assert harness.api.verbs() == ["create", "status"]
     assert harness.status()["conditions"][0]["reason"] == "RefusedByPolicy"

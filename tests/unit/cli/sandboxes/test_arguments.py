@@ -151,6 +151,17 @@ def test_run_command_knows_which_option_limits_the_memory(monkeypatch, line, lim
     assert seen == [limit]
 
 
+@pytest.mark.parametrize(("line", "wanted"), [("image", False), ("--allow-privilege-escalation image", True)])
+def test_run_command_allows_privilege_escalation_only_on_request(monkeypatch, line, wanted):
+    seen = {}
+    monkeypatch.setattr(running, "run", lambda _, options: seen.update(options.fields))
+    monkeypatch.setattr(run, "with_client", lambda *arguments, **_: arguments[-1](None))
+
+    CliRunner().invoke(app, ["run", *line.split()], catch_exceptions=False)
+
+    assert seen["allow_privilege_escalation"] is wanted
+
+
 @pytest.mark.parametrize(
     ("line", "wanted"),
     [
