@@ -1,0 +1,272 @@
+"""The Builder with a fake engine. tests/kind/test_inspect_builds.py uses Docker and a registry."""
+
+import asyncio
+import os
+import shutil
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from sandberth.frameworks.inspect_ai import building
+from sandberth.frameworks.inspect_ai.building import REGISTRY_VARIABLE, Builder, BuildError
+from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Image
+
+DIGEST = "sha256:" + "ab" * 32
+REFERENCE = f"localhost:5001/sandberth-inspect@{DIGEST}"
+# A file named on-COMMAND adds to what that command does.
+ENGINE = f"""#!/bin/sh
+cd "${{0%/*}}"
+echo "$*" >> calls
+[ ! -e "on-$1" ] || . "./on-$1"
+case $1 in
+  --version) echo "${{0##*/}} version 1" ;;
+  pull) echo "manifest unknown"; exit 1 ;;
+  images) cat bases ;;
+  build) for each; do case $each in --tag=*) echo "${{each#--tag=}}" >> tags ;; esac; done ;;
+  tag) echo "$3" >> tags ;;
+  image) grep -qxF "$4" tags && cat config ;;
+  push) case $2 in --digestfile=*) printf {DIGEST} > "${{2#*=}}" ;; *) echo "a: digest: {DIGEST} size: 1" ;; esac ;;
+esac
+"""
+HANG = "sh -c 'trap \"\" TERM; echo $PPID $$ > started; mv started pids; exec sleep 100' & wait"
+
+
+@dataclass
+class Engine:
+    folder: Path
+
+    def on(self, command, script):
+        (self.folder / f"on-{command}").write_text(script)
+
+    def calls(self, command=""):
+        return [line for line in (self.folder / "calls").read_text().splitlines() if line.startswith(command)]
+
+    async def hanging(self):
+        """Wait until HANG runs, and return its processes."""
+        await until((self.folder / "pids").exists)
+        return (self.folder / "pids").read_text().split()
+
+
+async def until(condition):
+    async with asyncio.timeout(20):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+def have_ended(pids):
+    def has_ended(pid):
+        try:
+            return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+        except OSError:
+            return True
+
+    return all(map(has_ended, pids))
+
+
+@pytest.fixture(autouse=True)
+def engine(tmp_path, monkeypatch):
+    folder = tmp_path / "bin"
+    folder.mkdir()
+    for program in ("sh", "cat", "grep", "mv", "sleep", "head", "seq"):
+        (folder / program).symlink_to(shutil.which(program))
+    for name, text in {"docker": ENGINE, "calls": "", "tags": "", "bases": "base 1 a\n", "config": "{}"}.items():
+        (folder / name).write_text(text)
+    (folder / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder))
+    monkeypatch.setenv(REGISTRY_VARIABLE, "localhost:5001")
+    monkeypatch.setattr(building, "_STOP_SECONDS", 0.1)
+    return Engine(folder)
+
+
+@pytest.fixture
+def build(tmp_path):
+    context = tmp_path / "My Täsk"
+    write(context / "Dockerfile", "FROM base:1\nCOPY . .\n")
+    write(context / "data/input", "1")
+    os.utime(context / "data/input", (1, 1))
+    return Build(context, context / "Dockerfile")
+
+
+def write(path, text=""):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.mark.parametrize("program", ["docker", "podman"])
+async def test_image_has_the_pushed_digest_and_its_user_and_program(engine, build, program):
+    (engine.folder / "docker").rename(engine.folder / program)
+    write(engine.folder / "config", '{"User": "app", "Entrypoint": ["serve", "-v"], "Cmd": null}')
+
+    image = await Builder().image(replace(build, target="test", platform="linux/arm64"))
+
+    assert image == Image(REFERENCE, "app", ("serve", "-v"), ())
+    assert "--target=test --platform=linux/arm64" in engine.calls("build")[0]
+    assert ("--digestfile" in engine.calls("push")[0]) == (program == "podman")
+
+
+@pytest.mark.parametrize(("user", "expected"), [("", ""), ("root", ""), ("0:0", ""), ("0:50", "0:50")])
+async def test_root_is_the_empty_user(engine, build, user, expected):
+    write(engine.folder / "config", f'{{"User": "{user}"}}')
+
+    assert (await Builder().image(build)).user == expected
+
+
+@pytest.mark.parametrize(
+    ("typed", "prefix"),
+    [
+        (" https://Registry.example.com/Team/ \r\n", "registry.example.com/team"),
+        ('"http://localhost:5001/v2/"', "localhost:5001"),
+        ("registry:5000/a/b-c", "registry:5000/a/b-c"),
+        ("[::1]:5000", "[::1]:5000"),
+    ],
+)
+async def test_registry_is_accepted_as_people_type_it(build, monkeypatch, typed, prefix):
+    monkeypatch.setenv(REGISTRY_VARIABLE, typed)
+
+    assert (await Builder().image(build)).reference == f"{prefix}/sandberth-inspect@{DIGEST}"
+
+
+@pytest.mark.parametrize("typed", ["", " ", "team", "team/images", "me:hunter2@example.com", "example.com/a:latest"])
+async def test_engine_is_not_called_without_a_valid_registry(engine, build, monkeypatch, typed):
+    monkeypatch.setenv(REGISTRY_VARIABLE, typed)
+
+    with pytest.raises(ConfigError, match=REGISTRY_VARIABLE) as caught:
+        await Builder().image(build)
+
+    assert engine.calls() == []
+    assert "hunter2" not in str(caught.value)
+
+
+async def test_missing_engine_or_files_are_named(engine, build):
+    with pytest.raises(BuildError, match=r"No such file.*nonesuch"):
+        await Builder().image(replace(build, dockerfile=build.context / "nonesuch"))
+    with pytest.raises(BuildError, match="nonesuch is not a folder"):
+        await Builder().image(replace(build, context=build.context / "nonesuch"))
+    (engine.folder / "docker").unlink()
+    with pytest.raises(ConfigError, match="docker or podman"):
+        await Builder().image(build)
+
+
+async def test_each_distinct_build_runs_once_and_only_four_run_at_once(engine, build):
+    engine.on("build", "echo + >> running; until [ -e go ]; do sleep 0.02; done; echo - >> running")
+    builder = Builder()
+
+    images = asyncio.gather(*(builder.image(replace(build, target=f"t{number % 6}")) for number in range(60)))
+    await until(lambda: len(engine.calls("build")) >= 4)
+    write(engine.folder / "go")
+    await images
+
+    assert len(engine.calls("build")) == len(engine.calls("push")) == 6
+    steps = (engine.folder / "running").read_text().split()
+    assert max(steps[:end].count("+") - steps[:end].count("-") for end in range(len(steps))) <= 4
+
+
+async def test_second_run_only_pushes_after_inspect_has_written_logs_and_the_build_has_pulled_its_base(engine, build):
+    write(engine.folder / "bases")
+    engine.on("build", "echo base 1 a > bases")
+    first = await Builder().image(build)
+    write(build.context / "logs/2026-01-02T03-04-05-00-00_task_Ab3.eval")
+    write(build.context / "data/__pycache__/task.pyc")
+    write(engine.folder / "bases", "base 1 a\nunrelated 1 b\n")
+
+    assert await Builder().image(build) == first
+
+    assert (len(engine.calls("build")), len(engine.calls("push"))) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda build: write(build.context / "data/input", "2"),
+        lambda build: write(build.context / "logs/access.json"),
+        lambda build: write(build.dockerfile, "FROM base:1\n"),
+        lambda build: write(build.context.parent / "bin/bases", "base 1 b\n"),
+        lambda build: (build.context / "data/input").unlink(),
+        lambda build: (build.context / "empty").mkdir(),
+        lambda build: (build.context / "link").symlink_to("nonesuch"),
+        lambda build: replace(build, args=(("A", "1"),)),
+        lambda build: replace(build, platform="linux/arm64"),
+    ],
+    ids=["content", "data in logs", "Dockerfile", "base", "deletion", "folder", "link", "argument", "platform"],
+)
+async def test_second_run_builds_again_after_a_change(engine, build, change):
+    await Builder().image(build)
+
+    await Builder().image(change(build) or build)
+
+    assert len(engine.calls("build")) == 2
+
+
+async def test_failed_build_raises_the_last_lines_for_every_caller_and_pushes_nothing(engine, build):
+    engine.on("build", "head -c 3000000 /dev/zero; seq 1000; printf '\\377no such package' >&2; exit 7")
+    builder = Builder(lambda _: None)
+
+    for _ in range(2):
+        with pytest.raises(BuildError, match=r"(?s)Dockerfile: docker build .* 7:\n982\n.*1000\n.no such package$"):
+            await builder.image(build)
+
+    assert (len(engine.calls("build")), engine.calls("push")) == (1, [])
+
+
+async def test_arguments_reach_the_engine_but_no_command_line_progress_or_error(engine, build):
+    engine.on("build", 'printf %s "$TOKEN" > received; echo "using $TOKEN"; exit 1')
+    secret, shown = "hunter2\nhunter3", []
+
+    with pytest.raises(BuildError, match=r"using \$\{TOKEN\}") as caught:
+        await Builder(shown.append).image(replace(build, args=(("TOKEN", secret), ("PATH", "/opt/bin"))))
+
+    assert (engine.folder / "received").read_text() == secret
+    assert "--build-arg=TOKEN --build-arg=PATH=/opt/bin" in engine.calls("build")[0]
+    assert "[my-t-sk] using ${TOKEN}" in shown
+    assert "hunter" not in str([engine.calls(), shown, caught.value])
+
+
+async def test_refused_push_raises_the_reason(engine, build):
+    engine.on("push", "echo denied: log in first; exit 1")
+
+    with pytest.raises(BuildError, match="denied: log in first"):
+        await Builder().image(build)
+
+
+@pytest.mark.parametrize(
+    ("script", "cause"), [("echo dial tcp: connection refused; exit 1", "connection refused"), (HANG, "no answer")]
+)
+async def test_unreachable_registry_is_reported_before_the_build(engine, build, monkeypatch, script, cause):
+    monkeypatch.setattr(building, "_ANSWER_SECONDS", 1)
+    engine.on("pull", script)
+
+    with pytest.raises(BuildError, match=f"cannot reach localhost:5001.*{cause}"):
+        await Builder().image(build)
+
+    assert engine.calls("build") == []
+
+
+async def test_push_is_stopped_only_once_the_registry_is_unreachable(engine, build, monkeypatch):
+    monkeypatch.setattr(building, "_CHECK_PAUSE_SECONDS", 0.02)
+    engine.on("push", HANG)
+    call = asyncio.create_task(Builder().image(build))
+    pids = await engine.hanging()
+    await until(lambda: len(engine.calls("pull")) > 3)
+    assert not call.done()
+
+    engine.on("pull", "echo dial tcp: i/o timeout; exit 1")
+
+    with pytest.raises(BuildError, match="i/o timeout"):
+        await call
+    await until(lambda: have_ended(pids))
+
+
+@pytest.mark.parametrize("command", ["build", "push"])
+async def test_cancelled_call_leaves_no_process_and_a_waiting_caller_takes_over(engine, build, command):
+    engine.on(command, HANG)
+    builder = Builder()
+    first, second = (asyncio.create_task(builder.image(build)) for _ in range(2))
+    pids = await engine.hanging()
+    (engine.folder / f"on-{command}").unlink()
+
+    first.cancel()
+
+    assert (await second).reference == REFERENCE
+    assert first.cancelled()
+    await until(lambda: have_ended(pids))
