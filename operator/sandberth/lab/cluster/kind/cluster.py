@@ -25,6 +25,7 @@ from sandberth.lab.cluster.kind.loading import load_images
 from sandberth.lab.cluster.kind.network import ClusterNetwork, fence_official_node, must_be_closed
 from sandberth.lab.cluster.kind.nodeimage import AUTO, ensure_node_image, is_official
 from sandberth.lab.cluster.kind.privileges import kind_environment
+from sandberth.lab.cluster.kind.registry import route_registry
 from sandberth.lab.cluster.kind.state import KindState
 from sandberth.lab.cluster.places import (
     KIND_STATE_FILE,
@@ -200,6 +201,7 @@ class KindCluster(Cluster):
             with progress.step(f"starting cluster {self.name}: a control plane, {counted(workers, 'worker')}"):
                 self._run_kind(programs["kind"], state)
             self._fence_nodes(state)
+            route_registry(self.docker, self.containers())
             state.server = self._write_credentials()
             state.write(self.directory / KIND_STATE_FILE)
             with progress.step("waiting until the nodes are Ready"):

@@ -81,6 +81,9 @@ class ClusterNetwork:
         while os.geteuid() == 0 and self.is_fenced():
             _iptables("--delete", *self._rule())
         if self._docker.succeeds("network", "inspect", self.name):
+            # Docker keeps a network to which a container of the user, such as a registry, is connected.
+            for container in self._docker.lines("ps", "--all", f"--filter=network={self.name}", "--format={{.ID}}"):
+                self._docker.run("network", "disconnect", "--force", self.name, container)
             self._docker.run("network", "rm", self.name)
 
     def is_fenced(self) -> bool:
