@@ -73,7 +73,13 @@ class _TextLoader(_Loader):
         super().flatten_mapping(node)
 
 
-_TextLoader.add_constructor("!plain", lambda _, node: None if _WORDS.get(node.value, "") is None else node.value)
+def _plain_text(word: str) -> str | None:
+    if _WORDS.get(word, "") is None:
+        return None
+    return word.lower() if word in {"True", "TRUE", "False", "FALSE"} else word  # As Docker Compose reads them.
+
+
+_TextLoader.add_constructor("!plain", lambda _, node: _plain_text(node.value))
 
 
 def text_of(content: bytes) -> str:

@@ -1,4 +1,4 @@
-"""Reads a task's sandbox configuration: nothing, an image name, a Sandbox manifest or a Compose file."""
+"""Reads a task's sandbox configuration: nothing, an image name, a Dockerfile, a Sandbox manifest or a Compose file."""
 
 import re
 from collections.abc import Mapping
@@ -10,32 +10,36 @@ from typing import Any, cast
 from pydantic.alias_generators import to_snake
 
 from sandberth.client import SandboxFields
-from sandberth.frameworks.inspect_ai.compose import BUILD_FIX, compose_plan
+from sandberth.frameworks.inspect_ai.compose import NO_IMAGES, compose_plan, document_of
 from sandberth.frameworks.inspect_ai.plan import ConfigError, Plan
-from sandberth.kube.documents import paste_hint, read_documents, text_of
+from sandberth.frameworks.inspect_ai.programs import literal
+from sandberth.frameworks.inspect_ai.services import Images
+from sandberth.kube.documents import paste_hint, text_of
 from sandberth.kube.manifest import InvalidManifest, manifest_of
 
 DEFAULT_IMAGE = "python:3.12-bookworm"  # Inspect's Docker provider has the same default image.
-# Inspect configures a task's sandbox from the first of these files in the task's folder. Dockerfile is listed only so
-# that it causes an error instead of being ignored.
+# Inspect configures a task's sandbox from the first of these files in the task's folder.
 FILES = ("sandberth.yaml", "compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml", "Dockerfile")
 _IMAGE = re.compile(r"[A-Za-z0-9][\w.:/@-]*", re.ASCII)
 _SECTIONS = ("resources", "placement", "lifetime")
 
 
-def plan_of(config: str | None, variables: Mapping[str, str]) -> Plan:
+def plan_of(config: str | None, variables: Mapping[str, str], images: Images = NO_IMAGES) -> Plan:
     """Return the plan for a configuration, with `variables` for a Compose file. Raises ConfigError."""
     config = config or DEFAULT_IMAGE
     path = Path(config)
     if "Dockerfile" in path.name.split(".") and not _is_document(path):
-        raise ConfigError(f"{config}: Sandberth builds no images: {BUILD_FIX} of a compose.yaml")
+        if not path.is_file():
+            raise ConfigError(f"{config}: No such file")
+        build = {"context": literal(str(path.absolute().parent)), "dockerfile": literal(path.name)}
+        return _bare_plan({"build": build, "command": "tail -f /dev/null"}, variables, images)
     # Inspect turns an image name into a path if the task has a folder of that name.
     if path.is_dir() and _IMAGE.fullmatch(path.name):
         raise ConfigError(f"{config} is a folder; name a file, or an image with its tag, such as {path.name}:latest")
     if _IMAGE.fullmatch(config) and not _is_document(path) and not path.is_file():
-        return Plan({"image": config, "run_as": "Root", "network": "Isolated"})
+        return _bare_plan({"image": config, "entrypoint": []}, variables, images)
     try:
-        plan = _plan_of_text(text_of(path.read_bytes()), variables)
+        plan = _plan_of_file(path, variables, images)
     except OSError as error:
         raise ConfigError(f"{config}: {error.strerror}; name a Compose file, a Sandbox manifest or an image") from error
     except (ValueError, ConfigError, InvalidManifest) as error:
@@ -43,18 +47,22 @@ def plan_of(config: str | None, variables: Mapping[str, str]) -> Plan:
     return replace(plan, warnings=tuple(f"{config}: {warning}" for warning in plan.warnings))
 
 
+def _bare_plan(service: Mapping[str, Any], variables: Mapping[str, str], images: Images) -> Plan:
+    """Return the plan for a task without a Compose file, to which Inspect's Docker provider gives no network either."""
+    return compose_plan({"services": {"default": {**service, "network_mode": "none"}}}, variables, images)
+
+
 def _is_document(path: Path) -> bool:
     return path.suffix.lower() in {".yaml", ".yml", ".json"}
 
 
-def _plan_of_text(text: str, variables: Mapping[str, str]) -> Plan:
-    documents = read_documents(text, as_text=True)
-    if len(documents) != 1 or not isinstance(documents[0], dict):
-        raise ConfigError(f"it must be one YAML document: a Compose file or a Sandbox manifest{paste_hint(text)}")
-    if "kind" in documents[0]:
+def _plan_of_file(path: Path, variables: Mapping[str, str], images: Images) -> Plan:
+    text = text_of(path.read_bytes())
+    document = document_of(text)
+    if "kind" in document:
         return Plan(_manifest_fields(manifest_of(text, "")))
     try:
-        return compose_plan(documents[0], variables)
+        return compose_plan(document, variables, images, path.absolute().parent)
     except ConfigError as error:
         raise ConfigError(f"{error}{paste_hint(text)}") from error
 

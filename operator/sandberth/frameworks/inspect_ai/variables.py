@@ -1,16 +1,27 @@
-"""Substitutes variables in the values of a Compose file, by the rules of the Compose specification."""
+"""Substitutes the variables of a Compose file and reads .env files, by the rules of the Compose specification."""
 
 import json
 import re
+from collections import ChainMap
 from collections.abc import Mapping
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 from sandberth.frameworks.inspect_ai.plan import ConfigError
+from sandberth.kube.documents import text_of
 
 _NAME = "[A-Za-z_][A-Za-z0-9_]*"
 _REFERENCE = re.compile(rf"\$(?:(?P<dollar>\$)|(?P<bare>{_NAME})|(?P<brace>\{{))")
 _BRACED = re.compile(rf"(?P<name>{_NAME})(?:(?P<colon>:?)(?P<operator>[-+?])(?P<rest>.*))?", re.DOTALL)
 _MAX_LEVELS = 20
+_MAX_VALUE_LENGTH = 2**20  # Each line of a .env file can double the length of the previous line's value.
+_SKIPPED = re.compile(r"(?:\s|#[^\n]*)*+")
+_ASSIGNMENT = re.compile(
+    r"(?:export[ \t]+)?(?P<name>[\w.\[\]-]+)[ \t]*+(?:$|[=:][^\S\n]*+"
+    r"""(?:'(?P<single>(?:\\[\s\S]|[^'\\])*+)'|"(?P<double>(?:\\[\s\S]|[^"\\])*+)"|(?!['"])(?P<bare>.*)))""",
+    re.MULTILINE,
+)
+_ESCAPES = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
 
 
 def metadata_variables(metadata: Mapping[str, Any]) -> dict[str, str]:
@@ -21,9 +32,43 @@ def metadata_variables(metadata: Mapping[str, Any]) -> dict[str, str]:
 class Variables:
     """The variables for one Compose file. `missing` collects the names that were used but have no value."""
 
-    def __init__(self, values: Mapping[str, str]) -> None:
+    def __init__(self, values: Mapping[str, str], missing: set[str] | None = None) -> None:
         self.values = values
-        self.missing: set[str] = set()
+        self.missing = set() if missing is None else missing
+
+    def with_defaults(self, defaults: dict[str, str]) -> "Variables":
+        return Variables(ChainMap(cast("dict[str, str]", self.values), defaults), self.missing)
+
+    def read_file(self, path: Path) -> dict[str, str]:
+        """Return the variables of a .env file. Its values can refer to these variables, and then to earlier lines."""
+        try:
+            return self.parse(text_of(path.read_bytes()))
+        except OSError as error:
+            raise ConfigError(f"{path}: {error.strerror}") from error
+        except (ValueError, ConfigError) as error:
+            raise ConfigError(f"{path}: {error}") from error
+
+    def parse(self, text: str) -> dict[str, str]:
+        """Return the variables in the text of a .env file. Raises ConfigError, which never quotes a line."""
+        found: dict[str, str] = {}
+        text, scope, position = re.sub(r"\r\n?", "\n", text), self.with_defaults(found), 0
+        while (position := next(_SKIPPED.finditer(text, position)).end()) < len(text):
+            if not (line := _ASSIGNMENT.match(text, position)):
+                number = text.count("\n", 0, position) + 1
+                raise ConfigError(f"line {number} must be NAME=value, with any quotes closed")
+            name, position = line["name"], line.end()
+            if line["single"] is not None:
+                found[name] = line["single"].replace("\\'", "'")
+            elif line["double"] is not None:
+                unescaped = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[0]), line["double"])
+                found[name] = scope.substitute(unescaped, name)
+            elif line["bare"] is not None:
+                found[name] = scope.substitute(line["bare"].partition(" #")[0].rstrip(), name)
+            elif name in self.values:
+                found[name] = self.values[name]
+            if len(found.get(name, "")) > _MAX_VALUE_LENGTH:
+                raise ConfigError(f"the value of {name} is longer than 1 MiB; put it into a file")
+        return found
 
     def substitute(self, value: str | float, key: str) -> str:
         """Return a value as text with its variables replaced. Raises ConfigError, which names `key`."""

@@ -1,0 +1,72 @@
+"""Finds the one network that all services of a Compose file can share, and their host names.
+
+The containers of a Pod have one address. They cannot be kept apart, nor can only some of them reach the internet.
+"""
+
+from collections.abc import Mapping, Sequence
+from ipaddress import ip_address
+from itertools import combinations
+from typing import Literal
+
+from sandberth.frameworks.inspect_ai.section import Section
+from sandberth.frameworks.inspect_ai.services import ComposeService
+
+Network = Literal["Internet", "Isolated"] | None
+_LOOPBACK = "127.0.0.1"
+_SHARED = "but all services share the network of one Sandbox"
+
+
+def is_internal(network: Section) -> bool:
+    if network.text("driver") not in {"", "bridge"}:
+        network.reject("driver", "must be bridge")
+    if network.text("name"):
+        network.warn("name", "has no effect: each sample has a network of its own")
+    internal = network.flag("internal")
+    network.reject_rest()
+    return internal
+
+
+def network_of(services: Sequence[ComposeService], internal: Mapping[str, bool], top: Section) -> Network:
+    """Return the Sandbox's network, or None for the cluster's default. `internal` has all declared networks."""
+    internal = {"default": False, **internal}
+    for service in services:
+        if service.networks != "bridge" and (unknown := service.networks - internal.keys()):
+            service.keys.reject("networks", f"names {min(unknown)}, which the top-level `networks` must declare")
+    is_open = {it.name: it.networks == "bridge" or not all(internal[name] for name in it.networks) for it in services}
+    for one, other in combinations(services, 2):
+        if one.networks == "bridge" or other.networks == "bridge" or not one.networks & other.networks:
+            fix = "put them on one network if they may reach each other"
+            top.reject("networks", f"keep {one.name} and {other.name} apart, {_SHARED}: {fix}")
+        if is_open[one.name] != is_open[other.name]:
+            fix = "give it to both or to neither"
+            top.reject("networks", f"give the internet to only one of {one.name} and {other.name}, {_SHARED}: {fix}")
+        if shared := one.ports & other.ports:
+            top.reject("services", f"{one.name} and {other.name} both use port {min(shared)[0]}, {_SHARED}: change one")
+    if not is_open[services[0].name]:
+        return "Isolated"
+    extension = top.section("x-inspect_k8s_sandbox")
+    if "allow_domains" not in extension:
+        return None
+    if not extension.texts("allow_domains"):
+        extension.warn("allow_domains", "is empty, so the network is Isolated")
+        return "Isolated"
+    extension.warn("allow_domains", "cannot be enforced: the network is Internet, which reaches every public address")
+    return "Internet"
+
+
+def hosts_of(services: Sequence[ComposeService], network: Network) -> dict[str, str]:
+    """Return the address of each host name."""
+    hosts = {alias.lower(): _LOOPBACK for service in services for alias in service.aliases}
+    for service in services:
+        for name, given in service.extra_hosts:
+            if given == "host-gateway" and network == "Isolated":
+                service.keys.warn("extra_hosts", f"leaves out {name}, because the network is Isolated")
+                continue
+            try:
+                address = str(ip_address((given or "").strip("[]")))
+            except ValueError:
+                fix = "a Sandbox cannot reach this machine" if given == "host-gateway" else "write NAME=ADDRESS"
+                service.keys.reject("extra_hosts", f"needs an IP address for {name}: {fix}")
+            if hosts.setdefault(name.lower(), address) != address:
+                service.keys.reject("extra_hosts", f"gives {name} a second address, {_SHARED}: remove one")
+    return hosts

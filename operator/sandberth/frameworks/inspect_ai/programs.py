@@ -1,0 +1,44 @@
+"""Decides how the default service's program starts.
+
+A Pod has no field for a user's name, and only a container that runs as root can switch users. So where the program is
+known, the container only waits, and the provider starts the program in it. The waiting shell also does the work of
+`init: true`, `stdin_open` and `tty`, and one warm pool serves any command.
+"""
+
+from dataclasses import dataclass
+
+from sandberth.frameworks.inspect_ai.plan import Service
+from sandberth.frameworks.inspect_ai.services import ComposeService
+
+
+@dataclass(frozen=True)
+class Start:
+    service: Service
+    is_idle: bool
+    """Whether the container only waits. Otherwise it runs the image's own program."""
+
+
+def start_of(service: ComposeService) -> Start:
+    keys, image = service.keys, service.image
+    user, program = service.user, None
+    if service.entrypoint is not None:
+        program = (*service.entrypoint, *(service.command or ()))
+    elif service.command is not None and (service.command or image.entrypoint is not None):
+        program = (*(image.entrypoint or ()), *service.command)
+        if image.entrypoint is None:
+            fix = "Repeat that in `entrypoint`, or set `entrypoint: []` if the image has none"
+            keys.warn("command", f"runs without the image's ENTRYPOINT. {fix}")
+    elif image.entrypoint is not None and (user or image.user or service.init or service.working_dir):
+        program = (*image.entrypoint, *(image.command or ()))
+    elif user and user.partition(":")[0] not in {"root", "0"}:
+        keys.reject("user", "needs `command`, because the image's own program would run as root")
+    is_idle = program is not None
+    unknown_image = image.reference if is_idle and not user and image.user is None else None
+    user = user or (image.user if is_idle else None) or None
+    found = Service(service.name, None, user, service.working_dir, program or (), service.health_check, unknown_image)
+    return Start(found, is_idle)
+
+
+def literal(text: str) -> str:
+    """Escape a variable's value or a word of a command, in which Kubernetes would otherwise expand $(NAME)."""
+    return text.replace("$", "$$")

@@ -1,0 +1,62 @@
+"""Reads a service's CPU, memory and GPUs. Docker limits nothing by default, so the default memory limit is generous."""
+
+from dataclasses import dataclass
+
+from sandberth.frameworks.inspect_ai.section import Section, size_bytes
+
+GPU = "nvidia.com/gpu"
+MEMORY_VARIABLE = "SANDBERTH_INSPECT_MEMORY"
+MEMORY_LIMIT_VARIABLE = "SANDBERTH_INSPECT_MEMORY_LIMIT"
+DEFAULT_MILLICORES = 1000
+_DEFAULT_MEMORY_BYTES = 512 * 2**20
+_DEFAULT_MEMORY_LIMIT_BYTES = 4 * 2**30
+
+
+@dataclass(frozen=True)
+class Size:
+    cpu_millicores: int | None
+    memory_bytes: int
+    memory_limit_bytes: int
+    gpus: int
+
+
+def size_of(service: Section) -> Size:
+    deploy = service.section("deploy")
+    resources = deploy.section("resources")
+    limits, reservations = resources.section("limits"), resources.section("reservations")
+    cpu = _agreed(service, "cpus", service.millicores("cpus"), limits.millicores("cpus"))
+    if reserved_cpu := reservations.millicores("cpus"):
+        cpu = cpu or max(reserved_cpu, DEFAULT_MILLICORES)
+    limit = _agreed(service, "mem_limit", service.size_bytes("mem_limit"), limits.size_bytes("memory"))
+    memory = _agreed(
+        service, "mem_reservation", service.size_bytes("mem_reservation"), reservations.size_bytes("memory")
+    )
+    if limit is None:
+        values = service.source.variables.values
+        default, default_limit = (size_bytes(values.get(it, ""), it) for it in (MEMORY_VARIABLE, MEMORY_LIMIT_VARIABLE))
+        default_limit = default_limit or _DEFAULT_MEMORY_LIMIT_BYTES
+        memory = memory or default or min(_DEFAULT_MEMORY_BYTES, default_limit)
+        limit = max(memory, default_limit)
+    elif memory and memory > limit:
+        service.reject("mem_reservation", "exceeds the memory limit; lower it")
+    gpus = sum(map(_gpus, (*service.entries("gpus", "count"), *reservations.entries("devices", "count"))))
+    for section in (limits, reservations, resources, deploy):
+        section.reject_rest()
+    return Size(cpu, memory or limit, limit, gpus)
+
+
+def _agreed(service: Section, key: str, short: int | None, long: int | None) -> int | None:
+    if short and long and short != long:
+        service.reject(key, "differs from deploy.resources; remove one")
+    return short or long
+
+
+def _gpus(device: Section) -> int:
+    if device.text("driver") not in {"", "nvidia"} or "gpu" not in (device.texts("capabilities") or ["gpu"]):
+        device.reject("driver", "must be nvidia, with the capability gpu; for other devices use a Sandbox manifest")
+    count = device.text("count") or "all"
+    device.reject_rest()
+    if count in {"all", "-1"}:
+        device.warn("count", "asks for all GPUs, but gets one, which can change a result. Set a number")
+        return 1
+    return int(count) if count.isdecimal() else device.reject("count", "must be a whole number or all")

@@ -1,0 +1,233 @@
+"""Builds the Pod template for a Compose file with several services, volumes or privileges.
+
+Each service is a container. One that another waits for comes earlier, as an init container if it must complete, and
+otherwise as a sidecar. Further init containers prepare the volumes before any service starts.
+"""
+
+import math
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
+from typing import Any
+
+from sandberth.core.quantity import format_bytes, format_cpu
+from sandberth.frameworks.inspect_ai.plan import Copy, HealthCheck, Plan, Service
+from sandberth.frameworks.inspect_ai.programs import literal, start_of
+from sandberth.frameworks.inspect_ai.services import COMPLETED, HEALTHY, ComposeService
+from sandberth.frameworks.inspect_ai.sizes import DEFAULT_MILLICORES, GPU
+from sandberth.kube import defaults
+
+Object = dict[str, Any]
+
+FILES_CONTAINER = "sandberth-files"
+_FILES = "/.sandberth"
+COPIED_MARKER = f"{_FILES}/copied"
+_LABEL = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
+_HELPER_MILLICORES = 100
+_SEED = (
+    'while [ "$1" ]; do if [ -z "$(ls -A "$2")" ]; then '
+    'if [ -d "$1" ]; then cp -a "$1/." "$2"; else chmod 755 "$2"; fi; fi; shift 2; done'
+)
+
+
+def template_plan(services: Sequence[ComposeService], hosts: Mapping[str, str], runtime: str) -> Plan:
+    """Return the plan for the services, of which the first is the default."""
+    default, names = services[0], {it.name: _container_name(it.name, index) for index, it in enumerate(services)}
+    ordered, early, awaited = _start_order(services)
+    # `hostAliases` takes only DNS names, whereas Compose also allows names such as web_browser.
+    odd_hosts = {name: ip for name, ip in hosts.items() if not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", name)}
+    volumes = _Volumes(default, odd_hosts)
+    first, last, found = [], [], {}
+    for service in ordered:
+        name, condition = names[service.name], awaited.get(service.name)
+        container = _container(service, name, is_default=service is default) | volumes.mount(service, name)
+        if service is default and service.name not in early:
+            start = start_of(service)
+            found[service.name] = replace(start.service, container=name)
+            container |= {"command": list(defaults.IDLE)} if start.is_idle else {}
+            container["securityContext"] |= {"runAsUser": 0, "runAsGroup": 0} if start.service.user else {}
+        else:
+            container |= _own_program(service)
+            if condition != COMPLETED:
+                check = None if condition == HEALTHY else service.health_check
+                found[service.name] = Service(service.name, name, health_check=check)
+        if condition == HEALTHY and service.health_check:
+            container["startupProbe"] = _probe(service.health_check)
+        is_sidecar = service.name in early and condition != COMPLETED
+        container |= {"restartPolicy": "Always"} if is_sidecar else {}
+        warn_about_restart(service, restarts=is_sidecar)
+        (first if service.name in early else last).append(container)
+    if default.name not in found:
+        default.keys.reject("x-default", "marks a service that must complete; choose one that keeps running")
+    if default.hostname and not re.fullmatch(_LABEL, default.hostname):
+        default.keys.reject("hostname", "must consist of lowercase letters, digits and hyphens")
+    spec = {
+        "initContainers": [*volumes.init_containers(), *first],
+        "containers": last,
+        "volumes": list(volumes.volumes.values()),
+        "hostAliases": [{"ip": ip, "hostnames": [name]} for name, ip in hosts.items() if name not in odd_hosts],
+        "hostname": default.hostname,
+        "runtimeClassName": runtime,
+        "terminationGracePeriodSeconds": 1,
+    }
+    metadata = {"annotations": {"kubectl.kubernetes.io/default-container": names[default.name]}}
+    template = {"metadata": metadata, "spec": _filled(spec) | {"enableServiceLinks": False}}
+    running = tuple(found[it.name] for it in services if it.name in found)
+    return Plan({"template": template}, running, copies=tuple(volumes.copies.values()))
+
+
+def warn_about_restart(service: ComposeService, *, restarts: bool) -> None:
+    if restarts and not _always_restarts(service):
+        service.keys.warn("restart", "is always, because another service waits for this one, which can change a result")
+    elif service.restart and not restarts:
+        service.keys.warn("restart", "is ignored: the program is not restarted, which can change a result")
+
+
+def _always_restarts(service: ComposeService) -> bool:
+    return service.restart in {"always", "unless-stopped"}
+
+
+def _start_order(services: Sequence[ComposeService]) -> tuple[list[ComposeService], set[str], dict[str, str]]:
+    """Return the services in order, the names of those among the init containers, and what others wait for."""
+    by_name, awaited = {it.name: it for it in services}, dict[str, str]()
+    for service in services:
+        for name, condition in service.depends_on.items():
+            if name not in by_name:
+                service.keys.reject("depends_on", f"names {name}, which is not a service")
+            if condition == HEALTHY and not by_name[name].health_check:
+                service.keys.reject("depends_on", f"waits for {name} to be healthy: give it a `healthcheck`")
+            if condition in {HEALTHY, COMPLETED} and awaited.setdefault(name, condition) != condition:
+                service.keys.reject("depends_on", f"waits for {name} to be both healthy and complete; choose one")
+    sorter = TopologicalSorter({it.name: it.depends_on for it in services})
+    try:
+        sorter.prepare()
+    except CycleError as error:
+        by_name[error.args[1][0]].keys.reject("depends_on", f"forms a cycle: {', '.join(error.args[1])}")
+    needs: dict[str, set[str]] = {}
+    ready: list[str] = []
+    while ready := [*ready, *sorter.get_ready()]:
+        # A service that is awaited holds up all later ones, so start it as late as possible.
+        ready.remove(name := min(ready, key=awaited.__contains__))
+        needs[name] = {name}.union(*(needs[each] for each in by_name[name].depends_on))
+        sorter.done(name)
+    # Only a sidecar can restart. The default service stays a regular container, because a Pod needs one.
+    restarting = (it.name for it in services if _always_restarts(it) and services[0].name not in needs[it.name])
+    early = set[str]().union(*(needs[name] for name in (*awaited, *restarting)))
+    return [by_name[name] for name in needs], early, awaited
+
+
+def _container_name(name: str, index: int) -> str:
+    if re.fullmatch(_LABEL, name) and not name.startswith("sandberth-"):
+        return name
+    return f"{re.sub('[^a-z0-9]+', '-', name.lower())[:40]}-{index}".strip("-")
+
+
+def _container(service: ComposeService, name: str, *, is_default: bool) -> Object:
+    size = service.size
+    # Without `cpus`, each service may use one CPU. Only the default one reserves it, as the others mostly wait.
+    reserved = size.cpu_millicores or (DEFAULT_MILLICORES if is_default else _HELPER_MILLICORES)
+    limits = {"cpu": format_cpu(size.cpu_millicores or DEFAULT_MILLICORES), GPU: size.gpus}
+    container = {
+        "name": name,
+        "image": service.image.reference,
+        "imagePullPolicy": service.pull_policy,
+        "env": [{"name": key, "value": literal(value)} for key, value in service.environment.items()],
+        "workingDir": service.working_dir,
+        "stdin": service.stdin,
+        "tty": service.tty,
+        "securityContext": dict(service.security),
+        "resources": {
+            "requests": {"cpu": format_cpu(reserved), "memory": format_bytes(size.memory_bytes)},
+            "limits": _filled(limits | {"memory": format_bytes(size.memory_limit_bytes)}),
+        },
+    }
+    return _filled(container)
+
+
+def _own_program(service: ComposeService) -> Object:
+    """Return the fields of a container whose main process is the service's program."""
+    keys, words = service.keys, [literal(word) for word in (*(service.entrypoint or ()), *(service.command or ()))]
+    if not words and (service.entrypoint, service.command) != (None, None):
+        keys.reject("command", "is empty: name a program, or remove `entrypoint` and `command`")
+    ids = ["0" if part == "root" else part for part in service.user.split(":", 1)] if service.user else []
+    if not all(re.fullmatch("[0-9]{1,9}", part) for part in ids):
+        keys.reject("user", "must be a number, such as 1000 or 1000:1000, because Kubernetes starts this service")
+    if service.init:
+        keys.warn("init", "has no effect: the service's program is process 1")
+    user = dict(zip(("runAsUser", "runAsGroup"), map(int, ids), strict=False))
+    return _filled(
+        {"args" if service.entrypoint is None else "command": words, "securityContext": service.security | user}
+    )
+
+
+def _probe(check: HealthCheck) -> Object:
+    return {
+        "exec": {"command": [literal(word) for word in check.command]},
+        "periodSeconds": 1,
+        "timeoutSeconds": min(math.ceil(check.timeout_seconds), 2**30),
+        "failureThreshold": min(math.ceil(check.deadline_seconds), 2**30),
+    }
+
+
+class _Volumes:
+    """Collects the Pod's volumes, and the init containers that fill them."""
+
+    def __init__(self, default: ComposeService, hosts: Mapping[str, str]) -> None:
+        self.volumes: dict[str, Object] = {}
+        self.copies: dict[Path, Copy] = {}
+        self._default = default
+        self._hosts = hosts
+        self._seeders: list[Object] = []
+
+    def mount(self, service: ComposeService, container: str) -> Object:
+        """Return the fields with which a service's container mounts its volumes."""
+        mounts, seeded = [], {}
+        for mount in service.mounts:
+            if isinstance(mount.source, Path):
+                copy = self.copies.setdefault(mount.source, Copy(mount.source, f"{_FILES}/{len(self.copies)}"))
+                volume = {"name": self._name("files"), "subPath": copy.target.rpartition("/")[2]}
+            else:
+                volume = {"name": self._name(f"volume {mount.source}")}
+                seeded |= {volume["name"]: mount.target} if mount.is_seeded else {}
+            mounts.append(volume | {"mountPath": mount.target, "readOnly": mount.is_read_only})
+        if service.shm_bytes:
+            name = self._name(f"shm {container}", medium="Memory", sizeLimit=format_bytes(service.shm_bytes))
+            mounts.append({"name": name, "mountPath": "/dev/shm"})  # noqa: S108
+        if self._hosts:
+            mounts.append({"name": self._name("files"), "subPath": "hosts", "mountPath": "/etc/hosts"})
+        if seeded:
+            # As Docker does, fill an empty volume with what the image has at its path.
+            folders = {name: f"{_FILES}/{name}" for name in seeded}
+            arguments = [path for name, target in seeded.items() for path in (target, folders[name])]
+            self._seeders.append(_helper(f"sandberth-volumes-{len(self._seeders)}", service, _SEED, arguments, folders))
+        return _filled({"volumeMounts": mounts})
+
+    def init_containers(self) -> Iterator[Object]:
+        steps = [f"{{ cat /etc/hosts; printf '%s\\n' \"$@\"; }} > {_FILES}/hosts"] if self._hosts else []
+        steps += [f"until [ -e {COPIED_MARKER} ]; do sleep 0.1 || sleep 1; done"] if self.copies else []
+        if steps:
+            lines = [f"{address} {name}" for name, address in self._hosts.items()]
+            yield _helper(FILES_CONTAINER, self._default, "; ".join(steps), lines, {self._name("files"): _FILES})
+        yield from self._seeders
+
+    def _name(self, key: str, **options: str) -> str:
+        return str(self.volumes.setdefault(key, {"name": f"volume-{len(self.volumes)}", "emptyDir": options})["name"])
+
+
+def _helper(
+    name: str, service: ComposeService, script: str, words: Sequence[str], folders: Mapping[str, str]
+) -> Object:
+    """Return an init container that runs a script as root in a service's image."""
+    own = _container(service, name, is_default=False)
+    own["resources"]["limits"].pop(GPU, None)
+    return {key: own[key] for key in ("name", "image", "imagePullPolicy", "resources") if key in own} | {
+        "command": [literal(word) for word in ("sh", "-ec", script, "sh", *words)],
+        "securityContext": {"runAsUser": 0, "capabilities": {"add": ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID"]}},
+        "volumeMounts": [{"name": volume, "mountPath": path} for volume, path in folders.items()],
+    }
+
+
+def _filled(fields: Mapping[str, Any]) -> Object:
+    return {key: value for key, value in fields.items() if value}
