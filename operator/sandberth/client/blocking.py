@@ -371,6 +371,7 @@ class Sandbox:
         check: bool = False,
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
+        truncate: bool = False,
         detach: bool = False,
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
@@ -378,7 +379,8 @@ class Sandbox:
         `stdin` is the complete input; the default is none. None in `env` removes a variable. `user` is a name, a UID or
         "USER:GROUP"; only a container that runs as root can switch users. A command that cannot start has exit code 127
         (not found) or 126, as in a shell. After `timeout` seconds, Ctrl-C or more than `max_output_bytes` of
-        output, the command and all that it started are killed; see `ExecTimeout.killed`.
+        output, the command and all that it started are killed; see `ExecTimeout.killed`. With `truncate` no amount of
+        output kills it, and the result has the last `max_output_bytes` of each stream.
 
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
@@ -399,6 +401,7 @@ class Sandbox:
                     check=check,
                     container=container,
                     max_output_bytes=max_output_bytes,
+                    truncate=truncate,
                     detach=detach,
                 )
             ),

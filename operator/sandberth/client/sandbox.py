@@ -220,6 +220,7 @@ class AsyncSandbox:
         check: bool = False,
         container: str | None = None,
         max_output_bytes: int = MAX_OUTPUT_BYTES,
+        truncate: bool = False,
         detach: bool = False,
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
@@ -227,7 +228,8 @@ class AsyncSandbox:
         `stdin` is the complete input; the default is none. None in `env` removes a variable. `user` is a name, a UID or
         "USER:GROUP"; only a container that runs as root can switch users. A command that cannot start has exit code 127
         (not found) or 126, as in a shell. After `timeout` seconds, cancellation or more than `max_output_bytes` of
-        output, the command and all that it started are killed; see `ExecTimeout.killed`.
+        output, the command and all that it started are killed; see `ExecTimeout.killed`. With `truncate` no amount of
+        output kills it, and the result has the last `max_output_bytes` of each stream.
 
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
@@ -241,7 +243,7 @@ class AsyncSandbox:
         content = None if stdin is None else bytes_of("stdin", stdin)
         checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
         checked = replace(checked, stdin=content is not None, input=content, detach=detach)
-        result = await self._executor.run(checked, max_output_bytes)
+        result = await self._executor.run(checked, max_output_bytes, truncate=truncate)
         return result.check() if check else result
 
     def process(

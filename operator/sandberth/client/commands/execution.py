@@ -25,6 +25,7 @@ _QUEUE_SECONDS = 300.0
 # With a terminal, the command and its wrapper script must fit into the exec URL. They cannot be sent on stdin, because
 # the terminal would echo and alter them.
 _MAX_TERMINAL_SCRIPT_BYTES = 100_000
+_CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,16 +63,16 @@ class Executor:
         # The pairs (container, shell) for which the container is known to lack the shell.
         self._missing_shells: set[tuple[str, str]] = set()
 
-    async def run(self, command: Command, max_output_bytes: int) -> ExecResult:
-        printed: dict[str, list[bytes]] = {"stdout": [], "stderr": []}
+    async def run(self, command: Command, max_output_bytes: int, *, truncate: bool = False) -> ExecResult:
+        printed = {"stdout": bytearray(), "stderr": bytearray()}
         try:
             async with self.queued(command) as process:
-                await _collect_output(process, printed, max_output_bytes)
+                await (_collect_ends if truncate else _collect_output)(process, printed, max_output_bytes)
                 exit_code = await process.wait()
         except (ExecTimeout, OutputTooLarge) as error:
-            error.stdout, error.stderr = (b"".join(pieces).decode("utf-8", "replace") for pieces in printed.values())
+            error.stdout, error.stderr = (output.decode("utf-8", "replace") for output in printed.values())
             raise
-        return ExecResult(command.words, exit_code, b"".join(printed["stdout"]), b"".join(printed["stderr"]))
+        return ExecResult(command.words, exit_code, bytes(printed["stdout"]), bytes(printed["stderr"]))
 
     @asynccontextmanager
     async def queued(self, command: Command) -> AsyncIterator[AsyncProcess]:
@@ -149,18 +150,28 @@ async def _open_shell(place: Place, container: Container, program: str, wrapped:
         return Shell(place, program, socket, connection.pop_all())
 
 
-async def _collect_output(process: AsyncProcess, printed: dict[str, list[bytes]], max_bytes: int) -> None:
-    """Add a command's output to the list of its stream in `printed`. Raises OutputTooLarge beyond `max_bytes`."""
+async def _collect_output(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
+    """Add a command's output to its stream in `printed`. Raises OutputTooLarge beyond `max_bytes`."""
     left = max_bytes
     async for chunk in process:
         if len(chunk.data) > left:
-            printed[chunk.stream].append(chunk.data[: int(left)])
+            printed[chunk.stream].extend(chunk.data[: int(left)])
             raise OutputTooLarge(
                 f"{process.command[0]} printed more than {max_bytes} bytes; "
                 "raise max_output_bytes, or read it in pieces with process()"
             )
-        printed[chunk.stream].append(chunk.data)
+        printed[chunk.stream].extend(chunk.data)
         left -= len(chunk.data)
+
+
+async def _collect_ends(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:
+    """Keep the last `max_bytes` of each stream in `printed`, without the rest of a UTF-8 character that was cut."""
+    async for chunk in process:
+        output = printed[chunk.stream]
+        output.extend(chunk.data)
+        if len(output) > max_bytes:
+            del output[: len(output) - int(max_bytes)]
+            output[:3] = output[:3].lstrip(_CONTINUATION_BYTES)
 
 
 @asynccontextmanager

@@ -126,6 +126,14 @@ async def test_exec_kills_the_command_if_its_output_exceeds_the_limit_or_the_cal
     assert [is_alive((tmp_path / name).read_text()) for name in ("first", "second")] == [False, False]
 
 
+async def test_exec_with_truncate_lets_a_noisy_command_end_and_keeps_whole_characters_of_each_streams_end(sandbox):
+    script = "yes | head -c 300000; printf 'ééé!'; yes | head -c 300000 >&2; printf 123456 >&2; exit 3"
+
+    done = await sandbox.exec(["sh", "-c", script], max_output_bytes=6, truncate=True)
+
+    assert (done.exit_code, done.stdout, done.stderr) == (3, "éé!", "123456")
+
+
 async def test_exec_rejects_a_command_name_that_the_env_program_would_mistake_for_a_variable_assignment(sandbox):
     with pytest.raises(ExecError, match="env= needs a command name"):
         await sandbox.exec(["a=b"], env={"A": "b"})
