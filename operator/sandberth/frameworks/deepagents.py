@@ -5,17 +5,18 @@ from deepagents.backends.sandbox import BaseSandbox
 
 from sandberth.client import (
     ExecTimeout,
-    FileError,
     FileNotFound,
     IsADirectory,
     NotADirectory,
     OutputTooLarge,
     PermissionDenied,
+    SandberthError,
     Sandbox,
 )
 
 _TIMEOUT_EXIT_CODE = 124  # Other deepagents backends also report a timeout as 124, like the `timeout` program.
 _MAX_OUTPUT_BYTES = 10 * 2**20
+_MAX_DOWNLOAD_BYTES = 2**30  # deepagents takes a file as one object in memory.
 _INVALID_PATH = "invalid_path"
 _ERROR_CODES = {
     FileNotFound: "file_not_found",
@@ -62,8 +63,8 @@ class SandberthBackend(BaseSandbox):
             return ExecuteResponse(
                 f"{error.stdout}\nError: the command printed too much and was killed", truncated=True
             )
-        except ValueError as error:
-            # Return the error to the agent, which can then fix a command that is too long or contains a zero byte.
+        except (SandberthError, ValueError) as error:
+            # An exception would end the agent, which could instead shorten its command or repeat an interrupted one.
             return ExecuteResponse(f"Error: {error}", exit_code=1)
         return ExecuteResponse(done.stdout + done.stderr, exit_code=done.exit_code)
 
@@ -80,7 +81,7 @@ class SandberthBackend(BaseSandbox):
             return FileUploadResponse(path, error=_INVALID_PATH)
         try:
             self._sandbox.files.write(path, content, user=self._user)
-        except FileError as error:
+        except SandberthError as error:
             return FileUploadResponse(path, error=_ERROR_CODES.get(type(error), str(error)))
         return FileUploadResponse(path)
 
@@ -88,6 +89,7 @@ class SandberthBackend(BaseSandbox):
         if not path.startswith("/"):
             return FileDownloadResponse(path, error=_INVALID_PATH)
         try:
-            return FileDownloadResponse(path, content=self._sandbox.files.read_bytes(path, user=self._user))
-        except FileError as error:
+            content = self._sandbox.files.read_bytes(path, max_bytes=_MAX_DOWNLOAD_BYTES, user=self._user)
+        except SandberthError as error:
             return FileDownloadResponse(path, error=_ERROR_CODES.get(type(error), str(error)))
+        return FileDownloadResponse(path, content=content)
