@@ -28,7 +28,7 @@ async def test_inspect_samples_share_no_rules():
     samples = Samples(client, keep_alive_seconds=60, start_seconds=60)
 
     for sample in range(3):
-        await samples.start(Plan({"image": "python"}), "task", sample)
+        await samples.start(lambda _: Plan({"image": "python"}), "task", sample)
 
     assert len(rule_sets(call.kwargs["name"] for call in client.create.call_args_list)) == 3
 

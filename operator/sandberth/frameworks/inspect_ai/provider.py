@@ -1,6 +1,7 @@
 """The sandbox provider `sandberth`, which Inspect finds through an entry point. See docs/frameworks.md."""
 
 import asyncio
+import inspect
 import logging
 import math
 import os
@@ -11,12 +12,16 @@ import sys
 from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 import anyio
 from dotenv import dotenv_values
+from inspect_ai import Task
+from inspect_ai.dataset import Sample
+from inspect_ai.event import ScoreEvent
+from inspect_ai.log import transcript
 from inspect_ai.util import (
     ComposeConfig,
     ExecResult,
@@ -26,27 +31,19 @@ from inspect_ai.util import (
     SandboxEnvironmentConfigType,
     SandboxEnvironmentLimits,
     SandboxTimeoutError,
-    SandboxUnavailableError,
     SandboxUserUnsupportedError,
+    is_compose_yaml,
+    is_dockerfile,
     sandboxenv,
 )
 
-from sandberth.client import (
-    AsyncClient,
-    AsyncSandbox,
-    CwdUnavailable,
-    ExecInterrupted,
-    ExecTimeout,
-    FileTooLarge,
-    OutputTooLarge,
-    SandberthError,
-    SandboxError,
-    Unreachable,
-    UserUnavailable,
-)
+from sandberth.client import AsyncClient, CwdUnavailable, ExecTimeout, FileTooLarge, SandberthError, UserUnavailable
+from sandberth.client import ExecResult as ClientResult
 from sandberth.frameworks.inspect_ai.compose import compose_plan
 from sandberth.frameworks.inspect_ai.config import FILES, plan_of
-from sandberth.frameworks.inspect_ai.plan import ConfigError, Plan
+from sandberth.frameworks.inspect_ai.fallbacks import Images
+from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Plan, Service
+from sandberth.frameworks.inspect_ai.running import RunningSample, SampleLostError
 from sandberth.frameworks.inspect_ai.samples import TASK_KEY, Samples
 from sandberth.frameworks.inspect_ai.variables import metadata_variables
 from sandberth.kube import defaults
@@ -59,55 +56,79 @@ _SAMPLE_ID = "__sample_id__"  # The metadata key under which Inspect passes a sa
 _START_SECONDS = 900  # The time limit for starting a Sandbox, including the wait for a node and the image pull.
 _FILE_SECONDS = 600  # The time limit for reading or writing a file, the same as in Inspect's Docker provider.
 _CANNOT_START = 126
+_MANIFEST = "sandberth.yaml"
+# The builds of each configuration, from `task_init_environment`, which sees the samples' metadata, until `task_init`.
+_BUILDS: dict[str, set[Build]] = {}
 # `task_init` sets this context variable. Inspect passes its value on to the samples, to `task_cleanup` and to later
 # calls of `task_init`.
 _SAMPLES: ContextVar[Samples | None] = ContextVar("sandberth_samples", default=None)
 
 
 class SandberthEnvironment(SandboxEnvironment):
-    """One sample's Sandbox. Errors and limits follow Inspect's Docker provider."""
+    """One service of a sample's Sandbox. Errors and limits follow Inspect's Docker provider."""
 
-    def __init__(self, samples: Samples, sandbox: AsyncSandbox, plan: Plan) -> None:
+    def __init__(self, samples: Samples, sample: RunningSample, service: Service) -> None:
         super().__init__()
         self._samples = samples
-        self._sandbox = sandbox
-        self._plan = plan.services[0]
+        self._sample = sample
+        self._sandbox = sample.sandbox
+        self._service = service
+        files = sample.sandbox.files
+        self._files = files.in_container(service.container) if service.container else files
 
     @classmethod
     def config_files(cls) -> list[str]:
-        """Return the files that Inspect looks for in a task's folder."""
-        return list(FILES)
+        """Return the files that Inspect looks for in a task's folder. It prefers them to the task's own file."""
+        task = _of_caller(Task)
+        if task is None or task.sandbox is None:
+            return list(FILES)
+        own = task.sandbox.config
+        if isinstance(own, str) and (task.sandbox.type == "docker" or _is_passed_on(own)):
+            return [_MANIFEST, own]
+        return [_MANIFEST] if isinstance(own, ComposeConfig) else list(FILES)
+
+    @classmethod
+    def is_docker_compatible(cls) -> bool:
+        """Return True, so that Inspect passes on the Compose files and Dockerfiles of tasks and samples."""
+        return True
 
     @classmethod
     async def task_init_environment(
         cls, config: SandboxEnvironmentConfigType | None, metadata: dict[str, str]
     ) -> dict[str, str]:
         """Check a sample's configuration. Inspect calls this for every sample before the first one starts."""
-        _plan(config, {_SAMPLE_ID: "1", **metadata})
+        _check_nothing_was_dropped(config)
+        plan = _plan(config, {_SAMPLE_ID: "1", **metadata}, {})
+        for warning in plan.warnings:
+            _warn_once(warning)
+        if plan.builds:
+            _BUILDS.setdefault(repr(config), set()).update(plan.builds)
         return {}
 
     @classmethod
     async def task_init(cls, task_name: str, config: SandboxEnvironmentConfigType | None) -> None:  # noqa: ARG003
-        """Connect to the cluster once for a run, and check that it serves Sandboxes to this user."""
-        if _SAMPLES.get() is not None:
-            return
-        keep_alive = _seconds("SANDBERTH_INSPECT_KEEP_ALIVE", defaults.KEEP_ALIVE_SECONDS)
-        start = _seconds("SANDBERTH_INSPECT_START_TIMEOUT", _START_SECONDS)
-        async with AsyncClient() as client:
-            await client.list(labels=TASK_KEY)
-        runtime_class = os.environ.get("SANDBERTH_INSPECT_RUNTIME_CLASS", "")
-        _SAMPLES.set(Samples(client, keep_alive_seconds=keep_alive, start_seconds=start, runtime_class=runtime_class))
+        """Check once for a run that the cluster serves Sandboxes to this user, and build a configuration's images."""
+        builds = _BUILDS.pop(repr(config), ())
+        if (samples := _SAMPLES.get()) is None:
+            samples = await _connect()
+            _SAMPLES.set(samples)
+        await _in_own_task(samples.build(builds))
 
     @classmethod
     async def sample_init(
         cls, task_name: str, config: SandboxEnvironmentConfigType | None, metadata: dict[str, str]
     ) -> dict[str, SandboxEnvironment]:
-        """Start a sample's Sandbox."""
-        samples, plan = _SAMPLES.get(), _plan(config, metadata)
-        if samples is None:
+        """Start a sample's Sandbox, and note in the sample's transcript what it was made from."""
+        if (samples := _SAMPLES.get()) is None:
             raise RuntimeError("task_init must be called before sample_init")
-        sandbox = await _in_own_task(samples.start(plan, task_name, metadata.get(_SAMPLE_ID, "")))
-        return {plan.services[0].name: cls(samples, sandbox, plan)}
+        planner = partial(_plan, config, metadata)
+        sample = await _in_own_task(samples.start(planner, task_name, metadata.get(_SAMPLE_ID, "")))
+        for warning in sample.plan.warnings:
+            _warn_once(warning)
+        source = config if isinstance(config, str | None) else type(config).__name__
+        note = {"sandbox": sample.sandbox.name, "config": source, "warnings": list(sample.plan.warnings)}
+        transcript().info(cast("Any", note), source=NAME)
+        return {service.name: cls(samples, sample, service) for service in sample.plan.services}
 
     @classmethod
     async def sample_cleanup(
@@ -115,18 +136,26 @@ class SandberthEnvironment(SandboxEnvironment):
         task_name: str,  # noqa: ARG003
         config: SandboxEnvironmentConfigType | None,  # noqa: ARG003
         environments: dict[str, SandboxEnvironment],
-        interrupted: bool,  # noqa: ARG003
+        interrupted: bool,
     ) -> None:
-        """Delete a sample's Sandbox. A failure is left to `task_cleanup`, so that the sample keeps its score."""
-        for environment in environments.values():
-            await environment.as_type(cls).delete()
+        """Delete a sample's Sandbox. If it was lost, fail the sample, even if the task has caught that error."""
+        environment = next(iter(environments.values())).as_type(cls)
+        await environment._finish(interrupted=interrupted)  # noqa: SLF001
 
-    async def delete(self) -> None:
-        """Delete the Sandbox, and only log a failure."""
+    async def _finish(self, *, interrupted: bool) -> None:
+        if not interrupted:
+            await self._sample.warn_of_ended_service()
         try:
             await self._samples.delete(self._sandbox.name)
         except SandberthError as error:
+            # `task_cleanup` tries again, so the sample keeps its score.
             LOG.warning("Sandbox %s could not be deleted yet: %s", self._sandbox.name, error)
+        if self._sample.loss and not interrupted:
+            # Inspect counts the scores that a failed sample already has, unless they are NaN.
+            for event in transcript().history.resident_events:
+                if isinstance(event, ScoreEvent):
+                    event.score.value, event.score.explanation = math.nan, self._sample.loss
+            raise SampleLostError(self._sample.loss)
 
     @classmethod
     async def task_cleanup(cls, task_name: str, config: SandboxEnvironmentConfigType | None, cleanup: bool) -> None:  # noqa: ARG003
@@ -160,22 +189,29 @@ class SandberthEnvironment(SandboxEnvironment):
         user: str | None = None,
         timeout: int | None = None,  # noqa: ASYNC109
         timeout_retry: bool = True,  # noqa: ARG002 - A command that has timed out is never repeated, as under Docker.
-        concurrency: bool = True,  # noqa: ARG002 - It limits local processes, and this call starts none.
+        concurrency: bool = True,
     ) -> ExecResult[str]:
-        """Run a command."""
-        running = self._sandbox.exec(
-            cmd,
-            stdin=input,
-            env=env,
-            cwd=self._plan.working_dir if cwd is None else self._path(cwd),
-            user=user or self._plan.user,
-            timeout=timeout or None,
-            # The client limits stdout and stderr together, whereas Inspect limits each, so allow twice Inspect's limit.
-            max_output_bytes=2 * SandboxEnvironmentLimits.MAX_EXEC_OUTPUT_SIZE,
-        )
+        """Run a command. Of each stream, only the end is kept that fits into Inspect's limit."""
+
+        async def run() -> ClientResult:
+            async with self._sample.call(is_queued=concurrency):
+                done = await self._sandbox.exec(
+                    cmd,
+                    stdin=input,
+                    env=env,
+                    cwd=self._service.working_dir if cwd is None else self._path(cwd),
+                    user=user or self._service.user,
+                    timeout=timeout or None,
+                    container=self._service.container,
+                    max_output_bytes=SandboxEnvironmentLimits.MAX_EXEC_OUTPUT_SIZE,
+                    truncate=True,
+                )
+                await self._sample.warn_of_memory_kill(self._service, done)
+                return done
+
         try:
             with _as_inspect_errors():
-                done = await _in_own_task(running)
+                done = await _in_own_task(run())
         except (CwdUnavailable, ValueError) as error:
             # Return a failed result that the model can react to, because an exception would end the Inspect sample.
             return ExecResult(False, _CANNOT_START, "", str(error))
@@ -187,9 +223,10 @@ class SandberthEnvironment(SandboxEnvironment):
 
     async def write_file(self, file: str, contents: str | bytes, *, user: str | None = None) -> None:
         """Write a file, and create missing folders."""
-        files, user = self._sandbox.files, self._file_user(user)
+        user = self._file_user(user)
         with _as_inspect_errors():
-            await _in_own_task(files.write(self._path(file), contents, user=user, timeout=_FILE_SECONDS))
+            async with self._sample.call():
+                await _in_own_task(self._files.write(self._path(file), contents, user=user, timeout=_FILE_SECONDS))
 
     @overload
     async def read_file(self, file: str, text: Literal[True] = True, *, user: str | None = None) -> str: ...
@@ -199,33 +236,76 @@ class SandberthEnvironment(SandboxEnvironment):
 
     async def read_file(self, file: str, text: bool = True, *, user: str | None = None) -> str | bytes:
         """Return a file's content. Raises UnicodeDecodeError if `text` is set and the file is not UTF-8."""
-        files, user, limit = self._sandbox.files, self._file_user(user), SandboxEnvironmentLimits.MAX_READ_FILE_SIZE
+        user, limit = self._file_user(user), SandboxEnvironmentLimits.MAX_READ_FILE_SIZE
         with _as_inspect_errors():
-            reading = files.read_bytes(self._path(file), max_bytes=limit, user=user, timeout=_FILE_SECONDS)
-            content = await _in_own_task(reading)
+            async with self._sample.call():
+                reading = self._files.read_bytes(self._path(file), max_bytes=limit, user=user, timeout=_FILE_SECONDS)
+                content = await _in_own_task(reading)
         return content.decode() if text else content
 
     async def connection(self, *, user: str | None = None) -> SandboxConnection:
         """Return the command that opens a shell in the Sandbox."""
-        user, folder = user or self._plan.user, self._plan.working_dir
+        user, folder = user or self._service.user, self._service.working_dir
         command = ["sandberth", "exec", "-it", "--namespace", self._sandbox.namespace]
         command += [*(["--user", user] if user else []), *(["--workdir", folder] if folder else [])]
+        command += ["--container", self._service.container] if self._service.container else []
         return SandboxConnection(type=NAME, command=shlex.join([*command, self._sandbox.name, "--", "bash", "-l"]))
 
     def _path(self, path: str) -> str:
         # Prefix a relative path with ".", so that the Sandberth client treats "~/" literally, as Docker does.
-        return posixpath.join(self._plan.working_dir or ".", path)
+        return posixpath.join(self._service.working_dir or ".", path)
 
     def _file_user(self, user: str | None) -> str | None:
         if user == "":
             raise SandboxUserUnsupportedError("The user of a file operation must not be empty.")
-        return user or self._plan.user
+        return user or self._service.user
 
 
 sandboxenv(name=NAME)(SandberthEnvironment)
 
 
-def _plan(config: SandboxEnvironmentConfigType | None, metadata: Mapping[str, Any]) -> Plan:
+async def _connect() -> Samples:
+    keep_alive = _seconds("SANDBERTH_INSPECT_KEEP_ALIVE", defaults.KEEP_ALIVE_SECONDS)
+    start = _seconds("SANDBERTH_INSPECT_START_TIMEOUT", _START_SECONDS)
+    # RunningSample queues the commands instead of the client.
+    async with AsyncClient(commands_at_once=sys.maxsize) as client:
+        await client.list(labels=TASK_KEY)
+    runtime_class = os.environ.get("SANDBERTH_INSPECT_RUNTIME_CLASS", "")
+    return Samples(client, keep_alive_seconds=keep_alive, start_seconds=start, runtime_class=runtime_class)
+
+
+def _of_caller(kind: type[T]) -> T | None:
+    """Return the task or sample whose configuration Inspect is choosing, or None if it is not among the callers' data.
+
+    Inspect tells a provider neither what a task has declared nor where its folder is, and no public call reveals them.
+    """
+    frame = inspect.currentframe()
+    while frame := frame and frame.f_back:
+        if frame.f_globals.get("__name__", "").startswith("inspect_ai."):
+            return next((value for value in frame.f_locals.values() if isinstance(value, kind)), None)
+    return None
+
+
+def _is_passed_on(file: str) -> bool:
+    return bool(is_compose_yaml(file) or is_dockerfile(file))
+
+
+def _check_nothing_was_dropped(config: SandboxEnvironmentConfigType | None) -> None:
+    """Raise ConfigError if Inspect would run a sample without the configuration that it or its task has declared."""
+    sample, task = _of_caller(Sample), _of_caller(Task)
+    for spec in (sample and sample.sandbox, task and task.sandbox):
+        if spec and spec.config is not None:
+            is_unusual = isinstance(spec.config, str) and spec.type == "docker" and not _is_passed_on(spec.config)
+            is_replaced = is_unusual and sample and spec is sample.sandbox and not str(config).endswith(_MANIFEST)
+            if config is None or is_replaced:
+                raise ConfigError(
+                    f"Inspect does not pass the {spec.type} configuration {spec.config} on to Sandberth; check that "
+                    f"it exists, and name it like NAME-compose.yaml or declare it with the sandbox type {NAME}"
+                )
+            return
+
+
+def _plan(config: SandboxEnvironmentConfigType | None, metadata: Mapping[str, Any], images: Images) -> Plan:
     variables = {**os.environ, **metadata_variables(metadata)}
     if isinstance(config, ComposeConfig):
         plan = compose_plan(config.model_dump(by_alias=True, exclude_unset=True), variables)
@@ -235,8 +315,6 @@ def _plan(config: SandboxEnvironmentConfigType | None, metadata: Mapping[str, An
         plan = plan_of(config, {key: value for key, value in beside.items() if value is not None} | variables)
     else:
         raise ConfigError(f"{type(config).__name__} is not supported: use an image name, a file or a ComposeConfig")
-    for warning in plan.warnings:
-        _warn_once(warning)
     return plan
 
 
@@ -264,16 +342,11 @@ def _as_inspect_errors() -> Iterator[None]:
         yield
     except FileTooLarge as error:
         raise OutputLimitExceededError(SandboxEnvironmentLimits.MAX_READ_FILE_SIZE_STR, None) from error
-    except OutputTooLarge as error:
-        limit = SandboxEnvironmentLimits.MAX_EXEC_OUTPUT_SIZE_STR
-        raise OutputLimitExceededError(limit, error.stdout + error.stderr) from error
     except ExecTimeout as error:
         output = error.stdout + error.stderr or None
-        raise SandboxTimeoutError(str(error), output, reason="command" if error.killed else "unknown") from error
+        raise SandboxTimeoutError(str(error), output, reason="command") from error
     except UserUnavailable as error:
         raise SandboxUserUnsupportedError(str(error)) from error
-    except (ExecInterrupted, SandboxError, Unreachable) as error:
-        raise SandboxUnavailableError(str(error)) from error
 
 
 async def _in_own_task(call: Coroutine[Any, Any, T]) -> T:

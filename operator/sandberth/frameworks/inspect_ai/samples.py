@@ -1,27 +1,33 @@
-"""Creates, prepares and deletes the Sandboxes of the samples of one Inspect run."""
+"""Creates and deletes the Sandboxes of the samples of one Inspect run.
+
+Kubernetes does not tell an image's USER. So the first sample with an image starts as if that were root, and looks. If
+it is, nothing was wasted and the start could be warm. If not, the sample starts again with a plan for that user. In the
+same way it finds out which fallbacks the cluster needs. Later samples with that image begin with what it has learned.
+"""
 
 import asyncio
 import re
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import timedelta
-from itertools import count
 
-from sandberth.client import AsyncClient, AsyncSandbox, ExecError, ExecTimeout, SandberthError, SandboxNotFound
+from sandberth.client import AsyncClient, AsyncSandbox, SandboxFields, SandboxNotFound
 from sandberth.client.fields import a_name, idle_fields
-from sandberth.frameworks.inspect_ai.plan import HealthCheck, Plan, Service
-from sandberth.kube.api.retries import backoff_seconds
-from sandberth.kube.names import INSPECT_PREFIX
+from sandberth.frameworks.inspect_ai.building import Builder
+from sandberth.frameworks.inspect_ai.fallbacks import Fallback, Planner, fallbacks_for, plan_with
+from sandberth.frameworks.inspect_ai.plan import Build, Image, Plan
+from sandberth.frameworks.inspect_ai.running import RunningSample
+from sandberth.frameworks.inspect_ai.starting import BlockedError, prepare, read_user, wait_until_ready
+from sandberth.kube.names import INSPECT_PREFIX, ReadyReason
 
 TASK_KEY = f"{INSPECT_PREFIX}task"
 SAMPLE_KEY = f"{INSPECT_PREFIX}sample"
 KEPT_FOR = timedelta(days=1)
 _LONGEST_LABEL = 63
 _LONGEST_ANNOTATION = 4096
-_SHOWN_OUTPUT = 2000
-_MAKE_FOLDER = 'PATH=/usr/bin:/bin:$PATH; [ -d "$1" ] || mkdir -p "$1"'
-
-
-class StartError(SandberthError):
-    """A sample's Sandbox runs, but its working folder, command or health check failed."""
+_FIRST_SAMPLE_SECONDS = 10.0  # Others wait no longer for an image's first sample, which may lack a node.
+_PULL_FAILURE_SECONDS = 60.0  # For this long, samples fail at once if their image could not be pulled.
 
 
 def marks(task: str, sample: object) -> tuple[dict[str, str], dict[str, str]]:
@@ -33,6 +39,16 @@ def marks(task: str, sample: object) -> tuple[dict[str, str], dict[str, str]]:
     )
 
 
+@dataclass(slots=True)
+class _Experience:
+    """What the samples with one image, or with one Pod template, have found out."""
+
+    has_started: asyncio.Event = field(default_factory=asyncio.Event)
+    fallbacks: set[Fallback] = field(default_factory=set)
+    pull_failure: BlockedError | None = None
+    pull_failed_at: float = 0.0
+
+
 class Samples:
     def __init__(
         self, client: AsyncClient, *, keep_alive_seconds: float, start_seconds: float, runtime_class: str = ""
@@ -42,30 +58,99 @@ class Samples:
         self._start_seconds = start_seconds
         self._runtime_class = runtime_class
         self._names: set[str] = set()
+        self._builder = Builder()
+        self._images: dict[Build | str, Image] = {}
+        self._experiences: dict[str, _Experience] = {}
 
-    async def start(self, plan: Plan, task: str, sample: object) -> AsyncSandbox:
+    async def build(self, builds: Iterable[Build]) -> None:
+        """Build the images that are missing. The first failure stops the other builds."""
+        tasks = {each: asyncio.create_task(self._builder.image(each)) for each in builds if each not in self._images}
+        try:
+            self._images.update(zip(tasks, await asyncio.gather(*tasks.values()), strict=True))
+        finally:
+            for task in tasks.values():
+                if not task.cancelling():
+                    task.cancel()
+            await asyncio.gather(*tasks.values(), return_exceptions=True)
+
+    async def start(self, planner: Planner, task: str, sample: object) -> RunningSample:
         """Return a Sandbox that is ready for a sample. After an error or cancellation it is deleted."""
-        labels, annotations = marks(task, sample)
+        plan = planner({})
+        await self.build(plan.builds)
+        key = repr((plan.fields.get("image") or plan.fields.get("template"), plan.builds))
+        if (experience := self._experiences.get(key)) is None:
+            experience = self._experiences[key] = _Experience()
+        elif any(service.image for service in plan.services):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(experience.has_started.wait(), _FIRST_SAMPLE_SECONDS)
+        loop_time = asyncio.get_running_loop().time
+        if experience.pull_failure and loop_time() < experience.pull_failed_at + _PULL_FAILURE_SECONDS:
+            raise experience.pull_failure
+        try:
+            return await self._start_with_fallbacks(planner, experience, *marks(task, sample))
+        except BlockedError as error:
+            if error.reason == ReadyReason.IMAGE_PULL_FAILED:
+                experience.pull_failure, experience.pull_failed_at = error, loop_time()
+            raise
+        finally:
+            experience.has_started.set()
+
+    async def _start_with_fallbacks(
+        self, planner: Planner, experience: _Experience, labels: dict[str, str], annotations: dict[str, str]
+    ) -> RunningSample:
+        fallbacks = set(experience.fallbacks)
+        while True:
+            plan = plan_with(fallbacks, planner, self._images)
+            unknown = {each.image: each for each in plan.services if each.image and each.image not in self._images}
+            name = a_name("inspect")
+            self._names.add(name)
+            creation = asyncio.create_task(self.client.create(name=name, **self._fields(plan, labels, annotations)))
+            try:
+                sandbox = await asyncio.shield(creation)
+                await wait_until_ready(sandbox, plan, self._start_seconds)
+                for image, service in unknown.items():
+                    if image not in self._images:
+                        self._images[image] = Image(image, await read_user(sandbox, service))
+                if not unknown or plan_with(fallbacks, planner, self._images).fields == plan.fields:
+                    await self._check_image_user(sandbox, plan)
+                    # Only now is it certain that the fallbacks help.
+                    experience.fallbacks |= fallbacks
+                    experience.has_started.set()
+                    for service in plan.services:
+                        await prepare(sandbox, service)
+                    return RunningSample(sandbox, plan)
+            except BaseException as error:
+                await self._abandon(name, creation)
+                untried = fallbacks_for(error, plan) - fallbacks
+                fallbacks |= untried
+                if not untried or plan_with(fallbacks, planner, self._images).fields == plan.fields:
+                    raise
+            else:
+                await self._abandon(name, creation)
+
+    async def _check_image_user(self, sandbox: AsyncSandbox, plan: Plan) -> None:
+        """Raise UserUnavailable if the default service's image has no program that can switch to its USER."""
+        service = plan.services[0]
+        if service.user and any(image.user == service.user for image in self._images.values()):
+            await sandbox.exec(["true"], user=service.user, container=service.container)
+
+    def _fields(self, plan: Plan, labels: dict[str, str], annotations: dict[str, str]) -> SandboxFields:
         fields = idle_fields(None, plan.fields, keep=False)
         fields["keep_alive"] = self._keep_alive_seconds
-        if self._runtime_class:
+        if self._runtime_class and (template := fields.get("template")):
+            template = {"spec": template} if "containers" in template else template
+            fields["template"] = {**template, "spec": {**template["spec"], "runtimeClassName": self._runtime_class}}
+        elif self._runtime_class:
             fields["runtime_class_name"] = self._runtime_class
         fields["labels"] = {**(fields.get("labels") or {}), **labels}
         fields["annotations"] = {**(fields.get("annotations") or {}), **annotations}
-        name = a_name("inspect")
-        self._names.add(name)
-        creation = asyncio.create_task(self.client.create(name=name, **fields))
-        try:
-            sandbox = await asyncio.shield(creation)
-            await sandbox.wait(timeout=self._start_seconds)
-            await _prepare(sandbox, plan.services[0])
-        except BaseException:
-            # Wait for the create request, because a delete that overtakes it would leave the Sandbox behind.
-            await asyncio.gather(creation, return_exceptions=True)
-            # Ignore a failed delete, because `close` tries to delete the Sandbox again.
-            await asyncio.gather(self.delete(name), return_exceptions=True)
-            raise
-        return sandbox
+        return fields
+
+    async def _abandon(self, name: str, creation: "asyncio.Task[AsyncSandbox]") -> None:
+        # Wait for the create request, because a delete that overtakes it would leave the Sandbox behind.
+        await asyncio.wait([creation])
+        # Ignore a failed delete, because `close` tries to delete the Sandbox again.
+        await asyncio.gather(creation, self.delete(name), return_exceptions=True)
 
     async def delete(self, name: str) -> None:
         await self.client.delete(name)
@@ -86,38 +171,3 @@ class Samples:
             if isinstance(result, BaseException) and not isinstance(result, SandboxNotFound):
                 raise result
         return [result.name for result in results if isinstance(result, AsyncSandbox)]
-
-
-async def _prepare(sandbox: AsyncSandbox, plan: Service) -> None:
-    if plan.working_dir:
-        made = await sandbox.exec(["/bin/sh", "-c", _MAKE_FOLDER, "sh", plan.working_dir])
-        if made.exit_code:
-            fix = "create it in the image, or set `user`"
-            raise StartError(f"working_dir cannot be created ({made.stderr.strip()}); {fix}")
-    if plan.program:
-        try:
-            await sandbox.exec(plan.program, cwd=plan.working_dir, user=plan.user, check=True, detach=True)
-        except ExecError as error:
-            raise StartError(f"the service's command did not start: {error}") from error
-    if plan.health_check:
-        await _wait_until_healthy(sandbox, plan, plan.health_check)
-
-
-async def _wait_until_healthy(sandbox: AsyncSandbox, plan: Service, check: HealthCheck) -> None:
-    loop_time = asyncio.get_running_loop().time
-    deadline = loop_time() + check.deadline_seconds
-    for tries in count(1):
-        is_last = loop_time() >= deadline
-        try:
-            done = await sandbox.exec(
-                check.command, cwd=plan.working_dir, user=plan.user, timeout=check.timeout_seconds
-            )
-        except ExecTimeout as error:
-            problem = str(error)
-        else:
-            if done.exit_code == 0:
-                return
-            problem = f"exit code {done.exit_code} {(done.stdout + done.stderr)[-_SHOWN_OUTPUT:]}".strip()
-        if is_last:
-            raise StartError(f"healthcheck did not pass within {check.deadline_seconds:g} s: {problem}")
-        await asyncio.sleep(backoff_seconds(tries, first=0.1, longest=check.pause_seconds))

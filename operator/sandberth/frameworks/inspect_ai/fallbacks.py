@@ -1,0 +1,63 @@
+"""What a sample does without if the cluster refuses it. Isolation is never given up. This module does no I/O."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from enum import Enum
+
+from sandberth.client import InvalidSandbox, UserUnavailable
+from sandberth.frameworks.inspect_ai.plan import Build, Image, Plan
+from sandberth.frameworks.inspect_ai.starting import BlockedError
+from sandberth.kube import defaults, newfields
+
+Images = Mapping[Build | str, Image]
+Planner = Callable[[Images], Plan]
+_DEFAULT_SIZES = (defaults.MEMORY, "4Gi")
+
+
+class Fallback(Enum):
+    """Each value is the warning that users get."""
+
+    NO_SETUID = "setuid programs such as sudo do not work, because the cluster refuses allowPrivilegeEscalation"
+    NO_ROOT = "commands cannot switch users, and where the cluster forbids root they run as user 65532"
+    ONE_MEMORY_SIZE = (
+        f"a sample has one memory size, which is {defaults.MEMORY} unless it sets mem_limit, "
+        "because the cluster does not know memoryLimit; upgrade Sandberth"
+    )
+    NO_PULL_POLICY = "the pull policy has no effect, because the cluster does not know it; upgrade Sandberth"
+
+
+_FOR_FIELD = {
+    newfields.PRIVILEGE_ESCALATION.path: Fallback.NO_SETUID,
+    newfields.MEMORY_LIMIT.path: Fallback.ONE_MEMORY_SIZE,
+    newfields.IMAGE_PULL_POLICY.path: Fallback.NO_PULL_POLICY,
+}
+
+
+def fallbacks_for(error: BaseException, plan: Plan) -> set[Fallback]:
+    """Return the fallbacks that may avoid the error with which a plan has failed to start."""
+    if isinstance(error, InvalidSandbox):
+        return {_FOR_FIELD[path] for path in error.fields if path in _FOR_FIELD}
+    if isinstance(error, BlockedError) and error.is_refusal:
+        if not plan.fields.get("allow_privilege_escalation"):
+            return {Fallback.NO_ROOT}
+        # The only level of Pod Security that forbids privilege escalation also forbids root.
+        return {Fallback.NO_SETUID, *([Fallback.NO_ROOT] if "violates PodSecurity" in error.message else [])}
+    return {Fallback.NO_ROOT} if isinstance(error, UserUnavailable) else set()
+
+
+def plan_with(fallbacks: set[Fallback], planner: Planner, images: Images) -> Plan:
+    if Fallback.NO_ROOT in fallbacks:
+        plan = planner({key: replace(image, user=None) for key, image in images.items()})
+        plan = replace(plan, services=tuple(replace(service, image=None) for service in plan.services))
+    else:
+        plan = planner(images)
+    fields = plan.fields.copy()
+    if Fallback.NO_SETUID in fallbacks:
+        fields.pop("allow_privilege_escalation", None)
+    if Fallback.NO_PULL_POLICY in fallbacks:
+        fields.pop("image_pull_policy", None)
+    if Fallback.ONE_MEMORY_SIZE in fallbacks:
+        limit = fields.pop("memory_limit", None)
+        if limit and (fields.get("memory"), limit) != _DEFAULT_SIZES:
+            fields["memory"] = limit
+    return replace(plan, fields=fields, warnings=(*plan.warnings, *sorted(each.value for each in fallbacks)))

@@ -1,0 +1,81 @@
+"""The Sandbox of a running sample, and what has happened to it that must not pass for the model's own failure."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext, suppress
+
+from sandberth.client import (
+    AsyncSandbox,
+    CwdUnavailable,
+    ExecResult,
+    ExecTimeout,
+    FileError,
+    SandberthError,
+    UserUnavailable,
+)
+from sandberth.client.commands.queues import COMMANDS_AT_ONCE
+from sandberth.frameworks.inspect_ai.plan import Plan, Service
+from sandberth.kube.names import SandboxCondition
+
+LOG = logging.getLogger(__name__)
+_MEMORY_FIX = "raise mem_limit in the Compose file, or SANDBERTH_INSPECT_MEMORY_LIMIT if the task sets none"
+_KILLED_EXIT_CODE = 137
+_FIND_MEMORY_KILL = (
+    "PATH=/usr/bin:/bin:$PATH; "
+    "grep -qs '^oom_kill [1-9]' /sys/fs/cgroup/memory.events /sys/fs/cgroup/memory/memory.oom_control"
+)
+
+
+class SampleLostError(SandberthError):
+    """A sample's Sandbox is gone, or the result of a call is unknown. Inspect shows this class to no model."""
+
+
+class RunningSample:
+    def __init__(self, sandbox: AsyncSandbox, plan: Plan) -> None:
+        self.sandbox = sandbox
+        self.plan = plan
+        self.loss = ""
+        self._has_warned_of_memory = False
+        # The client's own queue gives up when it stands still, whereas Docker's commands wait as long as it takes.
+        self._slots = asyncio.Semaphore(COMMANDS_AT_ONCE)
+
+    @asynccontextmanager
+    async def call(self, *, is_queued: bool = True) -> AsyncIterator[None]:
+        """Guard a call of the client. An error that is not the call's own result fails this and all later calls."""
+        async with self._slots if is_queued else nullcontext():
+            if self.loss:
+                raise SampleLostError(self.loss)
+            try:
+                yield
+            except (CwdUnavailable, UserUnavailable, FileError):
+                raise
+            except SandberthError as error:
+                # A timeout whose kill is unconfirmed may be that of a dead node.
+                if isinstance(error, ExecTimeout) and error.killed:
+                    raise
+                if not self.loss:
+                    self.loss = f"The sample cannot be scored: {_with_fix(str(error))}"
+                    LOG.warning("%s", self.loss)
+                raise SampleLostError(self.loss) from error
+
+    async def warn_of_memory_kill(self, service: Service, done: ExecResult) -> None:
+        """Log once that a process was killed for its memory. A shell may go on after that, and only print "Killed"."""
+        is_suspect = done.exit_code == _KILLED_EXIT_CODE or b"Killed" in done.stderr_bytes + done.stdout_bytes
+        if is_suspect and not self._has_warned_of_memory:
+            found = await self.sandbox.exec(["/bin/sh", "-c", _FIND_MEMORY_KILL], container=service.container)
+            if found.exit_code == 0:
+                self._has_warned_of_memory = True
+                LOG.warning("A command in Sandbox %s was killed for its memory; %s", self.sandbox.name, _MEMORY_FIX)
+
+    async def warn_of_ended_service(self) -> None:
+        """Log that one of several services is down, which the calls to the others do not show."""
+        if len(self.plan.services) > 1 and not self.loss:
+            with suppress(SandberthError):
+                ready = (await self.sandbox.refresh()).status.condition(SandboxCondition.READY)
+                if ready and ready.status != "True":
+                    LOG.warning("Sandbox %s was no longer ready: %s", self.sandbox.name, _with_fix(ready.message))
+
+
+def _with_fix(problem: str) -> str:
+    return f"{problem}; {_MEMORY_FIX}" if "OOMKilled" in problem else problem

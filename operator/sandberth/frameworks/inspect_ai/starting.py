@@ -1,0 +1,129 @@
+"""Waits for a sample's Sandbox, and prepares its services. A start that cannot succeed fails early, with the cause."""
+
+import asyncio
+from itertools import count
+
+from sandberth.client import AsyncSandbox, ExecError, ExecTimeout, SandberthError, SandboxNotRunning, UserUnavailable
+from sandberth.client.tasks import cancel
+from sandberth.frameworks.inspect_ai.plan import HealthCheck, Plan, Service
+from sandberth.kube.api.retries import backoff_seconds
+from sandberth.kube.names import PlacedReason, ReadyReason, SandboxCondition
+
+_POLL_SECONDS = 0.2
+_PATIENCE_SECONDS = 20.0  # Long enough for a kubelet's second pull, or for a webhook to restart.
+_OBSTACLES: dict[str, str] = {
+    PlacedReason.REFUSED_BY_POLICY: "is not admitted",
+    PlacedReason.INTERNET_NOT_ALLOWED: "is not admitted",
+    PlacedReason.NETWORK_POLICY_MISSING: "cannot be closed",
+    ReadyReason.IMAGE_PULL_FAILED: "cannot pull an image; check its name, and that the nodes can reach it",
+    ReadyReason.CRASH_LOOP: "has a service that keeps ending",
+    ReadyReason.CONTAINER_ENDED: "has a service that has ended",
+}
+_SHOWN_OUTPUT = 2000
+_MAKE_FOLDER = 'PATH=/usr/bin:/bin:$PATH; [ -d "$1" ] || mkdir -p "$1"'
+_PRINT_IDS = 'PATH=/usr/bin:/bin:$PATH; id -u && id -g && { id -g "$(id -un)" || echo 0; }'
+
+
+class StartError(SandberthError):
+    """A sample's Sandbox cannot start, or its working folder, command or health check failed."""
+
+
+class BlockedError(StartError):
+    """Something other than a lack of room stops a Sandbox. `reason` is that of its condition."""
+
+    def __init__(self, name: str, reason: str, message: str) -> None:
+        super().__init__(f"Sandbox {name} {_OBSTACLES[reason]}: {message}")
+        self.reason = reason
+        self.message = message
+        self.is_refusal = reason == PlacedReason.REFUSED_BY_POLICY and "failed calling webhook" not in message
+
+
+async def wait_until_ready(sandbox: AsyncSandbox, plan: Plan, seconds: float) -> None:
+    """Raise BlockedError at once for a policy's refusal, and for another obstacle once it has lasted."""
+    loop_time = asyncio.get_running_loop().time
+    first_seen_at: dict[str, float] = {}
+    waiting = asyncio.create_task(sandbox.wait(timeout=seconds))
+    try:
+        while not (await asyncio.wait([waiting], timeout=_POLL_SECONDS))[0]:
+            if error := _obstacle(sandbox):
+                seconds_blocked = loop_time() - first_seen_at.setdefault(error.reason, loop_time())
+                if error.is_refusal or seconds_blocked >= _PATIENCE_SECONDS:
+                    raise error
+        await waiting
+    finally:
+        await cancel(waiting)
+
+
+def _obstacle(sandbox: AsyncSandbox) -> BlockedError | None:
+    for kind in (SandboxCondition.PLACED, SandboxCondition.READY):
+        condition = sandbox.status.condition(kind)
+        # A kubelet limits its rate of pulls, and tries those beyond the limit again.
+        if condition and condition.reason in _OBSTACLES and "QPS exceeded" not in condition.message:
+            return BlockedError(sandbox.name, condition.reason, condition.message)
+    return None
+
+
+async def read_user(sandbox: AsyncSandbox, service: Service) -> str:
+    """Return the user that a service's container runs as. It is "" for root, and if the image cannot tell."""
+    try:
+        done = await sandbox.exec(["/bin/sh", "-c", _PRINT_IDS], container=service.container)
+    except SandboxNotRunning:
+        if service.container is None:
+            raise
+        return ""
+    match done.stdout.split():
+        case [user, group, usual_group] if user != "0":
+            # Only a user who is named without a group gets the supplementary groups.
+            return user if group == usual_group else f"{user}:{group}"
+        case _:
+            return ""
+
+
+async def prepare(sandbox: AsyncSandbox, service: Service) -> None:
+    """Create a service's working folder, start its program, and wait until it is healthy."""
+    container = service.container
+    if service.working_dir:
+        made = await sandbox.exec(["/bin/sh", "-c", _MAKE_FOLDER, "sh", service.working_dir], container=container)
+        if made.exit_code:
+            fix = "create it in the image, or set `user`"
+            raise StartError(f"working_dir cannot be created ({made.stderr.strip()}); {fix}")
+    if service.program:
+        try:
+            await sandbox.exec(
+                service.program,
+                cwd=service.working_dir,
+                user=service.user,
+                container=container,
+                check=True,
+                detach=True,
+            )
+        except UserUnavailable:
+            raise
+        except ExecError as error:
+            raise StartError(f"the service's command did not start: {error}") from error
+    if service.health_check:
+        await _wait_until_healthy(sandbox, service, service.health_check)
+
+
+async def _wait_until_healthy(sandbox: AsyncSandbox, service: Service, check: HealthCheck) -> None:
+    loop_time = asyncio.get_running_loop().time
+    deadline = loop_time() + check.deadline_seconds
+    for tries in count(1):
+        is_last = loop_time() >= deadline
+        try:
+            done = await sandbox.exec(
+                check.command,
+                cwd=service.working_dir,
+                user=service.user,
+                container=service.container,
+                timeout=check.timeout_seconds,
+            )
+        except ExecTimeout as error:
+            problem = str(error)
+        else:
+            if done.exit_code == 0:
+                return
+            problem = f"exit code {done.exit_code} {(done.stdout + done.stderr)[-_SHOWN_OUTPUT:]}".strip()
+        if is_last:
+            raise StartError(f"healthcheck did not pass within {check.deadline_seconds:g} s: {problem}")
+        await asyncio.sleep(backoff_seconds(tries, first=0.1, longest=check.pause_seconds))
