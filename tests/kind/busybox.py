@@ -1,4 +1,4 @@
-"""Builds two small images for the kind nodes: BusyBox, and BusyBox without its shell."""
+"""Builds small images for the kind nodes: BusyBox as it is, without its shell, and with a USER."""
 
 import subprocess
 import tempfile
@@ -10,20 +10,24 @@ from sandberth.lab.cluster.places import cache_directory, locked
 from sandberth.lab.cluster.progress import QuietProgress
 
 BUSYBOX, WITHOUT_SHELL = "sandberth-test-busybox:1", "sandberth-test-without-shell:1"
+AS_GUEST, AS_STRANGER = "sandberth-test-as-guest:1", "sandberth-test-as-stranger:1"
 _OFFICIAL, _SELF_BUILT = "busybox:1.37-musl", "sandberth-bed/busybox:1"  # Both BusyBox images are statically linked.
 _FROM_DEBIAN = """FROM scratch
 COPY bin/busybox /bin/
 RUN ["/bin/busybox", "--install", "-s", "/bin"]
 RUN mkdir -m 1777 /tmp && echo root:x:0:0::/root:/bin/sh >/etc/passwd && echo root:x:0: >/etc/group
 """
+_ADD_GUEST = "RUN echo guest:x:1000:1000::/tmp:/bin/sh >>/etc/passwd && echo guest:x:1000: >>/etc/group"
 _STEPS = {
-    BUSYBOX: "RUN echo guest:x:1000:1000::/tmp:/bin/sh >>/etc/passwd && echo guest:x:1000: >>/etc/group",
+    BUSYBOX: _ADD_GUEST,
+    AS_GUEST: f"{_ADD_GUEST}\nUSER guest",
+    AS_STRANGER: "USER 4321",
     WITHOUT_SHELL: "RUN rm /bin/sh",
 }
 
 
 def load_busybox_images(cluster):
-    """Build both images unless Docker has them, and load them into the workers."""
+    """Build the images unless Docker has them, and load them into the workers."""
     docker = cluster.docker
     with locked(cache_directory() / "busybox.lock"):
         for name, step in _STEPS.items():

@@ -12,7 +12,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -22,6 +22,7 @@ import pytest
 import yaml
 
 from sandberth import Client
+from sandberth.client import SandberthError
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.image import ensure_base
 from sandberth.lab.cluster.places import cache_directory, locked
@@ -219,15 +220,42 @@ def score_twenty_samples(cluster: ClusterDriver, client: Client, user: User, sta
     return samples
 
 
-def wait_until_sleeping(cluster, client):
-    """Wait until both samples of the task `sleep` run their command."""
+def wait_until_sleeping(cluster, client, count=2):
+    """Wait until the samples of the task `sleep` or `gated` run their command."""
 
     def sleeping():
         time.sleep(1)  # Poll slowly, because each exec uses some of the Sandbox's small CPU limit.
         running = [each for each in client.list() if each.phase == "Running"]
-        return len(running) == 2 and all(each.exec(["ls", "/tmp/sleeping"]).exit_code == 0 for each in running)
+        return len(running) == count and all(each.exec(["ls", "/tmp/sleeping"]).exit_code == 0 for each in running)
 
-    cluster.wait(sleeping, "both samples run their command", 120, client.namespace)
+    cluster.wait(sleeping, "the samples run their command", 120, client.namespace)
+
+
+@pytest.mark.alone
+@pytest.mark.soak
+def test_inspect_eval_with_retries_gives_the_scores_of_an_undisturbed_run_if_a_node_is_drained(cluster, client, user):
+    def run_gated(*, drain):
+        with user.start(*evaluation("gated", "--retry-on-error=1")) as process:
+            wait_until_sleeping(cluster, client, 4)
+            nodes = [each.node for each in client.list()]
+            try:
+                if drain:
+                    cluster.kubectl("drain", nodes[0], "--pod-selector=inspect.sandberth.dev/task=gated")
+                cluster.wait(lambda: open_gates() or process.poll() is not None, "the end", 180, client.namespace)
+            finally:
+                cluster.kubectl("uncordon", nodes[0])
+        samples = sorted(user.log()["samples"], key=lambda sample: sample["id"])
+        shutil.rmtree(user.folder / "logs")
+        assert sum(len(sample["error_retries"]) for sample in samples) == (nodes.count(nodes[0]) if drain else 0)
+        return [sample["scores"]["includes"]["value"] for sample in samples]
+
+    def open_gates():
+        time.sleep(1)
+        for each in client.list():
+            with suppress(SandberthError):
+                each.exec(["touch", "/tmp/go"])
+
+    assert run_gated(drain=True) == run_gated(drain=False) == list("ICCC")
 
 
 def test_ctrl_c_during_inspect_eval_deletes_both_running_and_pending_sandboxes(cluster, client, user):

@@ -67,6 +67,28 @@ def test_deepagents_backend_truncates_endless_output(opened):
     assert SandberthBackend(opened).execute("yes").truncated
 
 
+def test_deepagents_backend_downloads_a_file_of_70_megabytes(opened):
+    backend = SandberthBackend(opened)
+    backend.execute("head -c 70000000 /dev/zero > /tmp/large")
+
+    (response,) = backend.download_files(["/tmp/large"])
+
+    assert (response.error, len(response.content)) == (None, 70_000_000)
+
+
+def test_deepagents_backend_returns_errors_for_a_command_and_for_each_file_if_the_sandbox_is_gone():
+    with Client() as client:
+        sandbox = client.create(image=os.environ["SANDBOX_IMAGE"], cpu="10m", memory="16Mi", suspended=True)
+        sandbox.delete()
+        backend = SandberthBackend(sandbox)
+
+        response = backend.execute("true")
+        files = [*backend.upload_files([("/a", b""), ("/b", b"")]), *backend.download_files(["/a", "/b"])]
+
+    assert (response.exit_code, sandbox.name in response.output) == (1, True)
+    assert [sandbox.name in each.error for each in files] == [True] * 4
+
+
 class ScriptedModel(GenericFakeChatModel):
     """Makes the tool calls in `messages`, and then answers with the last tool's output."""
 

@@ -1,21 +1,25 @@
 """Inspect's own tests for sandbox providers, and tests of what they leave out."""
 
+import math
 import os
 import runpy
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import anyio
 import pytest
-from inspect_ai import eval_async
+from inspect_ai import Task, eval_async
+from inspect_ai.dataset import Sample
+from inspect_ai.scorer import includes
+from inspect_ai.solver import generate, solver, use_tools
+from inspect_ai.tool import bash
 from inspect_ai.util import (
     ComposeConfig,
     ComposeHealthcheck,
     ComposeService,
-    OutputLimitExceededError,
     SandboxTimeoutError,
-    SandboxUnavailableError,
     SandboxUserUnsupportedError,
+    sandbox,
 )
 from inspect_ai.util._sandbox.events import SandboxEnvironmentProxy
 from inspect_ai.util._sandbox.limits import override_max_exec_output_size
@@ -23,8 +27,10 @@ from inspect_ai.util._sandbox.self_check import *  # noqa: F403
 from scripted import shell_model
 
 from sandberth import AsyncClient
+from sandberth.frameworks.inspect_ai.plan import ConfigError
 from sandberth.frameworks.inspect_ai.provider import SandberthEnvironment
-from sandberth.frameworks.inspect_ai.samples import StartError
+from sandberth.frameworks.inspect_ai.running import SampleLostError
+from sandberth.frameworks.inspect_ai.starting import StartError
 
 IMAGE = os.environ["SANDBOX_IMAGE"]
 EXAMPLE = Path(__file__).parents[3] / "docs/examples/inspect"
@@ -78,11 +84,11 @@ async def test_inspect_provider_test_image_has_a_working_ps_command(root):
 
 
 async def test_inspect_provider_creates_an_isolated_sandbox_by_default(root):
-    (sandbox,) = await sandboxes_of("root")
+    (found,) = await sandboxes_of("root")
 
-    assert sandbox.manifest["spec"]["network"] == "Isolated"
+    assert found.manifest["spec"]["network"] == "Isolated"
     assert (await root.exec(["sh", "-c", "touch /tmp/owned && chown nobody /tmp/owned"])).success
-    assert f" {sandbox.name} -- " in (await root.connection()).command
+    assert f" {found.name} -- " in (await root.connection()).command
 
 
 async def test_inspect_provider_runs_commands_as_the_compose_files_user_unless_root_is_requested(nobody):
@@ -90,9 +96,40 @@ async def test_inspect_provider_runs_commands_as_the_compose_files_user_unless_r
     assert (await nobody.exec(["whoami"], user="root")).stdout == "root\n"
 
 
-async def test_inspect_provider_raises_the_output_limit_error_for_too_much_output(root):
-    with override_max_exec_output_size(1024), pytest.raises(OutputLimitExceededError, match="1 KiB"):
-        await root.exec(["yes"])
+async def test_inspect_provider_lets_a_noisy_command_end_and_returns_the_end_of_its_output(root):
+    with override_max_exec_output_size(1024):
+        result = await SandboxEnvironmentProxy(root).exec(["sh", "-c", "yes | head -c 1000000; echo end"])
+
+    assert (result.success, result.stdout) == (True, "y\n" * 510 + "end\n")
+
+
+async def test_inspect_provider_runs_a_command_without_concurrency_beside_a_full_queue(root):
+    waiting = ["sh", "-c", "mktemp /tmp/waiting.XXXXXX; until [ -e /tmp/released ]; do sleep 1; done"]
+
+    with anyio.fail_after(120):
+        async with anyio.create_task_group() as group:
+            for _ in range(11):
+                group.start_soon(root.exec, waiting)
+            while (await root.exec(["ls", "/tmp"], concurrency=False)).stdout.count("waiting.") < 10:  # noqa: ASYNC110
+                await anyio.sleep(0.2)
+            await root.exec(["touch", "/tmp/released"], concurrency=False)
+
+
+async def test_inspect_provider_runs_setuid_programs(nobody):
+    await nobody.exec(["sh", "-c", "cp /usr/bin/id /opt/id && chmod 4755 /opt/id"], user="root")
+
+    # gVisor ignores the setuid bit by default.
+    assert (await nobody.exec(["/opt/id", "-u"])).stdout == "0\n" or "SANDBOX_RUNTIME_CLASS" in os.environ
+
+
+@pytest.mark.skipif("SANDBOX_RUNTIME_CLASS" in os.environ, reason="gVisor ends as a whole, without naming the cause")
+async def test_inspect_provider_names_the_setting_if_a_command_is_killed_for_its_memory(caplog):
+    async with started(compose(mem_limit="64m")) as environment:
+        # With cgroup v2, the whole container ends.
+        with suppress(SampleLostError):
+            await environment.exec(["bash", "-c", "python -c 'data = b\"x\" * (200 << 20)'; true"])
+
+    assert "raise mem_limit" in caplog.text
 
 
 async def test_inspect_provider_puts_the_output_so_far_into_a_timeout_error(root):
@@ -159,7 +196,7 @@ spec: {{image: "{IMAGE}", runAs: NonRoot, resources: {{cpu: 200m, memory: 64Mi}}
             await environment.exec(["true"], user="root")
         async with AsyncClient() as client:
             await client.delete((await sandboxes_of("manifest"))[0].name)
-        with pytest.raises(SandboxUnavailableError):
+        with pytest.raises(SampleLostError):
             await environment.exec(["sleep", "60"])
 
 
@@ -183,12 +220,83 @@ async def test_inspect_provider_names_the_cause_of_a_failed_start_and_deletes_th
 
 async def test_inspect_provider_runs_the_example_task_from_the_manual(tmp_path):
     task = runpy.run_path(str(EXAMPLE / "task.py"))["count_lines"]()
-    sandbox = ("sandberth", str(EXAMPLE / "compose.yaml"))
+    spec = ("sandberth", str(EXAMPLE / "compose.yaml"))
 
-    (log,) = await eval_async(task, shell_model("wc -l /tmp/task/notes.txt"), sandbox=sandbox, log_dir=str(tmp_path))
+    (log,) = await eval_async(task, shell_model("wc -l /tmp/task/notes.txt"), sandbox=spec, log_dir=str(tmp_path))
 
     assert log.status == "success", log.error
     assert (log.samples[0].output.completion, log.samples[0].scores["includes"].value) == (
         "3 /tmp/task/notes.txt\n",
         "C",
     )
+
+
+async def evaluate(samples, folder, *, config, first=(), command="cat /tmp/answer", **options):
+    """Return the log of a task for Docker whose model answers with a command's output."""
+    steps = [*first, use_tools(bash(timeout=60)), generate()]
+    task = Task(samples, solver=steps, scorer=includes(), sandbox=("docker", config))
+    (log,) = await eval_async(task, shell_model(command), sandbox="sandberth", log_dir=str(folder / "logs"), **options)
+    return log
+
+
+async def test_inspect_provider_fails_a_sample_whose_sandbox_is_lost_even_if_the_task_catches_that(tmp_path):
+    attempts = []
+
+    @solver
+    def lose_sandbox():
+        async def solve(state, generate):
+            attempts.append(state.sample_id)
+            if state.sample_id != "retried" or attempts.count("retried") == 1:
+                async with AsyncClient() as client:
+                    await client.delete((await sandboxes_of(state.sample_id))[0].name)
+            if state.sample_id == "caught":
+                with suppress(Exception):
+                    await sandbox().exec(["sleep", "60"])
+                state.completed = True
+            return state
+
+        return solve
+
+    ids = ("caught", "in-a-tool", "retried")
+    samples = [Sample("Read.", id=each, target="plum", files={"/tmp/answer": "a plum"}) for each in ids]
+
+    log = await evaluate(
+        samples,
+        tmp_path,
+        config=compose(),
+        first=[lose_sandbox()],
+        command="sleep 2; cat /tmp/answer",
+        retry_on_error=1,
+        fail_on_error=False,
+    )
+
+    caught, in_a_tool, retried = sorted(log.samples, key=lambda sample: sample.id)
+    assert all("cannot be scored" in sample.error.message for sample in (caught, in_a_tool))
+    assert math.isnan(caught.scores["includes"].value)
+    assert not in_a_tool.scores
+    assert (retried.error, len(retried.error_retries), retried.scores["includes"].value) == (None, 1, "C")
+    assert log.results.scores[0].metrics["accuracy"].value == 1
+
+
+@pytest.mark.parametrize("name", ["own/compose.yaml", "own/unusual.yml", None])
+async def test_inspect_provider_uses_the_tasks_own_file_and_only_otherwise_that_of_its_folder(
+    name, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "own").mkdir()
+    for file in {"compose.yaml", name or "compose.yaml"}:
+        (tmp_path / file).write_text(compose(environment={"FILE": file}).model_dump_json(exclude_unset=True))
+
+    (sample,) = (await evaluate([Sample("Which?")], tmp_path, config=name, command="echo $FILE")).samples
+
+    assert sample.output.completion == f"{name or 'compose.yaml'}\n"
+    (note,) = (event.data for event in sample.events if event.event == "info")
+    assert note["config"] == str(tmp_path / (name or "compose.yaml"))
+
+
+@pytest.mark.parametrize("declared_by", ["task", "sample"])
+async def test_inspect_provider_rejects_a_file_that_inspect_does_not_pass_on(declared_by, tmp_path):
+    samples = [Sample("Which?", sandbox=("docker", "unusual.yml") if declared_by == "sample" else None)]
+
+    with pytest.raises(ConfigError, match=r"does not pass .*unusual\.yml"):
+        await evaluate(samples, tmp_path, config="unusual.yml" if declared_by == "task" else compose())

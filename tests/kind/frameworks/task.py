@@ -46,3 +46,10 @@ def sleep(seconds=200, unplaced=False):
     if unplaced:
         samples.append(Sample("Wait.", id="unplaced", metadata={"number": 1, "architecture": "nonesuch"}))
     return a_task(f"touch /tmp/sleeping; sleep {seconds}", samples)
+
+
+@task
+def gated():
+    """Four samples that answer once they find the file /tmp/go. The first has a wrong target."""
+    samples = [Sample("Wait.", target=f"={number * 7 or '?'}=", metadata={"number": number}) for number in range(4)]
+    return a_task('touch /tmp/sleeping; until [ -e /tmp/go ]; do sleep 1; done; echo "=$((NUMBER * 7))="', samples)

@@ -1,0 +1,63 @@
+"""How Inspect's samples start with an image's USER, under Pod Security, and without their image."""
+
+from functools import partial
+
+import pytest
+
+from sandberth import AsyncClient
+from sandberth.frameworks.inspect_ai import starting
+from sandberth.frameworks.inspect_ai.compose import compose_plan
+from sandberth.frameworks.inspect_ai.fallbacks import Fallback
+from sandberth.frameworks.inspect_ai.samples import Samples
+from tests.kind.busybox import AS_GUEST, AS_STRANGER, BUSYBOX, load_busybox_images
+
+
+@pytest.fixture
+async def samples(cluster, namespace):
+    load_busybox_images(cluster)
+    async with AsyncClient(kubeconfig=cluster.kind.kubeconfig, namespace=namespace) as client:
+        yield Samples(client, keep_alive_seconds=120, start_seconds=120)
+
+
+def start(samples, image, **keys):
+    service = {"image": image, "entrypoint": [], "cpus": "0.1", "mem_reservation": "16m", **keys}
+    return samples.start(partial(compose_plan, {"services": {"default": service}}, {}), "task", "sample")
+
+
+async def uid(sample, user=None):
+    return (await sample.sandbox.exec(["id", "-u"], user=user or sample.plan.services[0].user)).stdout.strip()
+
+
+async def test_sample_runs_commands_as_the_images_user_or_on_request_as_root(samples):
+    sample = await start(samples, AS_GUEST)
+
+    assert (await uid(sample), await uid(sample, "root")) == ("1000", "0")
+    assert [each.name for each in await samples.client.list()] == [sample.sandbox.name]
+
+
+async def test_sample_keeps_the_images_user_with_a_warning_if_root_could_not_switch_to_it(samples):
+    sample = await start(samples, AS_STRANGER)
+
+    assert await uid(sample) == "4321"
+    assert Fallback.NO_ROOT.value in sample.plan.warnings
+
+
+async def test_sample_runs_as_non_root_under_pod_security_unless_its_file_names_a_user(cluster, namespace, samples):
+    cluster.kubectl("label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
+
+    sample = await start(samples, BUSYBOX)
+
+    assert await uid(sample) == "65532"
+    assert set(sample.plan.warnings) == {Fallback.NO_ROOT.value, Fallback.NO_SETUID.value}
+    with pytest.raises(starting.BlockedError, match=r"is not admitted: .*violates PodSecurity"):
+        await start(samples, BUSYBOX, user="guest")
+    assert len(await samples.client.list()) == 1
+
+
+async def test_sample_whose_image_is_missing_fails_with_the_cause_and_leaves_no_sandbox(samples, monkeypatch):
+    monkeypatch.setattr(starting, "_PATIENCE_SECONDS", 0)
+
+    with pytest.raises(starting.BlockedError, match=r"cannot pull an image.*sandberth-test-missing"):
+        await start(samples, "sandberth-test-missing:1", pull_policy="never")
+
+    assert await samples.client.list() == []

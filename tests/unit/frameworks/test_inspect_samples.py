@@ -1,0 +1,146 @@
+"""How many Sandboxes a run creates, what it does without in an older cluster, and what counts as a lost sample."""
+
+import asyncio
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from sandberth.client import (
+    ExecInterrupted,
+    ExecResult,
+    ExecTimeout,
+    FileNotFound,
+    InvalidSandbox,
+    SandboxNotFound,
+    Unreachable,
+)
+from sandberth.frameworks.inspect_ai import starting
+from sandberth.frameworks.inspect_ai.compose import compose_plan
+from sandberth.frameworks.inspect_ai.plan import Plan
+from sandberth.frameworks.inspect_ai.running import RunningSample, SampleLostError
+from sandberth.frameworks.inspect_ai.samples import Samples
+from sandberth.kube.resources.sandbox import SandboxStatus
+
+NEW_FIELDS = {
+    "allow_privilege_escalation": "spec.allowPrivilegeEscalation",
+    "memory_limit": "spec.resources.memoryLimit",
+    "image_pull_policy": "spec.imagePullPolicy",
+}
+
+
+class Cluster:
+    """A client whose Sandboxes print `ids` for every command. With an `obstacle` they never become ready."""
+
+    def __init__(self, ids="0 0 0", unknown=None, obstacle=None):
+        self.ids, self.unknown, self.obstacle = ids, unknown or {}, obstacle
+        self.created = []
+        self.delete = AsyncMock()
+        self.samples = Samples(self, keep_alive_seconds=60, start_seconds=60)
+
+    async def create(self, name, **fields):
+        for field in fields.keys() & self.unknown.keys():
+            raise InvalidSandbox("default", name, {self.unknown[field]: "the operator does not know this field"})
+        self.created.append(fields)
+        condition = {"status": "False", "lastTransitionTime": "2000-01-01T00:00:00Z", **(self.obstacle or {})}
+        return SimpleNamespace(
+            name=name,
+            status=SandboxStatus.model_validate({"conditions": [condition] if self.obstacle else []}),
+            wait=lambda **_: asyncio.sleep(60 if self.obstacle else 0),
+            exec=AsyncMock(return_value=ExecResult(("id",), 0, self.ids.encode(), b"")),
+        )
+
+    def start(self, **keys):
+        document = {"services": {"default": {"image": "python:3", "entrypoint": [], **keys}}}
+        return self.samples.start(partial(compose_plan, document, {}), "task", "sample")
+
+
+@pytest.mark.parametrize(
+    ("ids", "user", "kinds"),
+    [
+        ("0 0 0", None, ["Root"] * 5),
+        ("7 8 8", "7", ["Root", *["AlwaysRoot"] * 5]),
+        ("7 9 8", "7:9", ["Root", *["AlwaysRoot"] * 5]),
+    ],
+)
+async def test_run_needs_one_more_sandbox_only_for_an_image_with_a_user(ids, user, kinds):
+    cluster = Cluster(ids)
+
+    samples = await asyncio.gather(*(cluster.start() for _ in range(5)))
+
+    assert [fields["run_as"] for fields in cluster.created] == kinds
+    assert {sample.plan.services[0].user for sample in samples} == {user}
+
+
+@pytest.mark.parametrize(
+    ("keys", "memory"),
+    [({}, "512Mi"), ({"mem_limit": "2g", "mem_reservation": "1g"}, "2Gi")],
+)
+async def test_sample_does_without_the_fields_that_an_older_cluster_refuses_and_warns(keys, memory):
+    sample = await Cluster(unknown=NEW_FIELDS).start(pull_policy="never", **keys)
+
+    assert sample.plan.fields == {"image": "python:3", "run_as": "Root", "memory": memory}
+    assert len(sample.plan.warnings) == 3
+
+
+@pytest.mark.parametrize("unknown", [{"network": "spec.network"}, {"runtime_class_name": "spec.runtimeClassName"}])
+async def test_sample_never_does_without_its_isolation(unknown):
+    with pytest.raises(InvalidSandbox):
+        await Cluster(unknown=unknown).start(network_mode="none", runtime="gvisor")
+
+
+async def test_samples_fail_without_a_sandbox_of_their_own_just_after_their_image_could_not_be_pulled(monkeypatch):
+    monkeypatch.setattr(starting, "_PATIENCE_SECONDS", 0)
+    cluster = Cluster(obstacle={"type": "Ready", "reason": "ImagePullFailed", "message": "no such host"})
+
+    for _ in range(3):
+        with pytest.raises(starting.BlockedError, match="no such host"):
+            await cluster.start()
+
+    assert len(cluster.created) == 1
+
+
+@pytest.mark.parametrize("reason", ["NoEligibleNode", "QuotaExceeded"])
+async def test_sample_keeps_waiting_for_room(reason, monkeypatch):
+    monkeypatch.setattr(starting, "_PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(starting, "_POLL_SECONDS", 0)
+    cluster = Cluster(obstacle={"type": "Placed", "reason": reason, "message": "full"})
+
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(cluster.start(), 0.1)
+
+    assert cluster.delete.await_count == len(cluster.created)
+
+
+async def call(sample, error=None):
+    async with sample.call():
+        if error:
+            raise error
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        SandboxNotFound("default", "box", "has lost its Pod"),
+        ExecInterrupted("the connection broke"),
+        ExecTimeout(("sleep",), 1, killed=False),
+        Unreachable("no response"),
+    ],
+)
+async def test_call_with_an_unknown_result_fails_itself_and_all_later_calls(error):
+    sample = RunningSample(None, Plan({}))
+
+    for each in (error, None):
+        with pytest.raises(SampleLostError, match=str(error)):
+            await call(sample, each)
+
+
+@pytest.mark.parametrize("error", [ExecTimeout(("sleep",), 1, killed=True), FileNotFound("/a")])
+async def test_call_that_fails_by_itself_does_not_fail_the_sample(error):
+    sample = RunningSample(None, Plan({}))
+
+    with pytest.raises(type(error)):
+        await call(sample, error)
+
+    assert not sample.loss
