@@ -10,3 +10,4 @@ spec:
       resources: {cpu: 500m, memory: 256Mi}
       network: Isolated
       runAs: Root
+      allowPrivilegeEscalation: true
