@@ -1,15 +1,15 @@
 """What a sample does without if the cluster refuses it. Isolation is never given up. This module does no I/O."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from enum import Enum
 
 from sandberth.client import InvalidSandbox, UserUnavailable
-from sandberth.frameworks.inspect_ai.plan import Build, Image, Plan
+from sandberth.frameworks.inspect_ai.plan import Plan
+from sandberth.frameworks.inspect_ai.services import Images
 from sandberth.frameworks.inspect_ai.starting import BlockedError
 from sandberth.kube import defaults, newfields
 
-Images = Mapping[Build | str, Image]
 Planner = Callable[[Images], Plan]
 _DEFAULT_SIZES = (defaults.MEMORY, "4Gi")
 

@@ -13,11 +13,9 @@ from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache, partial
-from pathlib import Path
 from typing import Any, Literal, TypeVar, cast, overload
 
 import anyio
-from dotenv import dotenv_values
 from inspect_ai import Task
 from inspect_ai.dataset import Sample
 from inspect_ai.event import ScoreEvent
@@ -41,10 +39,10 @@ from sandberth.client import AsyncClient, CwdUnavailable, ExecTimeout, FileTooLa
 from sandberth.client import ExecResult as ClientResult
 from sandberth.frameworks.inspect_ai.compose import compose_plan
 from sandberth.frameworks.inspect_ai.config import FILES, plan_of
-from sandberth.frameworks.inspect_ai.fallbacks import Images
 from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Plan, Service
 from sandberth.frameworks.inspect_ai.running import RunningSample, SampleLostError
 from sandberth.frameworks.inspect_ai.samples import TASK_KEY, Samples
+from sandberth.frameworks.inspect_ai.services import Images
 from sandberth.frameworks.inspect_ai.variables import metadata_variables
 from sandberth.kube import defaults
 
@@ -308,14 +306,10 @@ def _check_nothing_was_dropped(config: SandboxEnvironmentConfigType | None) -> N
 def _plan(config: SandboxEnvironmentConfigType | None, metadata: Mapping[str, Any], images: Images) -> Plan:
     variables = {**os.environ, **metadata_variables(metadata)}
     if isinstance(config, ComposeConfig):
-        plan = compose_plan(config.model_dump(by_alias=True, exclude_unset=True), variables)
-    elif isinstance(config, str | None):
-        # Like Docker Compose, also read variables from the .env file next to the Compose file.
-        beside = dotenv_values(Path(config).with_name(".env")) if config and Path(config).is_file() else {}
-        plan = plan_of(config, {key: value for key, value in beside.items() if value is not None} | variables)
-    else:
-        raise ConfigError(f"{type(config).__name__} is not supported: use an image name, a file or a ComposeConfig")
-    return plan
+        return compose_plan(config.model_dump(by_alias=True, exclude_unset=True), variables, images)
+    if isinstance(config, str | None):
+        return plan_of(config, variables, images)
+    raise ConfigError(f"{type(config).__name__} is not supported: use an image name, a file or a ComposeConfig")
 
 
 @lru_cache(maxsize=1000)
