@@ -28,9 +28,7 @@ def size_of(service: Section) -> Size:
     if reserved_cpu := reservations.millicores("cpus"):
         cpu = cpu or max(reserved_cpu, DEFAULT_MILLICORES)
     limit = _agreed(service, "mem_limit", service.size_bytes("mem_limit"), limits.size_bytes("memory"))
-    memory = _agreed(
-        service, "mem_reservation", service.size_bytes("mem_reservation"), reservations.size_bytes("memory")
-    )
+    memory = max(service.size_bytes("mem_reservation") or 0, reservations.size_bytes("memory") or 0)
     if limit is None:
         values = service.source.variables.values
         default, default_limit = (size_bytes(values.get(it, ""), it) for it in (MEMORY_VARIABLE, MEMORY_LIMIT_VARIABLE))
