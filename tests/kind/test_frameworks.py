@@ -302,10 +302,10 @@ def test_inspect_cleanup_command_deletes_only_the_sandboxes_that_an_inspect_eval
     assert [each.name for each in client.list()] == [other.name]
 
 
-def test_inspect_eval_rejects_a_task_with_only_a_dockerfile_before_the_first_sample(user):
+def test_inspect_eval_asks_for_a_registry_before_the_first_sample_if_the_task_has_only_a_dockerfile(user):
     (user.folder / "compose.yaml").rename(user.folder / "Dockerfile")
 
     output = user.inspect(*evaluation("sleep"))
 
-    assert "Dockerfile: Sandberth builds no images: build the image, push it" in output
-    assert not user.log().get("samples")
+    assert "SANDBERTH_INSPECT_REGISTRY" in output
+    assert not list(user.folder.glob("logs/*.json")) or not user.log().get("samples")

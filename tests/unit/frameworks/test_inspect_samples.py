@@ -1,6 +1,7 @@
 """How many Sandboxes a run creates, what it does without in an older cluster, and what counts as a lost sample."""
 
 import asyncio
+import re
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -125,14 +126,14 @@ async def call(sample, error=None):
         SandboxNotFound("default", "box", "has lost its Pod"),
         ExecInterrupted("the connection broke"),
         ExecTimeout(("sleep",), 1, killed=False),
-        Unreachable("no response"),
+        Unreachable("GET", "/api", OSError("no route")),
     ],
 )
 async def test_call_with_an_unknown_result_fails_itself_and_all_later_calls(error):
     sample = RunningSample(None, Plan({}))
 
     for each in (error, None):
-        with pytest.raises(SampleLostError, match=str(error)):
+        with pytest.raises(SampleLostError, match=re.escape(str(error))):
             await call(sample, each)
 
 
