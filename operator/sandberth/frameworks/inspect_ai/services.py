@@ -45,6 +45,7 @@ _SECURITY_OPTIONS: dict[str, dict[str, Any]] = {
     "seccomp=unconfined": {"seccompProfile": {"type": "Unconfined"}},
     "apparmor=unconfined": {"appArmorProfile": {"type": "Unconfined"}},
 }
+_LOCAL_PORT = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0)[:/ ]([0-9]{2,5})\b")
 _LONGEST_PAUSE_SECONDS = 1.0
 
 
@@ -87,7 +88,7 @@ class ComposeService:
         self.aliases = [name, *filter(None, (self.hostname, keys.text("container_name")))]
         self.networks = self._networks()
         self.extra_hosts = keys.pairs("extra_hosts", "=:")
-        self.ports = set(_ports(keys))
+        self.ports = {*_ports(keys), *_checked_ports(self.health_check)}
         for key, difference in _IGNORED.items():
             if keys.take(key) is not None:
                 keys.warn(key, difference)
@@ -238,6 +239,12 @@ def _ports(keys: Section) -> Iterator[tuple[int, str]]:
         first, last, protocol = (found or entry.reject("target", "must be a port, such as 80 or 8080:80")).groups()
         protocol = (protocol or entry.text("protocol") or "tcp").lower()
         yield from ((port, protocol) for port in range(int(first), int(last or first) + 1))
+
+
+def _checked_ports(check: HealthCheck | None) -> Iterator[tuple[int, str]]:
+    """Yield the local ports of a health check. Another service on such a port would pass the check in its place."""
+    for port in _LOCAL_PORT.findall(" ".join(check.command) if check else ""):
+        yield int(port), "tcp"
 
 
 def _health_check(check: Section) -> HealthCheck | None:

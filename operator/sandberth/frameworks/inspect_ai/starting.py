@@ -5,6 +5,7 @@ from itertools import count
 
 from sandberth.client import AsyncSandbox, ExecError, ExecTimeout, SandberthError, SandboxNotRunning, UserUnavailable
 from sandberth.client.tasks import cancel
+from sandberth.frameworks.inspect_ai.mounts import wait_and_copy
 from sandberth.frameworks.inspect_ai.plan import HealthCheck, Plan, Service
 from sandberth.kube.api.retries import backoff_seconds
 from sandberth.kube.names import PlacedReason, ReadyReason, SandboxCondition
@@ -42,7 +43,7 @@ async def wait_until_ready(sandbox: AsyncSandbox, plan: Plan, seconds: float) ->
     """Raise BlockedError at once for a policy's refusal, and for another obstacle once it has lasted."""
     loop_time = asyncio.get_running_loop().time
     first_seen_at: dict[str, float] = {}
-    waiting = asyncio.create_task(sandbox.wait(timeout=seconds))
+    waiting = asyncio.create_task(wait_and_copy(sandbox, plan, seconds))
     try:
         while not (await asyncio.wait([waiting], timeout=_POLL_SECONDS))[0]:
             if error := _obstacle(sandbox):

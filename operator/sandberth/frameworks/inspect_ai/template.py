@@ -24,6 +24,9 @@ Object = dict[str, Any]
 FILES_CONTAINER = "sandberth-files"
 _FILES = "/.sandberth"
 COPIED_MARKER = f"{_FILES}/copied"
+WAITING = "waiting for the task's files"
+# The last pause lets the command that writes the marker end before its container does.
+_WAIT = f'echo "{WAITING}"; until [ -e {COPIED_MARKER} ]; do sleep 0.1 || sleep 1; done; echo done; sleep 1'
 _LABEL = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 _HELPER_MILLICORES = 100
 _SEED = (
@@ -206,7 +209,7 @@ class _Volumes:
 
     def init_containers(self) -> Iterator[Object]:
         steps = [f"{{ cat /etc/hosts; printf '%s\\n' \"$@\"; }} > {_FILES}/hosts"] if self._hosts else []
-        steps += [f"until [ -e {COPIED_MARKER} ]; do sleep 0.1 || sleep 1; done"] if self.copies else []
+        steps += [_WAIT] if self.copies else []
         if steps:
             lines = [f"{address} {name}" for name, address in self._hosts.items()]
             yield _helper(FILES_CONTAINER, self._default, "; ".join(steps), lines, {self._name("files"): _FILES})
