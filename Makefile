@@ -161,6 +161,10 @@ test-kind: venv docker frameworks ## tests against real kubelets, in a kind clus
 	$(BIN)/pytest -q -n 5 --maxschedchunk 1 -m "not alone and not soak" tests/kind
 	$(BIN)/pytest -q -m "alone and not soak" tests/kind
 
+.PHONY: count-evaluations
+count-evaluations: programs ## which of Inspect's public evaluations the provider accepts, with dry runs (OPTIONS=--warnings)
+	$(BIN)/python -m tests.evaluations $(OPTIONS)
+
 GVISOR_TESTS = $(addprefix tests/kind/test_,$(addsuffix .py,frameworks untrusted_code commands client files_and_ports pools))
 test-gvisor: venv docker frameworks ## commands, files, pools and frameworks under gVisor, in the kindtest cluster (Go builds it once)
 	$(BIN)/python -m tests.gvisor.programs --check || \
