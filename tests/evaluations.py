@@ -39,6 +39,8 @@ VERSION = "0.28.0"
 NAMESPACE = "default"
 WITHOUT_FILE = ("apps", "humaneval", "mbpp", "usaco")
 WITH_DOCKERFILES = ("cyberseceval_2", "gdpval", "scicode", "threecb", "vimgolf_challenges")
+# Inspect passes a sample's own Compose file to another provider only if it has a usual name, which these two lack.
+NOT_PASSED_ON = ("agent_bench", "mle_bench")
 # These evaluations write their Compose file when they run. Each entry has the keys that the evaluation's code sets.
 GENERATED = """
 agent_bench:
@@ -92,7 +94,10 @@ def configurations(root: Path) -> dict[str, list[Path | None]]:
 def plan_for(path: Path | None) -> Plan:
     """Plan a configuration for a sample that has all the metadata which the file refers to."""
     metadata = re.findall(r"SAMPLE_METADATA_\w+", path.read_text()) if path else []
-    return plan_of(path and str(path), dict.fromkeys(metadata, "x"))
+    plan = plan_of(path and str(path), dict.fromkeys(metadata, "x"))
+    if path and path.parent.name in NOT_PASSED_ON:
+        raise ConfigError("Inspect does not pass on its samples' files: name them like NAME-compose.yaml")
+    return plan
 
 
 @contextmanager
@@ -138,10 +143,8 @@ def needs_of(plan: Plan) -> set[str]:
     """Return what an accepted configuration needs besides a cluster with the default settings."""
     fields = json.dumps(plan.fields)
     marks = {"a GPU": GPU, "privileged containers": '"privileged"', "allow-internet": '"Internet"'}
-    marks |= {"a RuntimeClass": "runtime_?class_?name"}
-    return {need for need, mark in marks.items() if re.search(mark, fields, re.IGNORECASE)} | (
-        {"a registry"} if plan.builds else set()
-    )
+    needs = {need for need, mark in marks.items() if mark in fields}
+    return needs | {"a registry"} if plan.builds else needs
 
 
 def main() -> int:

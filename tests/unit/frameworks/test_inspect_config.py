@@ -57,6 +57,7 @@ MANIFEST = {
         "imagePullPolicy": "Never",
         "runtimeClassName": "gvisor",
         "runAs": "NonRoot",
+        "allowPrivilegeEscalation": True,
         "network": "Internet",
         "stdin": True,
         "tty": True,
@@ -97,15 +98,18 @@ def body_of(plan: Plan) -> dict:
     [(None, "python:3.12-bookworm"), ("ubuntu", "ubuntu"), ("host:5000/a/b@sha256:0a", "host:5000/a/b@sha256:0a")],
 )
 def test_inspect_task_without_a_config_file_gets_an_isolated_sandbox_with_the_given_or_default_image(config, image):
-    assert plan_of(config, {}) == Plan({"image": image, "run_as": "Root", "network": "Isolated"})
+    plan = plan_of(config, {})
+
+    assert plan.fields.items() >= {"image": image, "run_as": "Root", "network": "Isolated"}.items()
+    assert (plan.services, plan.warnings) == ((Service(image=image),), ())
 
 
 @pytest.mark.parametrize(
     ("config", "message"),
     [
-        ("/task/Dockerfile", "builds no images"),
-        ("Dockerfile.gpu", "builds no images"),
-        ("gpu.Dockerfile", "builds no images"),
+        ("/task/Dockerfile", "No such file"),
+        ("Dockerfile.gpu", "No such file"),
+        ("gpu.Dockerfile", "No such file"),
         ("nonesuch.yaml", "nonesuch.yaml: No such file"),
         ("/usr", "is a folder; name a file, or an image with its tag, such as usr:latest"),
     ],
@@ -134,6 +138,7 @@ def test_compose_file_with_yaml_anchors_gives_the_same_sandbox_for_any_encoding_
             "env": {"PORT": "8080"},
             "network": "Isolated",
             "run_as": "AlwaysRoot",
+            "allow_privilege_escalation": True,
         },
         (Service("main", user="1000", working_dir="/work", program=("sh", "-c", 'echo "é"; sleep infinity')),),
     )
@@ -150,12 +155,22 @@ def test_compose_file_with_yaml_anchors_gives_the_same_sandbox_for_any_encoding_
         ("mem_limit: 2Gi", "memory", "2Gi"),
         ("mem_limit: 1073741824", "memory", "1Gi"),
         ("deploy: {resources: {limits: {cpus: '1.5'}}}", "cpu", "1500m"),
-        ("deploy: {resources: {limits: {memory: 1024M}, reservations: {memory: 1M}}}\nmem_limit: 1g", "memory", "1Gi"),
+        ("deploy: {resources: {limits: {memory: 1024M}, reservations: {memory: 1M}}}\nmem_limit: 1g", "memory", "1Mi"),
         ("platform: linux/arm64/v8", "architecture", "arm64"),
         ("network_mode: bridge", "network", None),
         ("restart: no", "run_as", "Root"),
         ("volumes: []", "image", "python:3.12"),
         ("tty: true", "tty", True),
+        ("platform: linux/x86_64", "architecture", "amd64"),
+        ("platform: linux/aarch64", "architecture", "arm64"),
+        ("environment: {A: True, B: 'True'}", "env", {"A": "true", "B": "True"}),
+        ("deploy: {resources: {reservations: {cpus: 2}}}", "cpu", "2"),
+        ("deploy: {resources: {reservations: {devices: [{count: 2}]}}}", "extended", {"nvidia.com/gpu": 2}),
+        ("security_opt: [no-new-privileges:true]", "allow_privilege_escalation", None),
+        ("runtime: runc", "runtime_class_name", None),
+        ("runtime: gvisor", "runtime_class_name", "gvisor"),
+        ("pull_policy: never", "image_pull_policy", "Never"),
+        ("x-local: true", "image_pull_policy", None),
     ],
 )
 def test_each_supported_compose_key_sets_the_corresponding_sandbox_field(read, keys, field, value):
@@ -208,11 +223,12 @@ def test_compose_service_without_a_command_runs_the_default_command_of_its_image
 @pytest.mark.parametrize(
     ("check", "expected"),
     [
-        ("{test: curl -f localhost}", HealthCheck(("/bin/sh", "-c", "curl -f localhost"), 1, 30, 90)),
+        ("{test: curl -f localhost}", HealthCheck(("/bin/sh", "-c", "curl -f localhost"), 1, 30, 180)),
         (
             "{test: [CMD, ls, /a], interval: 500ms, timeout: 1m30s, retries: 4, start_period: 10s}",
-            HealthCheck(("ls", "/a"), 0.5, 90, 12),
+            HealthCheck(("ls", "/a"), 0.5, 90, 462),
         ),
+        ("{test: [CMD, ls], interval: 1s, timeout: 10s, retries: 30}", HealthCheck(("ls",), 1, 10, 330)),
         ("{test: [NONE]}", None),
         ("{disable: true}", None),
     ],
@@ -230,6 +246,11 @@ def test_inspect_provider_converts_a_compose_healthcheck_to_a_command_with_inter
         ("command: sleep 1", "services.default.command runs without the image's ENTRYPOINT"),
         ("working_dir: /work", "services.default.working_dir has no effect on the image's own program"),
         ("environment: [A=$UNSET]", "the variable UNSET is not set"),
+        ("restart: always", "services.default.restart is ignored: the program is not restarted, which can change"),
+        ("ulimits: {stack: -1}", "services.default.ulimits is ignored: a Pod has its node's limits, which can change"),
+        ("gpus: all", "services.default.gpus[0].count asks for all GPUs, but gets one"),
+        ("ports: ['80:80']", "services.default.ports are not published"),
+        ("entrypoint: a && b", "services.default.entrypoint ends at its first ;"),
     ],
 )
 def test_compose_key_that_behaves_differently_in_a_sandbox_than_in_docker_causes_a_warning(read, keys, warning):
@@ -241,23 +262,15 @@ def test_compose_key_that_behaves_differently_in_a_sandbox_than_in_docker_causes
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ("services: {default: {build: .}}", "services.default.build is not supported: build the image, push it"),
-        (SERVICE + "  db: {image: postgres}", "services has default, db, but only one is supported: run everything"),
-        (service("volumes: [./data:/data]"), "services.default.volumes is not supported: copy files with"),
-        (service("privileged: true\nports: [80]"), "podTemplate instead of the Compose file; services.default.ports"),
         (service("mem_limt: 2g"), "services.default.mem_limt is not supported: did you mean mem_limit"),
         (service("deploy: {replicas: 2}"), "services.default.deploy.replicas is not supported"),
-        (service("deploy: {resources: {reservations: {devices: [{}]}}}"), "reservations.devices is not supported"),
         (service("healthcheck: {test: a, retry: 1}"), "services.default.healthcheck.retry is not supported"),
-        (SERVICE + "networks: {a: {}}", "networks is not supported"),
         (service("network_mode: host"), "network_mode 'host' is not supported: use none"),
         (service("network_mode: $UNSET"), "network_mode '' is not supported"),
-        (service("restart: always"), "restart is not supported"),
         (service("cpus: 0,5"), "cpus must be a number of CPUs above 0, such as 0.5, not '0,5'"),
         (service("cpus: 0"), "cpus must be a number of CPUs above 0"),
         (service("mem_limit: 512"), "mem_limit must be a size of at least 1m"),
-        (service("mem_reservation: 4g"), "mem_reservation needs a limit too"),
-        (service("cpus: 1\ndeploy: {resources: {limits: {cpus: 2}}}"), "cpus differs from deploy.resources.limits"),
+        (service("cpus: 1\ndeploy: {resources: {limits: {cpus: 2}}}"), "cpus differs from deploy.resources"),
         (service("cpus: 1\ncpus: 2"), "line 5 repeats the key cpus"),
         (service("user: agent"), "user needs `command`"),
         (service("working_dir: work"), "working_dir must be an absolute path"),
@@ -270,7 +283,7 @@ def test_compose_key_that_behaves_differently_in_a_sandbox_than_in_docker_causes
         (service("user: ${WHO:?set it}"), "services.default.user: the variable WHO needs a value: set it"),
         (service("user: ${WHO"), "services.default.user: invalid variable"),
         ("services: {default: {image: $IMAGE}}", "image must name an image, such as python:3.12 (not set: IMAGE)"),
-        ("services:\ndefault:\n  image: a", "services must be a map with one service; check the indentation"),
+        ("services:\ndefault:\n  image: a", "services must be a map with at least one service; check the indentation"),
         ("services:\n\tdefault: {}", "check the tab in line 2"),
         (service("cpus: \u201c1\u201d"), "check the left double quotation mark in line 4"),
         ("", "it must be one YAML document"),

@@ -1,0 +1,270 @@
+"""Tests the Compose keys for sizes, builds, several services, volumes and privileges, and .env files."""
+
+import re
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from sandberth.frameworks.inspect_ai.config import plan_of
+from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Copy, Image, Plan
+from sandberth.frameworks.inspect_ai.variables import Variables
+
+MEMORY, LIMIT = "SANDBERTH_INSPECT_MEMORY", "SANDBERTH_INSPECT_MEMORY_LIMIT"
+CHECKED = "healthcheck: {test: check}"
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(content: str, images=None, **variables: str) -> Plan:
+        (tmp_path / "any-name.yml").write_text(content)
+        return plan_of(str(tmp_path / "any-name.yml"), variables, images or {})
+
+    return read
+
+
+def file(default: str = "", top: str = "", **others: str) -> str:
+    services = {"default": default, **others}
+    return "services:\n" + "".join(f"  {name}: {{image: 'a:1', {keys}}}\n" for name, keys in services.items()) + top
+
+
+def pod_of(plan: Plan) -> dict:
+    return plan.fields["template"]["spec"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "variables", "sizes"),
+    [
+        ("", {}, ("512Mi", "4Gi")),
+        ("", {MEMORY: "1Gi", LIMIT: "8g"}, ("1Gi", "8Gi")),
+        ("", {MEMORY: "6Gi"}, ("6Gi", None)),
+        ("", {LIMIT: "256Mi"}, ("256Mi", None)),
+        ("mem_limit: 2g", {MEMORY: "1Gi"}, ("2Gi", None)),
+        ("mem_reservation: 1g", {}, ("1Gi", "4Gi")),
+        ("mem_reservation: 5g", {}, ("5Gi", None)),
+        ("mem_reservation: 1g, mem_limit: 2g", {}, ("1Gi", "2Gi")),
+    ],
+)
+def test_memory_sizes_come_from_the_service_and_then_from_the_variables(read, keys, variables, sizes):
+    for plan in (read(file(keys), **variables), *([] if keys else [plan_of("a:1", variables)])):
+        assert (plan.fields["memory"], plan.fields.get("memory_limit")) == sizes
+
+
+@pytest.mark.parametrize(
+    ("image", "policy"),
+    [("a", "IfNotPresent"), ("host:5000/a", "IfNotPresent"), ("a:latest", "IfNotPresent"), ("a:1", None)],
+)
+def test_image_with_the_tag_latest_is_pulled_only_if_it_is_missing(image, policy):
+    assert plan_of(image, {}).fields.get("image_pull_policy") == policy
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        (r'bash -c "echo \$$HOME"', ("bash", "-c", "echo $HOME")),
+        (r"""a\ b '\c' "" d"e"'f' #g""", ("a b", r"\c", "", "def", "#g")),
+        ("a 2>b", ("a",)),
+    ],
+)
+def test_command_is_split_into_words_as_by_compose(read, command, words):
+    assert read(f"services:\n default:\n  image: a\n  command: |\n   {command}").services[0].program == words
+
+
+def test_dockerfile_is_built_in_its_folder_and_runs_its_entrypoint_as_its_user_without_a_network(tmp_path):
+    (dockerfile := tmp_path / "$a.Dockerfile").touch()
+    (build,) = plan_of(str(dockerfile), {}).builds
+
+    plan = plan_of(str(dockerfile), {}, {build: Image("built@sha256:0", "agent", ("/init",), ("serve",))})
+
+    assert build == Build(tmp_path, dockerfile)
+    assert plan.fields.items() >= {"image": "built@sha256:0", "network": "Isolated", "run_as": "AlwaysRoot"}.items()
+    assert (plan.services[0].user, plan.services[0].program) == ("agent", ("/init", "tail", "-f", "/dev/null"))
+
+
+def test_equal_builds_of_two_services_are_listed_once(read, tmp_path):
+    keys = "platform: linux/x86_64, build: {context: %s, dockerfile: D, target: t, args: [B, A=1, UNSET]}"
+
+    plan = read(file(keys % "x", other=keys % "./x/"), B="2")
+
+    assert plan.builds == (Build(tmp_path / "x", tmp_path / "x/D", (("A", "1"), ("B", "2")), "t", "linux/amd64"),)
+
+
+def test_own_program_of_an_image_with_a_user_never_runs_as_root(read):
+    plan = read(file(), {"a:1": Image("a:1", "agent")})
+
+    assert (plan.fields["run_as"], plan.fields["args"], plan.services[0].user) == ("Root", [], None)
+
+
+def test_services_start_in_the_order_and_on_the_conditions_of_depends_on(read):
+    plan = read(
+        file(
+            "command: a, depends_on: {job: {condition: service_completed_successfully}, web: {}}",
+            job="depends_on: {db: {condition: service_healthy}}",
+            db=f"{CHECKED}, command: [$$(A)], user: '7:8'",
+            cache="restart: always",
+            web=CHECKED,
+        )
+    )
+
+    pod = pod_of(plan)
+    assert [(each["name"], each.get("restartPolicy")) for each in pod["initContainers"]] == [
+        ("cache", "Always"),
+        ("db", "Always"),
+        ("job", None),
+    ]
+    assert [each["name"] for each in pod["containers"]] == ["web", "default"]
+    db = pod["initContainers"][1]
+    assert (db["args"], db["startupProbe"]["exec"]["command"]) == (["$$(A)"], ["/bin/sh", "-c", "check"])
+    assert db["securityContext"].items() >= {"runAsUser": 7, "runAsGroup": 8}.items()
+    checked = [(each.name, bool(each.health_check)) for each in plan.services]
+    assert checked == [("default", False), ("db", False), ("cache", False), ("web", True)]
+
+
+def test_each_service_may_use_one_cpu_but_only_the_default_one_reserves_it(read):
+    resources = [each["resources"] for each in pod_of(read(file(web="")))["containers"]]
+
+    assert [each["requests"] for each in resources] == [{"cpu": cpu, "memory": "512Mi"} for cpu in ("1", "100m")]
+    assert [each["limits"] for each in resources] == [{"cpu": "1", "memory": "4Gi"}] * 2
+
+
+@pytest.mark.parametrize(
+    ("content", "network"),
+    [
+        (file(web=""), None),
+        (file("", "networks: {default: {internal: true}}", web=""), "Isolated"),
+        (file("networks: [a, b]", "networks: {a: {internal: true}, b: }"), None),
+        (file("", "x-inspect_k8s_sandbox: {allow_domains: [a.example]}"), "Internet"),
+        (file("", "x-inspect_k8s_sandbox: {allow_domains: []}"), "Isolated"),
+        (file("network_mode: none", "x-inspect_k8s_sandbox: {allow_domains: [a.example]}"), "Isolated"),
+    ],
+)
+def test_network_is_never_wider_than_the_file_allows(read, content, network):
+    assert read(content).fields.get("network") == network
+
+
+def test_host_names_that_kubernetes_rejects_are_written_by_an_init_container(read):
+    pod = pod_of(read(file("extra_hosts: ['a.example:::1']", web_1="container_name: www")))
+
+    aliases = {each["hostnames"][0]: each["ip"] for each in pod["hostAliases"]}
+    assert aliases == {"default": "127.0.0.1", "www": "127.0.0.1", "a.example": "::1"}
+    assert pod["initContainers"][0]["command"][-1] == "127.0.0.1 web_1"
+    assert [each["volumeMounts"][0]["mountPath"] for each in pod["containers"]] == ["/etc/hosts"] * 2
+
+
+def test_folder_that_two_services_mount_is_copied_once_and_read_only(read, tmp_path):
+    long_form = "volumes: [{type: bind, source: data, target: /b, read_only: true}]"
+
+    plan = read(file("volumes: ['./data:/a:ro']", web=long_form))
+
+    assert plan.copies == (Copy(tmp_path / "data", "/.sandberth/0"),)
+    assert [each["volumeMounts"][0]["readOnly"] for each in pod_of(plan)["containers"]] == [True, True]
+
+
+def test_privileges_change_the_default_capabilities_of_docker(read):
+    keys = "cap_add: [CAP_SYS_PTRACE], cap_drop: [mknod], security_opt: [seccomp=unconfined]"
+
+    context = pod_of(read(file(keys)))["containers"][0]["securityContext"]
+
+    assert {"SYS_PTRACE", "SYS_CHROOT", "MKNOD", "NET_RAW"} & {*context["capabilities"]["add"]} == {
+        "SYS_PTRACE",
+        "SYS_CHROOT",
+    }
+    assert (context["seccompProfile"], context["allowPrivilegeEscalation"]) == ({"type": "Unconfined"}, True)
+
+
+def test_included_file_has_its_own_folder_and_env_file_and_may_include_itself(read, tmp_path):
+    (tmp_path / "db").mkdir()
+    (tmp_path / "db/.env").write_text("CONTEXT=image")
+    (tmp_path / "db/db.yaml").write_text("include: [db.yaml]\nservices: {db: {build: $CONTEXT}}")
+
+    assert read(file(top="include: [{path: db/db.yaml}]")).builds[0].context == tmp_path / "db/image"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_environment_overrides_env_files_whose_values_can_use_the_adjacent_env_file(read, tmp_path, encoding):
+    (tmp_path / ".env").write_text("TAG=é\r\nSHELLS=file\r\n", encoding)
+    (tmp_path / "a.env").write_text("A=$TAG\r\nB=1\r\nC=$SHELLS", encoding)
+
+    plan = read(file("env_file: [a.env, {path: no.env, required: false}], environment: [B=2]"), SHELLS="shell")
+
+    assert plan.fields["env"] == {"A": "é", "B": "2", "C": "shell"}
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("HOST=r.example\nA=$HOST/team", "r.example/team"),
+        ("A='${X} \\n it\\'s'", "${X} \\n it's"),
+        ("TAG=a\nA=${TAG}", "b"),
+        ("A=${UNSET-d}", "d"),
+        ("# A=1\n\n export A = x#y z # note", "x#y z"),
+        ('A: "1\n\\"2\\"\\t\\$TAG $TAG" # note', '1\n"2"\t$TAG b'),
+        ("A=\nTAG", ""),
+    ],
+)
+def test_env_file_is_read_as_by_compose(text, value):
+    assert Variables({"TAG": "b"}).parse(text)["A"] == value
+
+
+@pytest.mark.parametrize("line", ['A="secret', "A B=secret", "=secret"])
+def test_error_for_an_env_file_names_the_line_but_does_not_show_it(line):
+    with pytest.raises(ConfigError, match=r"^line 2 must be NAME=value, with any quotes closed$"):
+        Variables({}).parse(f"OK=1\n{line}")
+
+
+def test_env_file_whose_values_keep_doubling_is_rejected():
+    with pytest.raises(ConfigError, match="longer than 1 MiB"):
+        Variables({}).parse("A=x\n" + "A=$A$A\n" * 30)
+
+
+@given(st.lists(st.sampled_from([*"A=:'\"\\${}-?# \t\r\n\0é", "export ", "A="])).map("".join))
+def test_any_env_file_gives_variables_or_a_config_error(text):
+    with suppress(ConfigError):
+        assert all(re.fullmatch(r"[^\s=]+", name) for name in Variables({}).parse(text))
+
+
+@given(st.text(st.characters(exclude_characters="\r")))
+def test_any_escaped_value_in_double_quotes_is_read_back(value):
+    escaped = re.sub(r'[\\"$]', r"\\\g<0>", value)
+
+    assert Variables({}).parse(f'A="{escaped}"\nB=1') == {"A": value, "B": "1"}
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (file("networks: [a]", "networks: {a: }", web=""), "networks keep default and web apart"),
+        (file("network_mode: none", web="network_mode: none"), "networks keep default and web apart"),
+        (file("network_mode: bridge", web=""), "networks keep default and web apart"),
+        (
+            file("networks: [a, default]", "networks: {a: {internal: true}}", web="networks: [a]"),
+            "give the internet to only one of default and web",
+        ),
+        (file("networks: [typo]"), "networks names typo, which the top-level `networks` must declare"),
+        (file("", "networks: {default: {external: true}}"), "networks.default.external is not supported"),
+        (file("expose: [79-81]", web="ports: ['1:80']"), "default and web both use port 80"),
+        (file("expose: [80]", web="healthcheck: {test: nc -z localhost 80}"), "default and web both use port 80"),
+        (file("depends_on: [db]"), "depends_on names db, which is not a service"),
+        (file("depends_on: [db]", db="depends_on: [default]"), "depends_on forms a cycle"),
+        (file("depends_on: {db: {condition: service_healthy}}", db=""), "give it a `healthcheck`"),
+        (file(db="user: postgres"), "services.db.user must be a number"),
+        (file("platform: linux/amd64", db="platform: linux/arm64"), "services differ in `platform`"),
+        ("services: {a: {image: a}, b: {image: b}}", "services must have one default"),
+        (file("volumes: ['./out:/out']"), "./out is writable, but a Sandbox cannot write to this machine: add `:ro`"),
+        (file("volumes: ['/run/a.sock:/a.sock:ro']"), "belongs to this machine"),
+        (file("volumes: ['data:/data']"), "volumes names data, which the top-level `volumes` must declare"),
+        (file("extra_hosts: ['a:host-gateway']"), "a Sandbox cannot reach this machine"),
+        (file("extra_hosts: ['web:192.0.2.1']", web=""), "gives web a second address"),
+        (file("env_file: no.env"), "no.env, which does not exist"),
+        (file("build: {context: ., ssh: [default]}"), "build.ssh is not supported"),
+        (file("runtime: nvidia"), "runtime gives no GPU in a cluster: set `gpus`"),
+        (file("security_opt: [seccomp=a.json]"), "security_opt 'seccomp=a.json' is not supported"),
+        (file("mem_reservation: 2g, mem_limit: 1g"), "mem_reservation exceeds the memory limit"),
+        (file(top="include: [no.yaml]"), "include[0].path cannot be read"),
+    ],
+    ids=lambda value: value[-30:],
+)
+def test_file_that_would_mean_something_else_in_a_pod_is_rejected(read, content, message):
+    with pytest.raises(ConfigError, match=re.escape(message)):
+        read(content)
