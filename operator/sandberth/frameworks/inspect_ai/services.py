@@ -145,7 +145,7 @@ def _image(keys: Section, build: Build | None, images: Images) -> tuple[Image, P
         unset = f" (not set: {', '.join(sorted(missing))})" if missing else ""
         keys.reject("image", f"must name an image, such as python:3.12{unset}")
     if policy and policy not in _PULL_POLICIES:
-        keys.reject("pull_policy", "must be always, missing or never")
+        keys.warn("pull_policy", "has no effect unless it is always, missing or never")
     # Docker pulls only a missing image, which is also what `x-local` needs. Kubernetes always pulls the tag `latest`.
     is_latest = "@" not in name and name.rpartition("/")[2].partition(":")[2] in {"", "latest"}
     return images.get(name, Image(name)), _PULL_POLICIES.get(policy) or ("IfNotPresent" if is_latest else None)

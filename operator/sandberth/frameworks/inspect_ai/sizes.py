@@ -1,5 +1,6 @@
 """Reads a service's CPU, memory and GPUs. Docker limits nothing by default, so the default memory limit is generous."""
 
+import re
 from dataclasses import dataclass
 
 from sandberth.frameworks.inspect_ai.section import Section, size_bytes
@@ -57,4 +58,4 @@ def _gpus(device: Section) -> int:
     if count in {"all", "-1"}:
         device.warn("count", "asks for all GPUs, but gets one, which can change a result. Set a number")
         return 1
-    return int(count) if count.isdecimal() else device.reject("count", "must be a whole number or all")
+    return int(count) if re.fullmatch("[0-9]{1,4}", count) else device.reject("count", "must be a whole number or all")

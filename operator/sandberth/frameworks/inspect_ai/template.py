@@ -42,7 +42,7 @@ def template_plan(services: Sequence[ComposeService], hosts: Mapping[str, str], 
     # `hostAliases` takes only DNS names, whereas Compose also allows names such as web_browser.
     odd_hosts = {name: ip for name, ip in hosts.items() if not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", name)}
     volumes = _Volumes(default, odd_hosts)
-    first, last, found = [], [], {}
+    first, last, found = list[Object](), list[Object](), dict[str, Service]()
     for service in ordered:
         name, condition = names[service.name], awaited.get(service.name)
         container = _container(service, name, is_default=service is default) | volumes.mount(service, name)
@@ -186,7 +186,7 @@ class _Volumes:
 
     def mount(self, service: ComposeService, container: str) -> Object:
         """Return the fields with which a service's container mounts its volumes."""
-        mounts, seeded = [], {}
+        mounts, seeded = list[Object](), dict[str, str]()
         for mount in service.mounts:
             if isinstance(mount.source, Path):
                 copy = self.copies.setdefault(mount.source, Copy(mount.source, f"{_FILES}/{len(self.copies)}"))
