@@ -27,7 +27,6 @@ from inspect_ai.util._sandbox.self_check import *  # noqa: F403
 from scripted import shell_model
 
 from sandberth import AsyncClient
-from sandberth.frameworks.inspect_ai.plan import ConfigError
 from sandberth.frameworks.inspect_ai.provider import SandberthEnvironment
 from sandberth.frameworks.inspect_ai.running import SampleLostError
 from sandberth.frameworks.inspect_ai.starting import StartError
@@ -122,16 +121,6 @@ async def test_inspect_provider_runs_setuid_programs(nobody):
     assert (await nobody.exec(["/opt/id", "-u"])).stdout == "0\n" or "SANDBOX_RUNTIME_CLASS" in os.environ
 
 
-@pytest.mark.skipif("SANDBOX_RUNTIME_CLASS" in os.environ, reason="gVisor ends as a whole, without naming the cause")
-async def test_inspect_provider_names_the_setting_if_a_command_is_killed_for_its_memory(caplog):
-    async with started(compose(mem_limit="64m")) as environment:
-        # With cgroup v2, the whole container ends.
-        with suppress(SampleLostError):
-            await environment.exec(["bash", "-c", "python -c 'data = b\"x\" * (200 << 20)'; true"])
-
-    assert "raise mem_limit" in caplog.text
-
-
 async def test_inspect_provider_puts_the_output_so_far_into_a_timeout_error(root):
     with pytest.raises(SandboxTimeoutError) as raised:
         await root.exec(["sh", "-c", "echo so far; sleep 60"], timeout=3)
@@ -182,6 +171,16 @@ async def test_inspect_provider_runs_exec_remote_commands_as_the_compose_files_u
     assert (await as_in_a_task.exec_remote(["whoami"], stream=False)).stdout == "nobody\n"
 
 
+@pytest.mark.skipif("SANDBOX_RUNTIME_CLASS" in os.environ, reason="gVisor ends as a whole, without naming the cause")
+async def test_inspect_provider_names_the_setting_if_a_command_is_killed_for_its_memory(caplog):
+    async with started(compose(mem_limit="64m")) as environment:
+        # With cgroup v2, the whole container ends.
+        with suppress(SampleLostError):
+            await environment.exec(["bash", "-c", "python -c 'data = b\"x\" * (200 << 20)'; true"])
+
+    assert "raise mem_limit" in caplog.text
+
+
 async def test_inspect_provider_creates_the_sandbox_from_a_manifest_file(tmp_path):
     manifest = tmp_path / "sandberth.yaml"
     manifest.write_text(f"""
@@ -203,7 +202,10 @@ spec: {{image: "{IMAGE}", runAs: NonRoot, resources: {{cpu: 200m, memory: 64Mi}}
 @pytest.mark.parametrize(
     ("keys", "message"),
     [
-        ({"healthcheck": ComposeHealthcheck(test="echo not yet; false", interval="100ms")}, "exit code 1 not yet"),
+        (
+            {"healthcheck": ComposeHealthcheck(test="echo not yet; false", interval="100ms", timeout="3s", retries=1)},
+            "exit code 1 not yet",
+        ),
         ({"entrypoint": ["nonesuch"]}, "nonesuch was not found"),
     ],
 )
@@ -298,5 +300,6 @@ async def test_inspect_provider_uses_the_tasks_own_file_and_only_otherwise_that_
 async def test_inspect_provider_rejects_a_file_that_inspect_does_not_pass_on(declared_by, tmp_path):
     samples = [Sample("Which?", sandbox=("docker", "unusual.yml") if declared_by == "sample" else None)]
 
-    with pytest.raises(ConfigError, match=r"does not pass .*unusual\.yml"):
-        await evaluate(samples, tmp_path, config="unusual.yml" if declared_by == "task" else compose())
+    log = await evaluate(samples, tmp_path, config="unusual.yml" if declared_by == "task" else compose())
+
+    assert "does not pass the docker configuration unusual.yml" in log.error.message
