@@ -173,6 +173,12 @@ def test_privileges_change_the_default_capabilities_of_docker(read):
     assert (context["seccompProfile"], context["allowPrivilegeEscalation"]) == ({"type": "Unconfined"}, True)
 
 
+def test_capability_that_docker_has_by_default_can_be_added_to_a_single_service(read):
+    (container,) = pod_of(read(file("cap_add: [SYS_CHROOT]")))["containers"]
+
+    assert "SYS_CHROOT" in container["securityContext"]["capabilities"]["add"]
+
+
 def test_included_file_has_its_own_folder_and_env_file_and_may_include_itself(read, tmp_path):
     (tmp_path / "db").mkdir()
     (tmp_path / "db/.env").write_text("CONTEXT=image")

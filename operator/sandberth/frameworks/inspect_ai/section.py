@@ -68,6 +68,9 @@ class Section:
         self._known.append(key)
         return key in self._unread
 
+    def has_entries(self, key: str) -> bool:
+        return bool(self._unread.get(key))
+
     def path(self, key: str) -> str:
         return f"{self._path}.{key}".removeprefix(".")
 

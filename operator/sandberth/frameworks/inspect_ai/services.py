@@ -82,6 +82,7 @@ class ComposeService:
         self.runtime = "" if (runtime := keys.text("runtime")) == "runc" else runtime
         if runtime == "nvidia" and not self.size.gpus:
             keys.reject("runtime", "gives no GPU in a cluster: set `gpus`")
+        self._sets_capabilities = keys.has_entries("cap_add") or keys.has_entries("cap_drop")
         self.security = _security(keys)
         self.mounts = [mount for entry in keys.entries("volumes", "short") if (mount := _mount(entry))]
         self.hostname = keys.text("hostname")
@@ -97,8 +98,8 @@ class ComposeService:
     @property
     def needs_template(self) -> bool:
         has_privileges = self.security.keys() != {"capabilities", "allowPrivilegeEscalation"}
-        has_capabilities = set(self.security["capabilities"]["add"]) != _CAPABILITIES
-        return any((has_privileges, has_capabilities, self.mounts, self.shm_bytes, self.hostname, self.extra_hosts))
+        others = (self._sets_capabilities, self.mounts, self.shm_bytes, self.hostname, self.extra_hosts)
+        return has_privileges or any(others)
 
     def _networks(self) -> set[str] | Literal["bridge"]:
         keys = self.keys
