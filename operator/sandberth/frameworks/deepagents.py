@@ -18,7 +18,7 @@ _TIMEOUT_EXIT_CODE = 124  # Other deepagents backends also report a timeout as 1
 _MAX_OUTPUT_BYTES = 10 * 2**20
 _MAX_DOWNLOAD_BYTES = 2**30  # deepagents takes a file as one object in memory.
 _INVALID_PATH = "invalid_path"
-_ERROR_CODES = {
+_ERROR_CODES: dict[type[SandberthError], str] = {
     FileNotFound: "file_not_found",
     PermissionDenied: "permission_denied",
     IsADirectory: "is_directory",

@@ -102,11 +102,18 @@ async def test_samples_fail_without_a_sandbox_of_their_own_just_after_their_imag
     assert len(cluster.created) == 1
 
 
-@pytest.mark.parametrize("reason", ["NoEligibleNode", "QuotaExceeded"])
-async def test_sample_keeps_waiting_for_room(reason, monkeypatch):
+@pytest.mark.parametrize(
+    ("kind", "reason", "message"),
+    [
+        ("Placed", "NoEligibleNode", "full"),
+        ("Placed", "QuotaExceeded", "full"),
+        ("Ready", "ImagePullFailed", "ErrImagePull: pull QPS exceeded"),
+    ],
+)
+async def test_sample_keeps_waiting_for_room_or_for_its_turn_to_pull(kind, reason, message, monkeypatch):
     monkeypatch.setattr(starting, "_PATIENCE_SECONDS", 0)
     monkeypatch.setattr(starting, "_POLL_SECONDS", 0)
-    cluster = Cluster(obstacle={"type": "Placed", "reason": reason, "message": "full"})
+    cluster = Cluster(obstacle={"type": kind, "reason": reason, "message": message})
 
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(cluster.start(), 0.1)

@@ -43,10 +43,15 @@ async def wait_until_ready(sandbox: AsyncSandbox, plan: Plan, seconds: float) ->
     """Raise BlockedError at once for a policy's refusal, and for another obstacle once it has lasted."""
     loop_time = asyncio.get_running_loop().time
     first_seen_at: dict[str, float] = {}
+    is_throttled = False
     waiting = asyncio.create_task(wait_and_copy(sandbox, plan, seconds))
     try:
         while not (await asyncio.wait([waiting], timeout=_POLL_SECONDS))[0]:
-            if error := _obstacle(sandbox):
+            if (error := _obstacle(sandbox)) is None:
+                continue
+            # A kubelet limits its rate of pulls. It then backs off, and may no longer say why.
+            is_throttled = "QPS exceeded" in error.message or (is_throttled and "ImagePullBackOff" in error.message)
+            if not is_throttled:
                 seconds_blocked = loop_time() - first_seen_at.setdefault(error.reason, loop_time())
                 if error.is_refusal or seconds_blocked >= _PATIENCE_SECONDS:
                     raise error
@@ -58,8 +63,7 @@ async def wait_until_ready(sandbox: AsyncSandbox, plan: Plan, seconds: float) ->
 def _obstacle(sandbox: AsyncSandbox) -> BlockedError | None:
     for kind in (SandboxCondition.PLACED, SandboxCondition.READY):
         condition = sandbox.status.condition(kind)
-        # A kubelet limits its rate of pulls, and tries those beyond the limit again.
-        if condition and condition.reason in _OBSTACLES and "QPS exceeded" not in condition.message:
+        if condition and condition.reason in _OBSTACLES:
             return BlockedError(sandbox.name, condition.reason, condition.message)
     return None
 
