@@ -41,7 +41,7 @@ def fallbacks_for(error: BaseException, plan: Plan) -> set[Fallback]:
         if not plan.fields.get("allow_privilege_escalation"):
             return {Fallback.NO_ROOT}
         # The only level of Pod Security that forbids privilege escalation also forbids root.
-        return {Fallback.NO_SETUID, *([Fallback.NO_ROOT] if "violates PodSecurity" in error.message else [])}
+        return {Fallback.NO_SETUID, *([Fallback.NO_ROOT] if "violates PodSecurity" in error.cause else [])}
     return {Fallback.NO_ROOT} if isinstance(error, UserUnavailable) else set()
 
 

@@ -35,7 +35,7 @@ class BlockedError(StartError):
     def __init__(self, name: str, reason: str, message: str) -> None:
         super().__init__(f"Sandbox {name} {_OBSTACLES[reason]}: {message}")
         self.reason = reason
-        self.message = message
+        self.cause = message  # Inspect would show an attribute `message` in place of the whole text.
         self.is_refusal = reason == PlacedReason.REFUSED_BY_POLICY and "failed calling webhook" not in message
 
 
@@ -50,7 +50,7 @@ async def wait_until_ready(sandbox: AsyncSandbox, plan: Plan, seconds: float) ->
             if (error := _obstacle(sandbox)) is None:
                 continue
             # A kubelet limits its rate of pulls. It then backs off, and may no longer say why.
-            is_throttled = "QPS exceeded" in error.message or (is_throttled and "ImagePullBackOff" in error.message)
+            is_throttled = "QPS exceeded" in error.cause or (is_throttled and "ImagePullBackOff" in error.cause)
             if not is_throttled:
                 seconds_blocked = loop_time() - first_seen_at.setdefault(error.reason, loop_time())
                 if error.is_refusal or seconds_blocked >= _PATIENCE_SECONDS:
