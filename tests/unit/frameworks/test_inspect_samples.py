@@ -144,9 +144,19 @@ async def test_call_with_an_unknown_result_fails_itself_and_all_later_calls(erro
             await call(sample, each)
 
 
+async def test_first_timeout_warns_of_a_cpu_limit_that_the_task_has_not_set(caplog):
+    sample = RunningSample(SimpleNamespace(name="box"), Plan({}))
+
+    for _ in range(2):
+        with pytest.raises(ExecTimeout):
+            await call(sample, ExecTimeout(("make",), 1, killed=True))
+
+    assert caplog.text.count("only one CPU") == 1
+
+
 @pytest.mark.parametrize("error", [ExecTimeout(("sleep",), 1, killed=True), FileNotFound("/a")])
 async def test_call_that_fails_by_itself_does_not_fail_the_sample(error):
-    sample = RunningSample(None, Plan({}))
+    sample = RunningSample(None, Plan({"cpu": "2"}))
 
     with pytest.raises(type(error)):
         await call(sample, error)

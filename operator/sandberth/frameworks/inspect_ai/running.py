@@ -20,6 +20,7 @@ from sandberth.kube.names import SandboxCondition
 
 LOG = logging.getLogger(__name__)
 _MEMORY_FIX = "raise mem_limit in the Compose file, or SANDBERTH_INSPECT_MEMORY_LIMIT if the task sets none"
+_CPU_FIX = "unlike under Docker, a service may use only one CPU unless the Compose file sets `cpus`"
 _KILLED_EXIT_CODE = 137
 _FIND_MEMORY_KILL = (
     "PATH=/usr/bin:/bin:$PATH; "
@@ -36,7 +37,7 @@ class RunningSample:
         self.sandbox = sandbox
         self.plan = plan
         self.loss = ""
-        self._has_warned_of_memory = False
+        self._has_warned_of_memory = self._has_warned_of_cpu = False
         # The client's own queue gives up when it stands still, whereas Docker's commands wait as long as it takes.
         self._slots = asyncio.Semaphore(COMMANDS_AT_ONCE)
 
@@ -53,11 +54,17 @@ class RunningSample:
             except SandberthError as error:
                 # A timeout whose kill is unconfirmed may be that of a dead node.
                 if isinstance(error, ExecTimeout) and error.killed:
+                    self._warn_of_default_cpu()
                     raise
                 if not self.loss:
                     self.loss = f"The sample cannot be scored: {_with_fix(str(error))}"
                     LOG.warning("%s", self.loss)
                 raise SampleLostError(self.loss) from error
+
+    def _warn_of_default_cpu(self) -> None:
+        if "cpu" not in self.plan.fields and not self._has_warned_of_cpu:
+            self._has_warned_of_cpu = True
+            LOG.warning("A command in Sandbox %s timed out; %s", self.sandbox.name, _CPU_FIX)
 
     async def warn_of_memory_kill(self, service: Service, done: ExecResult) -> None:
         """Log once that a process was killed for its memory. A shell may go on after that, and only print "Killed"."""

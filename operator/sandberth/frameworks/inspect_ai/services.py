@@ -10,6 +10,7 @@ from typing import Any, Literal
 from sandberth.frameworks.inspect_ai.plan import Build, HealthCheck, Image
 from sandberth.frameworks.inspect_ai.section import Section
 from sandberth.frameworks.inspect_ai.sizes import Size, size_of
+from sandberth.kube.names import BASELINE_CAPABILITIES
 
 Images = Mapping[Build | str, Image]
 PullPolicy = Literal["Always", "IfNotPresent", "Never"]
@@ -33,11 +34,6 @@ _PULL_POLICIES: dict[str, PullPolicy] = {
     "if_not_present": "IfNotPresent",
 }
 _ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}
-# Docker's default capabilities, without NET_RAW, which the Pod Security level `baseline` forbids.
-_CAPABILITIES = frozenset(
-    {"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE"}
-    | {"SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"}
-)
 _SECURITY_OPTIONS: dict[str, dict[str, Any]] = {
     "no-new-privileges": {"allowPrivilegeEscalation": False},
     "no-new-privileges=true": {"allowPrivilegeEscalation": False},
@@ -189,7 +185,7 @@ def _security(keys: Section) -> dict[str, Any]:
     added, dropped = ({it.upper().removeprefix("CAP_") for it in keys.texts(key)} for key in ("cap_add", "cap_drop"))
     if "ALL" in added:
         keys.reject("cap_add", "cannot be ALL: list the capabilities, or set `privileged`")
-    kept = set() if "ALL" in dropped else _CAPABILITIES - dropped
+    kept = set() if "ALL" in dropped else set(BASELINE_CAPABILITIES) - dropped
     context = {"allowPrivilegeEscalation": True, "capabilities": {"drop": ["ALL"], "add": sorted(kept | added)}}
     for option in keys.texts("security_opt"):
         if (fields := _SECURITY_OPTIONS.get(option.replace(":", "="))) is None:

@@ -18,7 +18,9 @@ _OBSTACLES: dict[str, str] = {
     PlacedReason.NETWORK_POLICY_MISSING: "cannot be closed",
     ReadyReason.IMAGE_PULL_FAILED: "cannot pull an image; check its name, and that the nodes can reach it",
     ReadyReason.CRASH_LOOP: "has a service that keeps ending",
-    ReadyReason.CONTAINER_ENDED: "has a service that has ended",
+    ReadyReason.CONTAINER_ENDED: (
+        "has a service that has ended; if it is meant to, let another wait for it with service_completed_successfully"
+    ),
 }
 _SHOWN_OUTPUT = 2000
 _MAKE_FOLDER = 'PATH=/usr/bin:/bin:$PATH; [ -d "$1" ] || mkdir -p "$1"'
