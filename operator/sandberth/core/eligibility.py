@@ -35,9 +35,14 @@ def rejection(
     why = constraints.rejection(node.facts) if node.restricted or constraints.selective else None
     if why is not None:
         return why
-    # A full node may have warm Pods to offer. So the ceiling is named if it keeps the Sandbox from those too.
     why = _full(node, requirements, parameters)
-    return Rejection.MEMORY_CEILING if exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=not why) else why
+    if not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=why is None):
+        return why
+    # Warm Pods would serve the Sandbox or give way to it, so they are not what keeps it off.
+    if why is not None and node.account.warm:
+        others = (each for each in node.account.allocations.values() if not each.warm)
+        why = _full(node.with_only(others), requirements, parameters) and why
+    return why or Rejection.MEMORY_CEILING
 
 
 def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rejection | None:

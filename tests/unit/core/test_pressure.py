@@ -173,13 +173,18 @@ def test_warm_pod_counts_with_its_reservation_only_once_it_is_claimed():
     assert why_not(fleet) is Rejection.MEMORY_CEILING
 
 
-def test_full_node_names_the_ceiling_and_could_fit_a_sandbox_later():
-    fleet = overcommitted(0)
-    fill(fleet, BURSTING)
-    report(fleet, used_gib=9)
+def test_node_that_is_full_of_warm_pods_names_the_ceiling_only_to_a_sandbox_that_could_fit():
+    fleet = overcommitted(9)
+    for number in range(8):
+        run(fleet, f"warm-{number}", BURSTING, warm=True)
 
     assert why_not(fleet) is Rejection.MEMORY_CEILING
+    assert why_not(fleet, some_requirements(100, 32 * GIB)) is Rejection.MEMORY
     assert can_ever_fit(fleet.by_name("a"), BURSTING, frozenset(), ON)
+
+
+def test_idle_node_does_not_blame_the_ceiling_for_a_sandbox_that_needs_another_node():
+    assert why_not(overcommitted(0.5), some_requirements(100, 32 * GIB)) is Rejection.MEMORY
 
 
 @pytest.mark.parametrize(("others_are_warm", "victims"), [(True, 2), (False, 0)])
