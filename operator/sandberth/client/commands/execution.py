@@ -101,12 +101,12 @@ class Executor:
 
     async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
         """Start a command in an idle shell, or with the first shell that the image has, or else without one."""
+        wrapped = wrapper.Wrapper(command, self._shells.may_reuse)
         place = Place(self._locator.last_read().uid, pod.identity, command.container)
         idle = None if command.tty or pod.ending else await self._shells.take(place)
         for program in wrapper.SHELLS if idle is None else (idle.program,):
             if idle is not None or (command.container, program) not in self._missing_shells:
                 container = Container(self._sockets, self._locator, pod, command.container, program)
-                wrapped = wrapper.Wrapper(command, self._shells.may_reuse)
                 try:
                     shell = idle or await _open_shell(place, container, program, wrapped)
                     return await self._start_wrapped(stack, shell, container, wrapped)

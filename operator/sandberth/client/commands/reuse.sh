@@ -98,7 +98,8 @@ sb_run() {
   if [ -n "$sb_stdin" ]; then
     (sb_start "$@")
   elif [ -n "$sb_has_input" ]; then
-    printf "$sb_input" 4>&- 6>&- 9>&- | (sb_start "$@")
+    # The container may have turned on pipefail, so unread input must not count as a failure.
+    { trap '' PIPE; printf "$sb_input"; :; } 4>&- 6>&- 9>&- | (sb_start "$@")
   else
     (sb_start "$@" </dev/null)
   fi

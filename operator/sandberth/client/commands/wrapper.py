@@ -67,6 +67,9 @@ class Wrapper:
     token: str = field(default_factory=lambda: secrets.token_hex(16))
     mark_kib: int = field(default_factory=lambda: _SMALLEST_MARK_KIB + secrets.randbelow(_SMALLEST_MARK_KIB))
 
+    def __post_init__(self) -> None:
+        _env_arguments(self.command)  # Reject an impossible command before a shell is taken for it.
+
     @property
     def embeds_input(self) -> bool:
         return self.command.input is not None and len(self.command.input) <= _MAX_EMBEDDED_BYTES

@@ -137,10 +137,10 @@ class SandberthEnvironment(SandboxEnvironment):
         interrupted: bool,
     ) -> None:
         """Delete a sample's Sandbox. If it was lost, fail the sample, even if the task has caught that error."""
-        environment = next(iter(environments.values())).as_type(cls)
-        await environment._finish(interrupted=interrupted)  # noqa: SLF001
+        await next(iter(environments.values())).as_type(cls).finish(interrupted=interrupted)
 
-    async def _finish(self, *, interrupted: bool) -> None:
+    async def finish(self, *, interrupted: bool) -> None:
+        """Do the work of `sample_cleanup`."""
         if not interrupted:
             await self._sample.warn_of_ended_service()
         try:

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from sandberth import AsyncClient, ExecInterrupted, ExecTimeout, SandboxNotFound
+from sandberth import AsyncClient, ExecError, ExecInterrupted, ExecTimeout, SandboxNotFound
 from sandberth.client.commands import shells
 from sandberth.kube.api.kubeconfig import ClusterAccess
 from tests.unit.client.commands.test_wrapper import SHELLS, is_alive
@@ -64,6 +64,19 @@ async def test_bash_that_keeps_here_documents_in_files_is_reused_too(tmp_path):
 
     assert {(each.stdout, each.stderr) for each in results} == {("a", "b\n")}
     assert len(node.commands) < 5
+
+
+async def test_unread_input_is_no_failure_if_the_container_turns_on_pipefail(node, sandbox):
+    node.environment["SHELLOPTS"] = "pipefail"
+
+    assert {(await sandbox.exec(["true"], stdin=bytes(32_000))).exit_code for _ in range(10)} == {0}
+
+
+async def test_command_that_is_rejected_takes_no_shell(node, sandbox):
+    with pytest.raises(ExecError, match="env= needs a command name"):
+        await sandbox.exec(["./a=b"], env={"A": "b"})
+
+    assert node.commands == []
 
 
 async def test_input_for_a_process_without_stdin_is_never_run_by_the_shell(sandbox, tmp_path):
