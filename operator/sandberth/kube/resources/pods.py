@@ -238,7 +238,7 @@ def pod_facts(pod: Pod) -> PodFacts:
     main = status.container_statuses or []
     every = [*(status.init_container_statuses or []), *main]
     waiting = _waiting(every)
-    failed_name, failed = _failed(every)
+    failed_name, failed = _failed(every, spec)
     requests = effective_requests(_shape(spec, status))
     conditions = {condition.type: condition for condition in status.conditions or ()}
     ready, disruption = conditions.get("Ready"), conditions.get("DisruptionTarget")
@@ -470,7 +470,10 @@ def _waiting(containers: Iterable[ContainerStatus]) -> Waiting | None:
     return next(informative, waits[0] if waits else None)
 
 
-def _failed(containers: Iterable[ContainerStatus]) -> tuple[str, Terminated | None]:
+def _failed(containers: Iterable[ContainerStatus], spec: PodSpec) -> tuple[str, Terminated | None]:
+    """Return the first container that failed. Sidecars come last, because the kubelet kills them when another ends."""
+    if sidecars := {each.name for each in spec.init_containers or () if each.restart_policy == "Always"}:
+        containers = sorted(containers, key=lambda each: each.name in sidecars)
     for container in containers:
         ended = container.state.terminated if container.state else None
         if ended is not None and ended.exit_code != 0:

@@ -164,7 +164,7 @@ def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_was_reserved_s
 
     assert (
         obstacle.lacking
-        == "node-a uses 9Gi of memory, with 1Gi reserved since its report; its ceiling of 8Gi leaves no room"
+        == "node-a would use 9Gi of memory, with 1Gi reserved since its report; its ceiling of 8Gi leaves no room"
     )
     assert "best-of-k-memory-ceiling" in obstacle.remedy
 

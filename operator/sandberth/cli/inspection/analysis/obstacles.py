@@ -121,7 +121,7 @@ def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) ->
             if account.unmeasured_memory
             else ""
         )
-        return f"uses {formatted(used)} of memory{since}; its ceiling of {formatted(ceiling)} leaves no room"
+        return f"would use {formatted(used)} of memory{since}; its ceiling of {formatted(ceiling)} leaves no room"
 
     return Lack(used - ceiling, text(format_bytes), rounded_text=text(lambda amount: _BYTES.rounded(amount, total)))
 
