@@ -238,7 +238,7 @@ def test_client_can_kill_an_exec_command_that_is_still_waiting_to_start_in_a_war
     with started(tmp_path, "", *wrapper.shell_command("sh")) as process:
         assert waits(process)
 
-        subprocess.run(["sh", "-c", wrapper.killing(None)], check=False)
+        subprocess.run(["sh", "-c", wrapper.killing(None, with_grace=False)], check=False)
 
         assert process.wait(5) == -signal.SIGKILL
 

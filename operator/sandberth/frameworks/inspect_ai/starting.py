@@ -35,7 +35,7 @@ class BlockedError(StartError):
     """Something other than a lack of room stops a Sandbox. `reason` is that of its condition."""
 
     def __init__(self, name: str, reason: str, message: str) -> None:
-        super().__init__(f"Sandbox {name} {_OBSTACLES[reason]}: {message}")
+        super().__init__(f"Sandbox {name} {_OBSTACLES.get(reason, 'cannot start')}: {message}")
         self.reason = reason
         self.cause = message  # Inspect would show an attribute `message` in place of the whole text.
         self.is_refusal = reason == PlacedReason.REFUSED_BY_POLICY and "failed calling webhook" not in message
