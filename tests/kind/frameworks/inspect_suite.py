@@ -293,7 +293,9 @@ async def test_inspect_provider_uses_the_tasks_own_file_and_only_otherwise_that_
 
     assert sample.output.completion == f"{name or 'compose.yaml'}\n"
     (note,) = (event.data for event in sample.events if event.event == "info")
-    assert note["config"] == str(tmp_path / (name or "compose.yaml"))
+    # Inspect keeps a long text as an attachment.
+    config = sample.attachments.get(note["config"].removeprefix("attachment://"), note["config"])
+    assert config == str(tmp_path / (name or "compose.yaml"))
 
 
 @pytest.mark.parametrize("declared_by", ["task", "sample"])
