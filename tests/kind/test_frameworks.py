@@ -169,6 +169,8 @@ def test_inspect_provider_passes_the_test_suite_of_inspect(user):
     public, added = user.suite("inspect_suite.py")
 
     assert public == {"passed": 50}
+    # gVisor does not tell that memory has run out, so the test of that warning is skipped there.
+    assert added.pop("pytest.skip", 0) == (1 if UNDER_GVISOR else 0)
     assert set(added) == {"passed"}
 
 
