@@ -11,22 +11,11 @@ import pytest
 from sandberth import AsyncClient, ExecError, ExecInterrupted, ExecTimeout, SandboxNotFound
 from sandberth.client.commands import shells
 from sandberth.kube.api.kubeconfig import ClusterAccess
-from tests.unit.client.commands.test_wrapper import SHELLS, is_alive
+from tests.unit.client.commands.test_wrapper import is_alive
 from tests.unit.client.local_node import LocalNode, local_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
 EVERY_BYTE = bytes(range(256))
-
-
-@pytest.fixture(params=SHELLS, ids=lambda shell: shell[0])
-def node(request, tmp_path):
-    return LocalNode(request.param, tmp_path)
-
-
-@pytest.fixture
-async def sandbox(node):
-    async with local_sandbox(node) as sandbox:
-        yield sandbox
 
 
 async def shell_of(sandbox):

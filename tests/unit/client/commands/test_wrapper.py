@@ -12,23 +12,10 @@ from hypothesis import strategies as st
 
 from sandberth import CwdUnavailable, ExecError, ExecInterrupted, ExecTimeout, OutputTooLarge, UserUnavailable
 from sandberth.client.commands.wrapper import StreamReader
-from tests.unit.client.local_node import LocalNode, local_sandbox
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
-SHELLS = [shell for shell in (["dash"], ["bash", "--posix"], ["busybox", "sh"]) if shutil.which(shell[0])]
 START, END = b"\x1etokenstart 7\x1e", b"\x1etokenend 3 42 last\x1e"
 PIECES = [b"\x1e", b"\x1etok", b"\x1etokenend", b"1", b"\xff\n", b"x" * 20]
-
-
-@pytest.fixture(params=SHELLS, ids=lambda shell: shell[0])
-def node(request, tmp_path):
-    return LocalNode(request.param, tmp_path)
-
-
-@pytest.fixture
-async def sandbox(node):
-    async with local_sandbox(node) as sandbox:
-        yield sandbox
 
 
 def is_alive(pid):
