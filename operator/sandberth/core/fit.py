@@ -1,7 +1,8 @@
 """Decides whether a Sandbox fits on a node, from reservations and Pods alone and never from a report.
 
-Two sums must fit. Sandberth adds up nominal sizes, and overcommits CPU but never memory. The kubelet adds up the
-effective requests of all Pods. Neither sum depends on the accounting mode, so no mode can overfill a node.
+Two sums must fit. Sandberth adds up nominal sizes, and overcommits CPU but never reserved memory. The kubelet adds up
+the effective requests of all Pods. Neither sum depends on the accounting mode, so no mode can overfill a node.
+`pressure` guards the memory that Sandboxes use beyond their reservations.
 """
 
 from dataclasses import dataclass, field
