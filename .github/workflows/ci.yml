@@ -14,13 +14,13 @@ jobs:
       fail-fast: false
       matrix: {python: ["3.11", "3.13"]}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0}  # a test runs the released operator, from the history
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with: {python-version: "${{ matrix.python }}"}
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with: {go-version: "1.26", cache: false}
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: |
             ~/.cache/sandberth/programs
@@ -38,12 +38,12 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with: {python-version: "3.11"}
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with: {go-version: "1.26", cache: false}
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: |
             ~/.cache/sandberth/programs
@@ -54,51 +54,51 @@ jobs:
       - run: make test-kind
       - run: make check-frameworks
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with: {name: kind-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
   gvisor:
     name: tests under gVisor
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with: {python-version: "3.11"}
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with: {go-version: "1.26", cache: false}  # make test-gvisor installs the newer Go that gVisor needs
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: ~/.cache/sandberth/programs
           key: "gvisor-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/gvisor/programs.py') }}"
           restore-keys: "gvisor-${{ runner.os }}-"
       - run: make test-gvisor
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with: {name: gvisor-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
   autoscaler:
     name: tests with Karpenter
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with: {python-version: "3.11"}
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with: {go-version-file: tests/autoscaler/gomod/karpenter/go.mod, cache: false}
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: ~/.cache/sandberth/programs
           key: "autoscaler-${{ runner.os }}-${{ hashFiles('operator/sandberth/lab/cluster/gomod/**', 'tests/autoscaler/gomod/**') }}"
           restore-keys: "autoscaler-${{ runner.os }}-"
       - run: make test-autoscaler
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with: {name: autoscaler-logs, path: "~/.cache/sandberth/clusters/*/logs", if-no-files-found: ignore}
   image:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: The README's command, with Docker's default builder
         run: docker build --tag sandberth:dev .
         env: {DOCKER_BUILDKIT: "1"}

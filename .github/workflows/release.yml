@@ -14,9 +14,9 @@ jobs:
       version: ${{ steps.names.outputs.version }}
       image: ${{ steps.names.outputs.image }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with: {python-version: "3.11"}
       - name: Check the tag and name the image
         id: names
@@ -30,7 +30,7 @@ jobs:
           printf 'version=%s\nimage=%s\n' "$version" "ghcr.io/$repository:$version" >> "$GITHUB_OUTPUT"
       - run: make release IMAGE="$IMAGE"
         env: {IMAGE: "${{ steps.names.outputs.image }}"}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with: {name: release, path: dist, if-no-files-found: error}
   image:
     name: publish the image
@@ -39,12 +39,12 @@ jobs:
     timeout-minutes: 60
     permissions: {contents: read, packages: write}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with: {persist-credentials: false}
-      - uses: docker/setup-qemu-action@v3
+      - uses: docker/setup-qemu-action@v4
         with: {platforms: arm64}
-      - uses: docker/setup-buildx-action@v3
-      - uses: docker/login-action@v3
+      - uses: docker/setup-buildx-action@v4
+      - uses: docker/login-action@v4
         with: {registry: ghcr.io, username: "${{ github.actor }}", password: "${{ github.token }}"}
       - env:
           IMAGE: ${{ needs.files.outputs.image }}
@@ -60,7 +60,7 @@ jobs:
     timeout-minutes: 10
     permissions: {contents: write}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with: {name: release, path: dist}
       - env:
           GH_TOKEN: ${{ github.token }}
