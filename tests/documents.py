@@ -1,4 +1,4 @@
-"""Extracts the shell blocks of a manual page, and compares their actual output with the documented output.
+"""Extracts the examples of a manual page, and compares the output of its shell blocks with the documented output.
 
 A block is fenced and marked sh. A block marked text right after it is its output: numbers and the lengths of bars may
 differ, and a line of three dots stands for any lines. `<!-- not run: why -->` above a block keeps it from being run.
@@ -9,6 +9,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
+
+import yaml
 
 FENCE = re.compile(
     r"^(?:<!-- not run: (?P<why>[^\n]+?) -->\n)?```(?P<language>\w*)\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL
@@ -18,7 +21,7 @@ BAR = re.compile("#{2,}")  # BAR matches one bar of a text histogram.
 ANY_LINES = "..."
 # The README and the tutorial need no test cluster, because their commands start one.
 PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")
-PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/sandboxes.md", "docs/pools.md")
+PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/sandboxes.md", "docs/pools.md", "docs/troubleshooting.md")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,19 @@ def blocks(page: Path) -> list[Block]:
         for block in found
         if block["language"] == "sh"
     ]
+
+
+def objects(page: Path) -> list[dict[str, Any]]:
+    """Return the Kubernetes objects in a page's yaml blocks, without the fragments that lack a kind."""
+    texts = [block["text"] for block in FENCE.finditer(page.read_text()) if block["language"] == "yaml"]
+    return [each for text in texts for each in yaml.safe_load_all(text) if "kind" in each]
+
+
+def commands(page: Path, heading: str, programs: str = "helm|kubectl|make") -> list[str]:
+    """Return the indented commands under a heading that run one of these programs."""
+    _, _, rest = page.read_text().partition(f"\n## {heading}\n")
+    section = rest.partition("\n## ")[0].replace("\\\n", "")
+    return re.findall(rf"^    ((?:{programs}) .*)$", section, re.MULTILINE)
 
 
 def difference(shown: str, printed: str) -> str | None:

@@ -1,7 +1,7 @@
 """Detects performance regressions by comparing Sandboxes with plain Pods in one run of `sandberth bench`.
 
 Absolute times are never checked. Plain Pods through kube-scheduler are the baseline, because a slow machine slows both.
-Each limit is well above the measured value (docs/performance.md), so that noise alone does not exceed it.
+Each limit is well above the usual value, so that noise alone does not exceed it.
 """
 
 import json

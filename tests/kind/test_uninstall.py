@@ -21,6 +21,7 @@ from sandberth.lab.cluster.kind.state import KindState
 from sandberth.lab.cluster.places import KIND_STATE_FILE
 from sandberth.lab.cluster.programs import ensure_programs
 from sandberth.lab.cluster.progress import QuietProgress
+from tests import documents
 from tests.helm import CHART, RELEASE, Helm
 from tests.kind.driver import IMAGE, ClusterDriver, Object, a_sandbox, new_namespace
 from tests.kind.installation import PROGRAMS, REPORTER, active_flags, is_ready, pods_of, report_of, roll_out
@@ -42,9 +43,7 @@ ACCOUNTING = "sandbox-placement-optimistic-resource-accounting"
 
 def documented_commands(heading: str) -> list[list[str]]:
     """Return the kubectl commands under a heading of docs/install.md, changed to use the kind overlay."""
-    text = (ROOT / "docs/install.md").read_text()
-    _, _, section = text.partition(f"\n## {heading}\n")
-    lines = re.findall(r"^    (kubectl .*)$", section.partition("\n## ")[0], re.MULTILINE)
+    lines = documents.commands(ROOT / "docs/install.md", heading, "kubectl")
     paths = {"sandberth": str(OVERLAY), "crds": str(ROOT / "crds")}
     return [[paths.get(word, word) for word in shlex.split(line, comments=True)[1:]] for line in lines]
 
@@ -159,8 +158,7 @@ def clone(cluster: ClusterDriver, tmp_path: Path) -> Iterator[Path]:
 
 def commands_for_your_own_cluster(cluster: str) -> list[list[str]]:
     """Return the three commands with which docs/install.md installs Sandberth in a kind cluster."""
-    pattern = r"^    (docker build .*)\n    (kind load .*)\n    (kubectl apply .*)$"
-    (lines,) = re.findall(pattern, (ROOT / "docs/install.md").read_text(), re.MULTILINE)
+    lines = documents.commands(ROOT / "docs/install.md", "In your own kind cluster", "docker|kind|kubectl")
     return [shlex.split(line.replace("YOURS", cluster), comments=True) for line in lines]
 
 

@@ -1,18 +1,16 @@
-"""Tests what docs/security.md says about its Sandbox for untrusted code. `make test-gvisor` runs these tests."""
+"""Tests what docs/untrusted-code.md says about its Sandbox. `make test-gvisor` runs these tests."""
 
 import json
-import re
-import textwrap
 import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-import yaml
 
 from sandberth import PortError, SandberthError
 from sandberth.kube import names
+from tests import documents
 from tests.gvisor.node import UNDER_GVISOR
 from tests.kind.driver import IMAGE, SLEEPING
 from tests.kind.resources import condition_of
@@ -21,13 +19,12 @@ from tests.kind.test_pools import ready_pod
 
 pytestmark = pytest.mark.skipif(not UNDER_GVISOR, reason="needs gVisor: run make test-gvisor")
 
-PAGE = Path(__file__).parents[2] / "docs/security.md"
+PAGE = Path(__file__).parents[2] / "docs/untrusted-code.md"
 
 
 def recipe(**resources):
     """Return the page's manifest, with an image that the nodes have and a command that stops at once."""
-    block = re.search(r"^    apiVersion:.*?\n\n", PAGE.read_text(), re.MULTILINE | re.DOTALL)[0]
-    manifest = yaml.safe_load(textwrap.dedent(block))
+    manifest, _ = documents.objects(PAGE)
     manifest["spec"] |= {"image": IMAGE, "command": list(SLEEPING)}
     manifest["spec"]["resources"] |= resources
     return manifest

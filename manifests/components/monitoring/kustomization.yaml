@@ -1,5 +1,5 @@
 # For clusters with the Prometheus Operator (its CRDs ServiceMonitor and PrometheusRule must be defined) and Grafana's
-# sidecar, which picks up ConfigMaps with this label. docs/metrics.md says how to use the parts without them.
+# sidecar, which picks up ConfigMaps with this label. docs/monitoring.md says how to use the parts without them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -48,7 +48,7 @@ _FIELD = re.compile(r"((?:spec|metadata)[\w.\[\]]*): (.*)", re.DOTALL)
 # prints no value, and a rule on a quantity always prints "".
 _INVALID_VALUE = re.compile(r'^Invalid value: (?:"": |(?!"))')
 _SHOWN_OUTPUT = 2_000
-_UPGRADE = "upgrade Sandberth's CRDs, RBAC, admission policies and operator to this version (docs/install.md)"
+_UPGRADE = "upgrade Sandberth's CRDs, RBAC, admission policies and operator to this version (docs/upgrade.md)"
 OUTDATED_OPERATOR = f"the operator does not know this field; {_UPGRADE}"
 OUTDATED_POLICY = f"the cluster's admission policies do not know this field; {_UPGRADE}"
 

@@ -1,1 +1,1 @@
-"""Adapters for agent frameworks, each with an extra of its own. See docs/frameworks.md."""
+"""Adapters for agent frameworks, each with an extra of its own."""

@@ -1,4 +1,4 @@
-"""A sandbox backend for deepagents, which builds its file tools on `execute`. See docs/frameworks.md."""
+"""A sandbox backend for deepagents, which builds its file tools on `execute`. See docs/deepagents.md."""
 
 from deepagents.backends.protocol import ExecuteResponse, FileDownloadResponse, FileUploadResponse
 from deepagents.backends.sandbox import BaseSandbox

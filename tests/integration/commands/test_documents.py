@@ -1,7 +1,9 @@
 """Runs the commands of the manual as a reader would: in one shell, on a separate local cluster."""
 
+import json
 import os
 import select
+import shlex
 import shutil
 import subprocess
 import sys
@@ -12,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from sandberth.lab.cluster.places import cache_directory
-from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference
+from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference, objects
 
 pytestmark = pytest.mark.integration
 
@@ -130,3 +132,7 @@ def test_documentation_examples_that_need_a_running_cluster_print_the_documented
 
     for page in PAGES_ON_A_CLUSTER:
         run_all(shell, page)
+    for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
+        for each in objects(page):
+            answer = shell.run(f"echo {shlex.quote(json.dumps(each))} | kubectl apply --dry-run=server -f -")
+            assert (answer.code, answer.errors) == (0, ""), page

@@ -5,7 +5,6 @@ These tests have their own cluster, because an uninstall can remove cluster-wide
 
 import json
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ from sandberth import __version__
 from sandberth.kube import names
 from sandberth.lab.cluster.kind.image import DEFAULT_TAG
 from sandberth.lab.cluster.local import LocalCluster
+from tests import documents
 from tests.helm import CHART, RELEASE, ROOT, Helm, kustomize
 from tests.integration.support.applying import a_sandbox, an_image_spec, wait_for_policies
 from tests.integration.support.harness import Objects, operator_program, wait_for
@@ -163,14 +163,12 @@ def test_default_helm_uninstall_keeps_crds_and_sandboxes_for_the_next_install(
     kubectl("delete", "namespace", "kept", "--wait=false")
 
 
-# --- the commands of docs/install.md ---
+# --- the commands of the manual ---
 
 
-def documented(heading: str) -> list[str]:
-    """Return the commands under a heading of docs/install.md, with an example registry filled in."""
-    _, _, section = (ROOT / "docs/install.md").read_text().partition(f"\n## {heading}\n")
-    text = section.partition("\n## ")[0].replace("\\\n", "").replace("REGISTRY", "registry.example")
-    return re.findall(r"^    ((?:helm|kubectl|make) .*)$", text, re.MULTILINE)
+def documented(heading: str, page: str = "install.md") -> list[str]:
+    """Return the commands under a heading of the manual, with an example registry filled in."""
+    return [each.replace("REGISTRY", "registry.example") for each in documents.commands(ROOT / "docs" / page, heading)]
 
 
 @pytest.fixture(scope="module")
@@ -216,7 +214,8 @@ def test_documented_helm_commands_work_on_a_cluster_where_sandberth_was_installe
         "nodecapacities.sandberth.dev",
         "--ignore-not-found",
     )
-    install, label, inspect, upgrade, *removal, adopt = documented("With Helm")
+    install, label = documented("With Helm")
+    (adopt,), (upgrade,) = documented("Move to Helm"), documented("With Helm", "upgrade.md")
     deployment = ("get", "deployment/sandberth-operator", "-n", names.NAMESPACE, "-o", "jsonpath={.metadata.uid}")
     image = (*deployment[:-1], "jsonpath={.spec.template.spec.containers[0].image}")
 
@@ -233,10 +232,10 @@ def test_documented_helm_commands_work_on_a_cluster_where_sandberth_was_installe
     assert kubectl(*deployment).stdout == before
     assert kubectl(*image).stdout == f"registry.example/sandberth:{__version__}"
 
-    for command in removal:
+    for command in documented("Remove a Helm release"):
         shell(command)
     wait_for(lambda: remaining_objects(kubectl) == [], 60, "nothing of the release is left")
 
     shell(install)
-    shell(inspect)
+    shell("kubectl get nodecapacities")
     assert kubectl(*image).stdout == f"registry.example/sandberth:{__version__}"

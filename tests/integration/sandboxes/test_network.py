@@ -1,17 +1,15 @@
 """Tests the policies, labels and waits of closed Sandboxes. `tests/kind/test_network.py` tests their traffic."""
 
 import json
-import re
 import subprocess
 import sys
-import textwrap
 import time
 from ipaddress import ip_address, ip_network
 
 import pytest
-import yaml
 
 from sandberth.kube import names
+from tests import documents
 from tests.integration.conftest import ROOT
 from tests.integration.support.applying import a_template_spec, an_image_spec, refusal, refusal_of
 from tests.integration.support.faulty import faulty_operator
@@ -327,15 +325,11 @@ def test_run_command_passes_its_network_option_to_the_sandbox(sandboxes, namespa
 def test_documented_sandbox_for_untrusted_code_runs_in_a_namespace_with_the_documented_labels(
     sandboxes, objects, kubectl
 ):
-    page = (ROOT / "docs/security.md").read_text()
-    recipe = yaml.safe_load(textwrap.dedent(re.search(r"^    apiVersion: .*?\n\n", page, re.DOTALL | re.MULTILINE)[0]))
-    kubectl("label", "namespace", sandboxes.namespace, *re.search(r"label namespace team-a (.*)", page)[1].split())
-    runtime = {
-        "apiVersion": "node.k8s.io/v1",
-        "kind": "RuntimeClass",
-        "metadata": {"name": "gvisor"},
-        "handler": "runsc",
-    }
+    page = ROOT / "docs/untrusted-code.md"
+    recipe, runtime = documents.objects(page)
+    (label,) = documents.commands(page, "Enforce it in a namespace")
+    kubectl(*label.replace("team-a", sandboxes.namespace).split()[1:])
+    del runtime["scheduling"]  # No node of this cluster has the label.
     objects.create(runtime)
     try:
         sandboxes.apply(spec=recipe["spec"])

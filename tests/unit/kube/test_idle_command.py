@@ -105,7 +105,7 @@ def test_default_sandbox_command_has_neither_the_word_sleep_nor_dollar_syntax_th
 
 
 def test_pool_documentation_shows_the_sandbox_command_that_the_client_uses_by_default():
-    page = (Path(__file__).parents[3] / "docs/pools.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/pools.md").read_text()
 
     (block,) = re.findall(r"```yaml\n(command:.*?)```", page, re.DOTALL)
 

@@ -18,7 +18,7 @@ from sandberth.kube.resources.sandbox import Sandbox
 
 ROOT = Path(__file__).parents[3]
 BASE = ROOT / "manifests/base"
-SECURITY = ROOT / "docs/security.md"
+PAGE = ROOT / "docs/reference/permissions.md"
 API_REPORTER = ROOT / "manifests/components/api-reporter"
 FILES = sorted([*ROOT.glob("manifests/**/*.yaml"), *ROOT.glob("crds/*.yaml")])
 KUSTOMIZATIONS = [path for path in FILES if path.name == "kustomization.yaml"]
@@ -146,7 +146,7 @@ def test_operator_and_reporter_roles_grant_exactly_the_expected_permissions() ->
 
 
 def test_security_docs_list_exactly_the_permissions_that_the_roles_grant() -> None:
-    rows = re.findall(r"^\| `(sandberth-[a-z-]+)` \| `([^`]+)`([^|]*)\| ([^|]+) \|", SECURITY.read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| `(sandberth-[a-z-]+)` \| `([^`]+)`([^|]*)\| ([^|]+) \|", PAGE.read_text(), re.MULTILINE)
 
     documented = {
         (account, resource, tuple(re.findall(r"`([^`]+)`", names)), tuple(verbs.split(", ")))

@@ -15,7 +15,8 @@ COMPONENT = ROOT / "manifests/components/monitoring"
 DASHBOARD: dict[str, Any] = json.loads((COMPONENT / "dashboard.json").read_text())
 PANELS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
 ROWS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] == "row"]
-DOCUMENTED = set(re.findall(r"`((?:sandberth|process)_[a-z_]+)[`{]", (ROOT / "docs/metrics.md").read_text()))
+OPERATOR_METRICS = (ROOT / "docs/reference/metrics.md").read_text().partition("## Reporter and extender")[0]
+DOCUMENTED = set(re.findall(r"`((?:sandberth|process)_[a-z_]+)[`{]", OPERATOR_METRICS))
 
 
 def document(name: str) -> dict[str, Any]:

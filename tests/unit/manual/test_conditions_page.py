@@ -1,4 +1,4 @@
-"""Tests that docs/conditions.md lists exactly the phases and reasons that the code defines."""
+"""Tests that docs/reference/conditions.md lists exactly the phases and reasons that the code defines."""
 
 import re
 from collections.abc import Iterable
@@ -9,7 +9,7 @@ import pytest
 
 from sandberth.kube.names import FinishedReason, FreshReason, Phase, PlacedReason, ReadyReason, SchedulableReason
 
-PAGE = (Path(__file__).parents[3] / "docs" / "conditions.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/reference/conditions.md").read_text()
 
 
 def section(start: str, end: str) -> str:
@@ -28,7 +28,7 @@ def camel_case(text: str) -> set[str]:
         (section("| phase |", "### Placed"), Phase),
         (section("### Placed", "### Ready"), PlacedReason),
         (section("### Ready", "### Finished"), ReadyReason),
-        (section("### Finished", "## NodeCapacity"), FinishedReason),
+        (section("### Finished", "## SandboxPool"), FinishedReason),
         (section("| Fresh |", "\n"), FreshReason),
         (section("| Schedulable |", "\n"), SchedulableReason),
     ],

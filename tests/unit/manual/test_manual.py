@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
-MANUAL = [ROOT / "README.md", *(page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "reference")]
+MANUAL = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "charts/sandberth/README.md"]
 PAGE_PATH = re.compile(r"\bdocs/[\w/-]+\.md\b")
 SOURCE_PATH = re.compile(r"(?:[\w-]+/)+\w+\.py\b")
@@ -29,3 +29,14 @@ def test_every_source_file_named_in_the_manual_exists() -> None:
 
     assert named
     assert sorted(path for path in named if not any((base / path).is_file() for base in bases)) == []
+
+
+def test_results_in_the_readme_are_those_of_the_performance_page() -> None:
+    def results(page: str, columns: tuple[int, int]) -> set[tuple[str, ...]]:
+        rows = [line.strip("|").split("|") for line in (ROOT / page).read_text().splitlines() if line.startswith("|")]
+        return {tuple(row[each] for each in columns) for row in rows if len(row) >= 3 and "**" in "".join(row)}
+
+    scorecard, throughput = results("docs/performance.md", (-3, -1)), results("docs/performance.md", (-2, -1))
+
+    assert results("README.md", (-2, -1))
+    assert results("README.md", (-2, -1)) <= scorecard | throughput

@@ -28,6 +28,16 @@ def test_image_tags_and_file_names_in_the_manual_use_the_current_version():
     assert {"README.md", "docs/install.md"} <= {page for page, _ in named}
 
 
+def test_only_the_pages_on_installing_and_upgrading_name_a_version():
+    released = re.findall(r"^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    # A "v" marks another project's version, as in the comparison.
+    version = re.compile(rf"(?<![\w.])(?:{'|'.join(map(re.escape, released))})\b")
+
+    naming = {page.name for page in (ROOT / "docs").rglob("*.md") if version.search(page.read_text())}
+
+    assert naming == {"install.md", "upgrade.md"}
+
+
 def test_newest_changelog_entry_has_the_package_version():
     newest, *_ = re.findall(r"^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
 

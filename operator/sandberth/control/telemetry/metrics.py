@@ -1,4 +1,4 @@
-"""Prometheus metrics that the operator updates as it works. docs/metrics.md describes each.
+"""Prometheus metrics that the operator updates as it works. See docs/reference/metrics.md.
 
 Metrics computed from the state are in `control/gauges.py` and `control/nodes/metrics.py`.
 """

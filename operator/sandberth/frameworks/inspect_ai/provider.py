@@ -1,4 +1,4 @@
-"""The sandbox provider `sandberth`, which Inspect finds through an entry point. See docs/frameworks.md."""
+"""The sandbox provider `sandberth`, which Inspect finds through an entry point. See docs/inspect.md."""
 
 import asyncio
 import inspect

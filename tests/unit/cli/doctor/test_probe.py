@@ -110,7 +110,7 @@ async def test_fix_for_missing_dns_names_a_section_of_the_manual():
     finding = await only_problem(FakeCluster(dns_answers=("Open",)))
 
     heading = finding.fix.split('"')[1]
-    assert f"## {heading}\n" in (Path(__file__).parents[4] / "docs/network.md").read_text()
+    assert f"## {heading}\n" in (Path(__file__).parents[4] / "docs/other-tools.md").read_text()
 
 
 def test_dns_script_repeats_a_valid_query_until_it_is_answered():

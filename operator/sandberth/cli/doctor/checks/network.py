@@ -46,7 +46,7 @@ def _check_vpc_cni(plugin: Object | Unread, pods: Sequence[Object] | Unread) -> 
     env = {entry["name"]: entry.get("value", "").lower() for each in containers for entry in each.get("env") or ()}
     if env.get("NETWORK_POLICY_ENFORCING_MODE") != "strict":
         text = "Amazon's VPC CNI leaves each closed Sandbox open at its start, until it has applied the policies"
-        yield warning(CHECK, text, 'use its strict mode; see "Amazon EKS" in docs/network.md')
+        yield warning(CHECK, text, 'use its strict mode; see "Amazon EKS" in docs/other-tools.md')
     family, default = ("4", "true") if env.get("ENABLE_IPv6") == "true" else ("6", "false")
     if env.get(variable := f"ENABLE_V{family}_EGRESS", default) == "true":
         text = f"closed Sandboxes are open for outgoing IPv{family}, to which Amazon's VPC CNI applies no policy"

@@ -17,7 +17,7 @@ from sandberth.kube import names
 
 OLDEST_MINOR = 33
 INSTALL = "apply your overlay, or helm upgrade --install (docs/install.md)"
-_APPLY_CRDS = "kubectl apply -k crds (docs/install.md)"
+_APPLY_CRDS = "kubectl apply -k crds (docs/upgrade.md)"
 # Maps each optional admission policy to the end of the warning that `sandberth doctor` gives if it is missing.
 _OPTIONAL_POLICIES = {
     POOL_POLICY: "; it limits the permissions that the operator gets for warm pools",

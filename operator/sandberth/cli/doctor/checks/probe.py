@@ -60,7 +60,7 @@ while time.monotonic() < deadline:
 """
 # Some clouds serve a cluster's DNS from their metadata service, which the probe must not contact.
 _METADATA_RANGES = tuple(map(ip_network, ("169.254.169.0/24", "100.100.100.200", "fd00:ec2::/32", "fd20:ce::/32")))
-_DNS_POLICY = 'add the policy under "Allow another DNS server" in docs/network.md'
+_DNS_POLICY = 'add the policy under "Other DNS servers" in docs/other-tools.md'
 _PATIENT_SECONDS = 10
 _BLOCKED_SECONDS = 3
 

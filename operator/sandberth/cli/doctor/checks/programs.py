@@ -63,7 +63,7 @@ def _version(check: str, workload: Object) -> Iterator[Finding]:
         yield warning(
             check,
             f"the image has version {version}, this command is {__version__}",
-            "use the command of the version that is installed, or upgrade (docs/install.md)",
+            "use the command of the version that is installed, or upgrade (docs/upgrade.md)",
         )
 
 

@@ -5,7 +5,7 @@ autoscaler that a node is missing, or to see what admission makes of it.
 
 `decide` sends no request and reserves nothing. `placer.py` gathers its inputs and carries out the action that it
 returns. To add a reason to wait, return another `Wait` here, and list the reason in `PlacedReason` and in
-docs/conditions.md.
+docs/reference/conditions.md.
 """
 
 from collections.abc import Callable
