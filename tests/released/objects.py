@@ -3,7 +3,7 @@
 Each release gets its own folder. Older folders stay, because an upgrade may skip versions. Run this at the released
 commit; it creates and removes a local cluster:
 
-    python -m tests.released.objects tests/released/objects-VERSION
+    python -m tests.released.objects tests/released/objects-COMMIT
 """
 
 import json
@@ -114,6 +114,17 @@ def add_networks(objects):
     node_is_seen_as(objects, sandboxes=10, inProgress=0)
 
 
+def add_memory_limit(objects):
+    """Add a Sandbox that may use more memory than it reserves, may gain root, and never pulls its image."""
+    sandboxes = Sandboxes(objects, HOME)
+    fields = {"imagePullPolicy": "Never", "allowPrivilegeEscalation": True}
+    resources = SMALL["resources"] | {"memoryLimit": "1Gi"}
+    annotations = {names.REQUIRES_MEMORY_LIMIT_ANNOTATION: "true"}
+    sandboxes.apply("limited", placement=on(NODE), annotations=annotations, resources=resources, **fields)
+    sandboxes.has_phase("Running", "limited")
+    node_is_seen_as(objects, sandboxes=11, inProgress=0)
+
+
 def _add_pool(sandboxes, fields, *, start):
     objects, namespace = sandboxes.objects, sandboxes.namespace
     spec = SMALL | {"command": ["run"], "placement": on(NODE)} | fields
@@ -143,6 +154,7 @@ def record(folder):
             fill(a_home(objects, HOME))
             add_pools_and_suspension(cluster, objects)
             add_networks(objects)
+            add_memory_limit(objects)
             reporter.process.send_signal(signal.SIGUSR1)
             node_is_seen_as(objects, unconfirmed=0)
         finally:

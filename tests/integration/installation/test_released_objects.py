@@ -125,6 +125,12 @@ def networks_still_work(objects):
         assert pod["spec"]["containers"][0]["securityContext"]["runAsUser"] == 0
 
 
+def assert_replacement_has_the_same_container(sandboxes, name):
+    old = sandboxes.pod(name)
+    sandboxes.delete_pod(name)
+    assert sandboxes.has_new_pod(old["metadata"]["uid"], name)["spec"]["containers"] == old["spec"]["containers"]
+
+
 def pools_and_suspension_still_work(sandboxes):
     """Check that a stored warm Pod can be claimed, a claimed Pod is deleted with its Sandbox, and resuming works."""
     for namespace in released.POOLS:
@@ -155,9 +161,14 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
         assert_sandboxes_managed(sandboxes)
         if released.stored(folder, "sandboxpools"):
             pools_and_suspension_still_work(sandboxes)
-        if released.stored(folder, "networkpolicies"):
+        if release == "61db80a8":
             assert_policy_was_migrated(upgrade_cluster, folder)
+        else:
+            assert upgrade_cluster.audit.count()["patch", "networkpolicies"] == 0
+        if released.stored(folder, "networkpolicies"):
             networks_still_work(upgrade_cluster.objects)
+        if sandboxes.pod("limited"):
+            assert_replacement_has_the_same_container(sandboxes, "limited")
     finally:
         program.kill()
 

@@ -8,14 +8,7 @@ from tests.unit.control.test_metrics import documented
 
 # CORRECTIONS maps each intended change to a released interface, as the compatibility test prints it, to its reason.
 # An entry is allowed only for a changed default, or for a change that the test cannot classify as safe or breaking.
-CORRECTIONS = {
-    f'crd {spec}.resources: rules was null, is ["!has(self.memoryLimit) || !has(self.memory) || '
-    "!isQuantity(string(self.memoryLimit)) || !isQuantity(string(self.memory)) || "
-    '!quantity(string(self.memoryLimit)).isLessThan(quantity(string(self.memory)))"]': (
-        "The rule accepts every object without memoryLimit, which no release had."
-    )
-    for spec in ("Sandbox v1alpha1.spec", "SandboxPool v1alpha1.spec.template.spec")
-}
+CORRECTIONS = {}
 
 
 @pytest.fixture(scope="module")
