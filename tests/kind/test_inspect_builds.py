@@ -84,6 +84,17 @@ def test_task_with_only_a_dockerfile_is_scored_and_a_second_run_builds_nothing(c
     assert client.list() == []
 
 
+def test_example_of_the_manual_runs_in_its_built_image(author):
+    example = test_frameworks.ROOT / "docs/examples/inspect-build"
+    for name in ("task.py", "Dockerfile"):
+        (author.folder / name).write_text((example / name).read_text().replace("python:3.12-slim", BUSYBOX))
+
+    output = author.inspect(*EVALUATION)
+
+    (log,) = (json.loads(file.read_text()) for file in (author.folder / "logs").glob("*.json"))
+    assert [sample["scores"]["includes"]["value"] for sample in log["samples"]] == ["C"], output
+
+
 def test_broken_dockerfile_ends_the_evaluation_with_the_output_of_its_step(client, author):
     (author.folder / "Dockerfile").write_text(f"FROM {BUSYBOX}\nRUN echo missing $((6 * 7)); exit 3\n")
 

@@ -166,10 +166,10 @@ class PlacedReason(Reason):
     NO_ELIGIBLE_NODE = "NoEligibleNode", "no node can take it; it is retried after any change that could help"
     QUOTA_EXCEEDED = (
         "QuotaExceeded",
-        "a ResourceQuota of the namespace is used up; it is retried when quota is available",
+        "its Pod would exceed a ResourceQuota; it is retried when quota is freed or raised, or when it asks for less",
     )
     REFUSED_BY_POLICY = "RefusedByPolicy", "the API server rejects its Pod; it is retried with backoff"
-    INVALID_POD = "InvalidPod", "its Pod would not be valid: the spec must be corrected"
+    INVALID_POD = "InvalidPod", "its Pod would not be valid: correct the spec, or create what it refers to"
     POD_NAME_TAKEN = "PodNameTaken", "an unrelated Pod has its name; it waits until that Pod is gone"
     NODES_REFUSED = (
         "NodesRefused",

@@ -117,7 +117,7 @@ def _check_policies(policies: Sequence[Object], pods: Sequence[Object]) -> Itera
     elif protected and not unprotected:
         but = f", except what {some([_name(each) for each in opening])} allows for them" if opening else ""
         text = f"policies close Sandboxes in {counted(len(protected), 'namespace')}{but}"
-        yield ok(CHECK, f"{text}; --probe-network tries whether the cluster enforces them")
+        yield ok(CHECK, f"{text}; only --probe-network shows whether the cluster enforces them")
 
 
 def _opens(policy: Object, label_sets: Sequence[Mapping[str, str]]) -> bool:
