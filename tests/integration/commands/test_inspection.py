@@ -130,6 +130,10 @@ def test_what_if_command_predicts_exactly_how_many_sandboxes_are_placed(
         predicted[prefix] = _what_if(ask, node_group, cpu, memory, count, **labels)["fit"]
         _apply(node_group, prefix, count, cpu, memory, **labels)
         placed[prefix] = _settled(node_group, prefix, count)
+        # After 20 s a node would keep room for those that wait, and the next batch could not use it.
+        for sandbox in objects.list(names.SANDBOX_KIND, node_group.namespace):
+            if sandbox["status"]["phase"] == "Pending":
+                node_group.delete(sandbox["metadata"]["name"])
 
     assert placed == predicted
     assert all(0 < predicted[prefix] < count for prefix, _, _, count, _ in sizes), predicted

@@ -183,9 +183,14 @@ def test_creates_that_hang_in_every_slot_do_not_stop_another_namespace(objects, 
     with mutating_webhook(objects, node_group.namespace, tmp_path, [], may_answer=Event(), timeout_seconds=30):
         numbers = itertools.count()
 
-        def all_slots_hang():
-            for _ in range(10):
+        def add_stuck(count):
+            for _ in range(count):
                 node_group.apply(f"stuck-{next(numbers)}", SMALL)
+
+        add_stuck(50)
+
+        def all_slots_hang():
+            add_stuck(5)  # The first ones may have started before the webhook took effect.
             return value_of(operator.metrics(), "sandberth_pace_under_way", verb="create") >= 48
 
         wait_for(all_slots_hang, 20)
