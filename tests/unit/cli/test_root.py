@@ -65,8 +65,8 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
         ["wait", ""],
     ],
 )
-def test_cli_usage_error_prints_one_line_and_exits_with_2(arguments: list[str]) -> None:
-    result = run(*arguments)
+def test_cli_usage_error_prints_one_line_and_exits_with_2(run_in_process, arguments: list[str]) -> None:
+    result = run_in_process(*arguments)
 
     assert result.returncode == 2
     assert result.stdout == ""
@@ -87,8 +87,11 @@ def test_cli_usage_error_prints_one_line_and_exits_with_2(arguments: list[str]) 
         ("what-if", "--selector"),
     ],
 )
-def test_error_for_an_invalid_duration_or_selector_names_the_option(command: str, option: str) -> None:
-    assert f"sandberth: Invalid value for '{option}'" in run(*command.split(), option, "soon").stderr
+def test_error_for_an_invalid_duration_or_selector_names_the_option(run_in_process, command: str, option: str) -> None:
+    result = run_in_process(*command.split(), option, "soon")
+
+    assert result.returncode == 2
+    assert f"sandberth: Invalid value for '{option}'" in result.stderr
 
 
 def test_cli_error_message_neutralises_newlines_and_terminal_escape_sequences() -> None:

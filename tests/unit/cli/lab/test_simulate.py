@@ -127,10 +127,10 @@ def test_simulate_output_is_identical_for_the_same_seed() -> None:
         (["--plot", "picture.pdf"], "--plot"),
     ],
 )
-def test_invalid_simulate_option_prints_one_line_and_exits_with_code_2(arguments: list[str], named: str) -> None:
-    command = [sys.executable, "-m", "sandberth", "simulate", *arguments]
-
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+def test_invalid_simulate_option_prints_one_line_and_exits_with_code_2(
+    run_in_process, arguments: list[str], named: str
+) -> None:
+    done = run_in_process("simulate", *arguments)
 
     assert (done.returncode, done.stdout) == (2, "")
     assert len(done.stderr.splitlines()) == 1, done.stderr
