@@ -135,6 +135,7 @@ def _build(go: Path, name: str, program: Program, directory: Path, progress: Pro
     log = directory / f"{name}.build.log"
     unfinished = directory / f".{name}.{os.getpid()}"
     argv = [str(go), "build", "-mod=readonly", "-p", str(os.cpu_count() or 1), "-trimpath"]
+    argv += ["-gcflags", "all=-dwarf=false"]  # The linker would drop the debugging information anyway.
     argv += ["-ldflags", _linker_flags(module), "-o", str(unfinished), program.package]
     try:
         with log.open("wb") as output:
