@@ -3,6 +3,7 @@
 import asyncio
 import os
 import shutil
+import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -255,6 +256,20 @@ async def test_push_is_stopped_only_once_the_registry_is_unreachable(engine, bui
     with pytest.raises(BuildError, match="i/o timeout"):
         await call
     await until(lambda: have_ended(pids))
+
+
+async def test_call_that_is_cancelled_while_the_engine_starts_leaves_no_process(engine, build):
+    engine.on("--version", HANG)
+    call = asyncio.create_task(Builder().image(build))
+    while not (engine.folder / "pids").exists():
+        await asyncio.sleep(0)
+        time.sleep(0.1)  # noqa: ASYNC251  A busy event loop lets the engine get ahead of it.
+    pids = await engine.hanging()
+
+    call.cancel()
+
+    await until(lambda: have_ended(pids))
+    await until(call.cancelled)
 
 
 @pytest.mark.parametrize("command", ["build", "push"])

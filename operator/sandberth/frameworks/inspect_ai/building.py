@@ -15,7 +15,7 @@ import signal
 import sys
 import tempfile
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -185,7 +185,7 @@ class _Job:
         self, *arguments: str, read: Callable[[str], None] | None = None, variables: Mapping[str, str] | None = None
     ) -> str:
         """Run the engine, pass each line of its output to `read`, and return the last lines without secrets."""
-        process = await asyncio.create_subprocess_exec(
+        start = asyncio.create_subprocess_exec(
             self._engine,
             *arguments,
             env={**os.environ, **(variables or {})},
@@ -195,6 +195,7 @@ class _Job:
             limit=2**20,
             start_new_session=True,  # Its plugins and helpers can then be stopped with it.
         )
+        process = await _started(start)
         last: deque[str] = deque(maxlen=_LAST_LINES)
         try:
             while process.stdout and not process.stdout.at_eof():
@@ -222,6 +223,17 @@ class _Job:
         for secret, name in self._secrets:
             line = line.replace(secret, f"${{{name}}}")
         return re.sub(r"\x1b\[[\d;]*[A-Za-z]", "", line)[-_LINE_CHARACTERS:]
+
+
+async def _started(start: Awaitable[asyncio.subprocess.Process]) -> asyncio.subprocess.Process:
+    """Wait for a new process. If this is cancelled, stop its whole group, where asyncio would kill only the leader."""
+    starting = asyncio.ensure_future(start)
+    try:
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        with suppress(OSError):
+            await _stop(await starting)
+        raise
 
 
 async def _stop(process: asyncio.subprocess.Process) -> None:
