@@ -43,6 +43,7 @@ $(VENV)/.complete: pyproject.toml hack/pins/constraints.txt hack/pins/constraint
 		{ echo "make venv downloads packages from PyPI: check the network, HTTPS_PROXY and PIP_INDEX_URL" >&2; exit 1; }
 	$(BIN)/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
 	$(BIN)/python -m sandberth.lab.cluster.toolchain || $(INSTALL) hack/pins/constraints-go.txt
+	$(BIN)/python -c 'import kopf, kubernetes, pytest, sandberth.cli, sandberth.client'  # caches their bytecode
 	touch $@
 
 programs: ## download and build what a local cluster runs (once; several minutes)
