@@ -94,6 +94,15 @@ def test_error_for_an_invalid_duration_or_selector_names_the_option(run_in_proce
     assert f"sandberth: Invalid value for '{option}'" in result.stderr
 
 
+@pytest.mark.parametrize("command", ["nope", "operator --nope", "reporter --interval soon", "simulate --plot a.pdf"])
+def test_usage_error_is_the_same_in_a_process_of_its_own(run_in_process, command: str) -> None:
+    expected = run_in_process(*command.split())
+
+    result = run(*command.split())
+
+    assert (result.returncode, result.stdout, result.stderr) == (2, "", expected.stderr)
+
+
 def test_cli_error_message_neutralises_newlines_and_terminal_escape_sequences() -> None:
     result = run("list", "--kubeconfig", "/no\nwhere\x1b]0;title\x07")
 
