@@ -21,12 +21,16 @@ from sandberth.kube import names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
 from tests.integration.support.harness import Objects, operator_program, reporter_program, wait_for
-from tests.integration.support.node_group import a_sized_template
+from tests.integration.support.kubelets import kubelets
+from tests.integration.support.node_group import a_sized_template, condition
 from tests.integration.support.pools import SMALL, Pool, settled_pod
 from tests.integration.support.sandboxes import KWOK_PREFIX, Sandboxes, simulate
 
-# The upgrade tests restore objects that an earlier release stored. All Pods among them run on NODE.
+# The upgrade tests restore objects that an earlier release stored. All bound Pods among them are on NODE.
 NODE, OTHER_NODE = "node-0", "node-1"
+FAILING_NODE = "node-2"
+AWAITED_NODE = "node-3"  # It does not exist, so the Pods that select it stay unbound.
+ASKS_FOR_NODES = ("--scheduler-after", "1")
 HOME = "released"
 OPERATORS_HOME = "sandberth-system"
 # POOLS maps each test namespace to the start mode (`spec.start`) of its SandboxPool.
@@ -125,6 +129,46 @@ def add_memory_limit(objects):
     node_is_seen_as(objects, sandboxes=11, inProgress=0)
 
 
+def add_runtime_class(objects):
+    """Add a cold Sandbox and a pool whose RuntimeClass has an overhead."""
+    overhead = {"podFixed": {"cpu": "50m", "memory": "32Mi"}}
+    header = {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "gvisor"}}
+    objects.create(header | {"handler": "runsc", "overhead": overhead})
+    sandboxes, fields = a_home(objects, "runtime"), {"runtimeClassName": "gvisor"}
+    sandboxes.apply("cold", placement=on(NODE), annotations={names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}, **fields)
+    sandboxes.has_phase("Running", "cold")
+    _add_pool(sandboxes, fields, start="OnClaim")
+
+
+def add_failing_node(cluster, objects):
+    """Add two Sandboxes that could not start on FAILING_NODE, which is therefore closed to their namespace."""
+    placement = {"nodeSelector": {"zone": "a"}, "preferredNode": FAILING_NODE}
+    for node in (FAILING_NODE, NODE):
+        objects.patch("Node", node, {"metadata": {"labels": placement["nodeSelector"]}})
+    sandboxes = a_home(objects, "moved")
+    with kubelets(cluster, objects, "moved", lambda pod: None if pod["spec"]["nodeName"] == NODE else "StartError"):
+        for name in ("first", "second"):
+            sandboxes.apply(name, placement=placement, annotations=HELD_PENDING)
+            sandboxes.has_phase("Running", name)
+    wait_for(lambda: is_failing(objects), 40, f"{FAILING_NODE} is failing")
+
+
+def is_failing(objects):
+    return "failingStarts" in _status(objects, FAILING_NODE)["view"]
+
+
+def add_unbound_pods(objects):
+    """Add a Sandbox and a pool whose Pods ask an autoscaler for a node."""
+    sandboxes = a_home(objects, "unbound")
+    sandboxes.apply(placement=on(AWAITED_NODE))
+    Pool(objects, "unbound", SMALL | {"command": ["run"], "placement": on(AWAITED_NODE)}).shows(reason="NoEligibleNode")
+
+    def reasons():
+        return [condition(pod["status"], "PodScheduled").get("reason") for pod in objects.list("Pod", "unbound")]
+
+    wait_for(lambda: reasons() == ["Unschedulable"] * 2)
+
+
 def _add_pool(sandboxes, fields, *, start):
     objects, namespace = sandboxes.objects, sandboxes.namespace
     spec = SMALL | {"command": ["run"], "placement": on(NODE)} | fields
@@ -137,35 +181,40 @@ def _add_pool(sandboxes, fields, *, start):
 
 def node_is_seen_as(objects, **view):
     """Wait until the NodeCapacity's `status.view` has these values. The operator writes it every ten seconds."""
-    wait_for(lambda: view.items() <= _capacity(objects, "view").items(), 40, f"{NODE} is seen as {view}")
+    wait_for(lambda: view.items() <= _status(objects).get("view", {}).items(), 40, f"{NODE} is seen as {view}")
 
 
 def record(folder):
     """Run this version's operator on a local cluster, and save the objects that it stores in `folder`."""
     with cluster_of_two_nodes() as cluster, TemporaryDirectory() as scratch:
+        cluster.add_node(FAILING_NODE)
         objects = Objects(cluster, Path(scratch) / "cache.json")
         objects.patch("ConfigMap", "sandberth-flags", {"data": FLAGS}, OPERATORS_HOME)
-        operator = operator_program(cluster, Path(scratch), lease_duration="3s")
+        operator = operator_program(cluster, Path(scratch), *ASKS_FOR_NODES, lease_duration="3s")
         reporter = reporter_program(cluster, Path(scratch), "--usage", "requests")
         try:
             operator.restart()
             reporter.start()
-            wait_for(lambda: _capacity(objects, "report").get("sequence"), what="a report")
+            wait_for(lambda: _status(objects).get("report"), what="a report")
             fill(a_home(objects, HOME))
             add_pools_and_suspension(cluster, objects)
             add_networks(objects)
             add_memory_limit(objects)
+            add_runtime_class(objects)
+            add_failing_node(cluster, objects)
+            add_unbound_pods(objects)
             reporter.process.send_signal(signal.SIGUSR1)
-            node_is_seen_as(objects, unconfirmed=0)
+            node_is_seen_as(objects, sandboxes=15, unconfirmed=0)
         finally:
             reporter.kill()
             operator.kill()
         stored = {
+            "runtimeclasses": objects.list("RuntimeClass"),
             "networkpolicies": objects.list("NetworkPolicy"),
             "sandboxpools": objects.list("SandboxPool"),
             "sandboxes": objects.list("Sandbox"),
             "pods": objects.list("Pod"),
-            "nodecapacities": [objects.get("NodeCapacity", NODE)],
+            "nodecapacities": [objects.get("NodeCapacity", node) for node in (NODE, FAILING_NODE)],
             "leases": [objects.get("Lease", "sandberth-operator", OPERATORS_HOME)],
             "configmaps": [objects.get("ConfigMap", "sandberth-flags", OPERATORS_HOME)],
         }
@@ -177,9 +226,8 @@ def record(folder):
         (folder / f"{kind}.yaml").write_text(yaml.safe_dump_all(bodies, sort_keys=False, width=120))
 
 
-def _capacity(objects, part):
-    capacity = objects.get("NodeCapacity", NODE) or {}
-    return capacity.get("status", {}).get(part, {})
+def _status(objects, node=NODE):
+    return (objects.get("NodeCapacity", node) or {}).get("status", {})
 
 
 def stored(folder, kind):
@@ -188,14 +236,18 @@ def stored(folder, kind):
     return list(yaml.safe_load_all(file.read_text())) if file.exists() else []
 
 
-def restore(folder, objects):
+def restore(folder, cluster, objects):
     """Create the objects recorded in a folder, replacing their UIDs. Return the helper for the Sandboxes in HOME."""
-    kinds = ("networkpolicies", "sandboxpools", "sandboxes", "pods", "nodecapacities", "leases")
+    kinds = ("runtimeclasses", "networkpolicies", "sandboxpools", "sandboxes", "pods", "nodecapacities", "leases")
     bodies = [body for kind in kinds for body in stored(folder, kind)]
     for namespace in {body["metadata"].get("namespace") for body in bodies} - {None, OPERATORS_HOME}:
         a_home(objects, namespace)
-    (capacity,) = stored(folder, "nodecapacities")
-    uids = {capacity["metadata"]["ownerReferences"][0]["uid"]: objects.get("Node", NODE)["metadata"]["uid"]}
+    uids = {}
+    for capacity in stored(folder, "nodecapacities"):
+        (node,) = capacity["metadata"]["ownerReferences"]
+        if objects.get("Node", node["name"]) is None:
+            cluster.add_node(node["name"])
+        uids[node["uid"]] = objects.get("Node", node["name"])["metadata"]["uid"]
     for body in bodies:
         uids[body["metadata"]["uid"]] = _create(_with_uids(body, uids), objects)
     # Restore statuses and annotations last, because they contain Pod UIDs, which are known only after creation.

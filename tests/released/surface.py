@@ -9,6 +9,7 @@ With PYTHONPATH=FOLDER/operator, the command describes the checkout in FOLDER.
 """
 
 import asyncio
+import inspect
 import json
 import re
 import tomllib
@@ -24,6 +25,7 @@ from typer.main import get_command
 import sandberth
 from sandberth.cli.completion import VARIABLE
 from sandberth.cli.root import app
+from sandberth.control.cache import flags as flag_source
 from sandberth.control.gauges import Gauges
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
@@ -33,7 +35,7 @@ from sandberth.control.scores.process import Extender
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.constraints import Rejection
-from sandberth.flags import Flags, read
+from sandberth.flags import INSTALLED_ANNOTATION, Flags, read
 from sandberth.kube import names
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.kubeconfig import ClusterAccess
@@ -64,14 +66,15 @@ FLAG_VALUES = (
     *("3", "50", "400", "10000", "1000000", "all", "uniform", "deck"),
 )
 OPTION_TYPES = {int: "integer", float: "number", Path: "path"}
-READ_VARIABLE = re.compile(
-    r'(?:environ(?:\.get\(|\[)|getenv\()"(\w+)"|"(\w+)" in os\.environ|"(SANDBERTH_INSPECT_\w+)"'
-)
+READ_VARIABLE = re.compile(r'(?:environ(?:\.get\(|\[)|getenv\()"(\w+)"|"(\w+)" in os\.environ|"(SANDBERTH_[A-Z_]+)"')
+FLAG_EVENT = re.compile(r'"(\w+Flag|Flag[A-Z]\w+)"')
+MAKE_VARIABLE = re.compile(r"^(\w+) \?=", re.MULTILINE)
 MAKE_TARGET = re.compile(r"^([a-z-]+):.*## ", re.MULTILINE)
 
 
 def surface():
     """Return the public interface as a dictionary that maps each item to its properties."""
+    makefile, flags = (PRODUCT / "Makefile").read_text(), inspect.getsource(flag_source)
     lines = [
         *crd_lines(),
         *chart_lines(),
@@ -81,7 +84,9 @@ def surface():
         *flag_lines(),
         *metric_lines(),
         *((f"name {value}", {}) for value in public_names()),
-        *((f"make {target}", {}) for target in MAKE_TARGET.findall((PRODUCT / "Makefile").read_text())),
+        *((f"make {target}", {}) for target in MAKE_TARGET.findall(makefile)),
+        *((f"make variable {name}", {}) for name in MAKE_VARIABLE.findall(makefile)),
+        *((f"reason of an Event: {reason}", {}) for reason in FLAG_EVENT.findall(flags)),
         *package_lines(),
         *((f"{what}: {value!s}", {}) for what, values in STATUS_VALUES.items() for value in values),
         *python_lines(),
@@ -103,8 +108,9 @@ def plain(value):
 
 
 def public_names():
-    """Return the labels, annotations and object names in `sandberth.kube.names`."""
-    return {value for name, value in vars(names).items() if name.isupper() and isinstance(value, str | int)}
+    """Return the labels, annotations and object names."""
+    constants = {value for name, value in vars(names).items() if name.isupper() and isinstance(value, str | int)}
+    return constants | {INSTALLED_ANNOTATION}
 
 
 def package_lines():
@@ -189,7 +195,7 @@ def _option_facts(option):
 
 
 def environment():
-    """Return the environment variables that Sandberth reads directly, not through a command-line option."""
+    """Return Sandberth's own environment variables, and the others that it reads directly."""
     sources = [file.read_text() for file in (PRODUCT / "operator").rglob("*.py")]
     found = {name for source in sources for pair in READ_VARIABLE.findall(source) for name in pair if name}
     # Standard environment variables such as PATH are not part of Sandberth's API.

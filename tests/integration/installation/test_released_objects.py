@@ -36,10 +36,10 @@ class UpgradeCluster:
         self.new = 0
         self._folder = folder
 
-    def operator(self, name, **environment):
+    def operator(self, name, *options, **environment):
         folder = self._folder / name
         folder.mkdir()
-        program = operator_program(self.cluster, folder, lease_duration="10s")
+        program = operator_program(self.cluster, folder, *options, lease_duration="10s")
         program.environment = environment
         return program
 
@@ -61,7 +61,8 @@ class UpgradeCluster:
             released.OTHER_NODE,
             *(f"new-{number + 1}" for number in range(self.new)),
         }
-        assert [write for write in self.audit.writes(since) if write.name not in own] == []
+        writes = [write for write in self.audit.writes(since) if write.resource != "selfsubjectaccessreviews"]
+        assert [write for write in writes if write.name not in own] == []
         assert before.items() <= self.versions().items()
         assert "cannot be read" not in program.log.read_text()
 
@@ -131,6 +132,29 @@ def assert_replacement_has_the_same_container(sandboxes, name):
     assert sandboxes.has_new_pod(old["metadata"]["uid"], name)["spec"]["containers"] == old["spec"]["containers"]
 
 
+def assert_runtime_class_is_kept(sandboxes):
+    assert_warm_pod_is_claimed(sandboxes)
+    assert_replacement_has_the_same_container(sandboxes, "cold")
+    assert sandboxes.pod("cold")["spec"]["runtimeClassName"] == "gvisor"
+
+
+def assert_start_clears_the_failing_node(sandboxes):
+    assert released.is_failing(sandboxes.objects)
+    sandboxes.apply("repaired", placement=released.on(released.FAILING_NODE))
+    wait_for(lambda: not released.is_failing(sandboxes.objects), 40, "the node is no longer failing")
+
+
+def assert_unbound_pods_run_once_their_node_arrives(upgrade_cluster):
+    def pods(phase):
+        found = upgrade_cluster.objects.list("Pod", "unbound", field_selector=f"status.phase={phase}")
+        return {pod["metadata"]["uid"] for pod in found}
+
+    unbound = pods("Pending")
+    assert len(unbound) == 2
+    upgrade_cluster.cluster.add_node(released.AWAITED_NODE)
+    wait_for(lambda: pods("Running") == unbound, what="the stored Pods run")
+
+
 def pools_and_suspension_still_work(sandboxes):
     """Check that a stored warm Pod can be claimed, a claimed Pod is deleted with its Sandbox, and resuming works."""
     for namespace in released.POOLS:
@@ -144,9 +168,10 @@ def pools_and_suspension_still_work(sandboxes):
 @pytest.mark.parametrize("release", RELEASES)
 def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting_them(upgrade_cluster, release):
     folder = RELEASES[release]
-    sandboxes = released.restore(folder, upgrade_cluster.objects)
+    sandboxes = released.restore(folder, upgrade_cluster.cluster, upgrade_cluster.objects)
     (lease,) = released.stored(folder, "leases")
-    program = upgrade_cluster.operator("now")
+    has_unbound_pods = any("nodeName" not in pod["spec"] for pod in released.stored(folder, "pods"))
+    program = upgrade_cluster.operator("now", *(released.ASKS_FOR_NODES if has_unbound_pods else ()))
     try:
         upgrade_cluster.assert_objects_unchanged(program, sandboxes)
         program.kill()
@@ -158,6 +183,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
             "holderIdentity"
         ]
         assert holder != lease["spec"]["holderIdentity"]
+        if upgrade_cluster.objects.get("Node", released.FAILING_NODE):
+            assert_start_clears_the_failing_node(sandboxes)
         assert_sandboxes_managed(sandboxes)
         if released.stored(folder, "sandboxpools"):
             pools_and_suspension_still_work(sandboxes)
@@ -169,6 +196,10 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
             networks_still_work(upgrade_cluster.objects)
         if sandboxes.pod("limited"):
             assert_replacement_has_the_same_container(sandboxes, "limited")
+        if released.stored(folder, "runtimeclasses"):
+            assert_runtime_class_is_kept(Sandboxes(upgrade_cluster.objects, "runtime"))
+        if has_unbound_pods:
+            assert_unbound_pods_run_once_their_node_arrives(upgrade_cluster)
     finally:
         program.kill()
 
