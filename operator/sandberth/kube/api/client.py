@@ -104,6 +104,7 @@ class Client:
         self._stream_session: aiohttp.ClientSession | None = None
         self._streams: set[aiohttp.ClientResponse] = set()
         self._logins = Logins(access)
+        self._is_closed = True
 
     async def __aenter__(self) -> Self:
         self._logins = Logins(self.access)  # Each `async with` on this client may run in a different event loop.
@@ -111,9 +112,11 @@ class Client:
             _Connector(self._before_write, limit=self._limit, keepalive_timeout=KEEP_ALIVE_SECONDS)
         )
         self._stream_session = _session(_Connector(None, limit=self._limit))
+        self._is_closed = False
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._is_closed = True  # The reader of an aborted stream may wake up before the sessions are closed.
         for response in tuple(self._streams):
             _abort(response)  # Closing only the session would leave the reader waiting for ever.
         await asyncio.gather(_opened(self._session).close(), _opened(self._stream_session).close())
@@ -121,7 +124,7 @@ class Client:
     @property
     def is_closed(self) -> bool:
         """Whether the client is outside its `async with` block."""
-        return self._session is None or self._session.closed
+        return self._is_closed
 
     async def request(
         self,
@@ -315,7 +318,7 @@ class Client:
             return response
 
         connector = _opened(self._stream_session).connector
-        if connector is None:
+        if self._is_closed or connector is None:
             raise Unreachable("GET", path, ConnectionAbortedError(_CLOSED))
         try:
             async with _session(
@@ -397,7 +400,7 @@ class Client:
     ) -> aiohttp.ClientResponse:
         """Send a request, and return once the response's headers have arrived."""
         session = _opened(session)
-        if session.closed:
+        if self._is_closed:
             raise ConnectionAbortedError(_CLOSED)
         return await session.request(
             method,
