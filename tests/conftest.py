@@ -19,6 +19,10 @@ settings.load_profile("ci" if os.environ.get("CI") else "default")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_addoption(parser):
+    parser.addoption("--kubelets", default="kwok", help="kwok or builtin, for the integration tests' shared cluster")
+
+
 def parse_without_garbage_collection(*arguments, parse=ast.parse, **options):
     was_enabled = gc.isenabled()
     gc.disable()

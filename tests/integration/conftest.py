@@ -14,6 +14,7 @@ from sandberth import Client
 from sandberth.kube import names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.state import Kubelets
 from tests.integration.support.applying import wait_for_policies
 from tests.integration.support.faulty import Faulty, faulty_operator
 from tests.integration.support.harness import AuditLog, Objects, OperatorProgram, operator_program, wait_for
@@ -53,11 +54,11 @@ def pytest_runtest_makereport(item):
 
 
 @pytest.fixture(scope="session")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(pytestconfig: pytest.Config) -> Iterator[LocalCluster]:
     """A local cluster of ten nodes (192 CPU, 512Gi, 500 Pods each) with the manifests applied, but no operator."""
-    name = f"test-{os.getpid()}"
+    name, kubelets = f"test-{os.getpid()}", Kubelets(pytestconfig.getoption("kubelets"))
     try:
-        local_cluster = LocalCluster.up(name, nodes=NODES, scheduler=True)
+        local_cluster = LocalCluster.up(name, nodes=NODES, scheduler=True, kubelets=kubelets)
         services.install(local_cluster)
         yield local_cluster
     finally:
@@ -105,20 +106,22 @@ def unique_name() -> str:
 
 @contextmanager
 def temporary_namespace(namespace: str, objects: Objects) -> Iterator[str]:
-    """Create a namespace, wait for its default service account, and delete it with its contents afterwards."""
+    """Create a namespace, wait for its default service account, and delete its workloads afterwards."""
     objects.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
     wait_for(lambda: objects.get("ServiceAccount", "default", namespace), what="the default service account")
     yield namespace
     for kind in (names.SANDBOXPOOL_KIND, names.SANDBOX_KIND):
-        for item in objects.list(kind, namespace):
-            objects.delete(kind, item["metadata"]["name"], namespace)
+        objects.delete_all(kind, namespace)
     wait_for(lambda: not objects.list("Pod", namespace), 90, "the namespace is empty")
-    objects.delete("Namespace", namespace)
+    # Deleting a namespace costs the control plane more than most tests do. So it stays, unless the operator or
+    # `sandberth doctor` would still notice it.
+    if names.PREFIX in str(objects.get("Namespace", namespace)) or objects.list("NetworkPolicy", namespace):
+        objects.delete("Namespace", namespace)
 
 
 @pytest.fixture
 def namespace(unique_name: str, objects: Objects) -> Iterator[str]:
-    """A new namespace for the test, which is deleted with its contents afterwards."""
+    """A new namespace for the test, whose Sandboxes and pools are deleted afterwards."""
     with temporary_namespace(unique_name, objects):
         yield unique_name
 
@@ -154,15 +157,11 @@ def client(cluster: LocalCluster, operator: OperatorProgram, namespace: str) -> 
 def flags(objects: Objects, operator: OperatorProgram) -> Iterator[Callable[..., None]]:
     """Set flags (None removes one) and wait until the operator uses them. The flags are restored after the test."""
 
-    def shown(key: str, value: str) -> bool:
-        return f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' in operator.metrics()
-
     def put(**values: str | None) -> None:
         data = {key.replace("_", "-"): value for key, value in values.items()}
         objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"data": data}, names.NAMESPACE)
-        for key, value in data.items():
-            if value is not None:
-                wait_for(lambda key=key, value=value: shown(key, value), what=f"flag {key}={value}")
+        wanted = {f'sandberth_flag{{key="{key}",value="{value}"}} 1.0' for key, value in data.items() if value}
+        wait_for(lambda: wanted <= set(operator.metrics().splitlines()), what=f"the flags are {data}")
 
     yield put
     put(**{key.replace("-", "_"): value for key, value in installed().items()})

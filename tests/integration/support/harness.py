@@ -22,8 +22,8 @@ from kubernetes.client.exceptions import ApiException
 from kubernetes.dynamic import DynamicClient
 
 from sandberth.kube import names
-from sandberth.lab.cluster.controlplane import START_ORDER
 from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
+from sandberth.lab.cluster.running import programs_of
 
 Object = dict[str, Any]
 T = TypeVar("T")
@@ -61,8 +61,8 @@ def wait_for(claim: Callable[[], T | None], seconds: float = 20, what: str | Cal
         if time.monotonic() > deadline:
             wanted = what() if callable(what) else what or claim
             raise AssertionError(f"not true within {seconds} s: {wanted}; last: {value!r}")
-        # Sleep nine times as long as the last poll took, so that polling takes at most a tenth of the time.
-        time.sleep(max(0.05, 9 * (time.monotonic() - began)))
+        # An expensive poll is repeated less often, so that it leaves CPU time for what it waits for.
+        time.sleep(min(max(0.05, 4 * (time.monotonic() - began)), 1))
 
 
 def restart_control_plane(cluster: LocalCluster) -> bool:
@@ -70,7 +70,7 @@ def restart_control_plane(cluster: LocalCluster) -> bool:
 
     kube-scheduler sometimes exits when the API server crashes.
     """
-    for name in START_ORDER:
+    for name in programs_of(cluster.options):
         cluster.start_program(name)
     return cluster.healthy()
 
@@ -136,6 +136,9 @@ class Objects:
         except ApiException as error:
             if error.status != 404:
                 raise
+
+    def delete_all(self, kind: str, namespace: str) -> None:
+        self._kind(kind).delete(namespace=namespace, field_selector=f"metadata.namespace={namespace}")
 
 
 @dataclass

@@ -20,12 +20,12 @@ from sandberth.cli.common.outcome import command_folder, interruptible, one_line
 from sandberth.cli.common.output import TableOrJson
 from sandberth.cli.lab import kindcluster
 from sandberth.lab.cluster.errors import ClusterError
+from sandberth.lab.cluster.state import ClusterOptions, Kubelets
 from sandberth.reporter.settings import UsageSource
 
 if TYPE_CHECKING:
     from sandberth.lab.cluster.kind.cluster import KindCluster
     from sandberth.lab.cluster.local import LocalCluster
-    from sandberth.lab.cluster.state import ClusterOptions
 
 app = typer.Typer(
     name="cluster",
@@ -35,7 +35,7 @@ app = typer.Typer(
     rich_markup_mode=None,
 )
 
-_LOCAL_OPTIONS = ("scheduler", "node_cpu", "node_memory", "node_pods", "audit", "report_interval", "usage")
+_LOCAL_OPTIONS = ("kubelets", "scheduler", "node_cpu", "node_memory", "node_pods", "audit", "report_interval", "usage")
 _KIND_OPTIONS = ("node_image", "build", "samples")
 _CPU = re.compile(r"[1-9]\d*m?")
 _MEMORY = re.compile(r"[1-9]\d*([kMGTPE]|[KMGTPE]i)?")
@@ -69,7 +69,14 @@ _cpu, _memory = _quantity(_CPU, "192 or 500m"), _quantity(_MEMORY, "512Gi")
 Name = Annotated[str, typer.Option(help="Name of the cluster; several can run at once.", callback=_cluster_name)]
 ProviderOption = Annotated[
     Provider,
-    typer.Option(help="local: kwok simulates nodes and kubelets. kind: real kubelets in Docker containers."),
+    typer.Option(help="local: simulated nodes and kubelets. kind: real kubelets in Docker containers."),
+]
+KubeletsOption = Annotated[
+    Kubelets,
+    typer.Option(
+        help="What simulates the kubelets (local). kwok: can simulate failures and many nodes, but has to be built "
+        "with Go. builtin: always healthy, and needs no build."
+    ),
 ]
 ExistingProvider = Annotated[
     Provider | None, typer.Option(help="local or kind; default: the provider of the existing cluster.")
@@ -95,6 +102,7 @@ def up(
     *,
     name: Name = "default",
     provider: ProviderOption = Provider.LOCAL,
+    kubelets: KubeletsOption = Kubelets.KWOK,
     nodes: Annotated[
         int | None, typer.Option(min=0, help="Number of nodes; for kind, of workers.", show_default="3; kind: 2")
     ] = None,
@@ -124,8 +132,8 @@ def up(
     node_image: Annotated[
         str,
         typer.Option(
-            help="Node image (kind). auto: kind's image if a registry is reachable, else build one; own: build "
-            "one; or an image name."
+            help="Node image (kind). auto: kind's image if a registry is reachable and Docker uses cgroup v2, else "
+            "build one; own: build one; or an image name."
         ),
     ] = "auto",
     build: Annotated[bool, typer.Option(help="Build the image sandberth:dev, or use the existing one (kind).")] = True,
@@ -134,8 +142,8 @@ def up(
     """Start a cluster with Sandberth. Components that are already running are not changed.
 
     The first run downloads Kubernetes and builds the rest with Go. That takes 2 minutes, or 6 for kind without its
-    registry. Later a local cluster starts in seconds, a kind cluster in a minute. SANDBERTH_BUILD=all builds
-    everything.
+    registry, and only seconds with --kubelets builtin. Later a local cluster starts in seconds, a kind cluster in a
+    minute. SANDBERTH_BUILD=all builds everything.
 
     In a local cluster, the operator and the reporter are local processes; repeat the command to restart one that died.
     In a kind cluster they run as Pods, from an image built from this checkout.
@@ -155,10 +163,9 @@ def up(
         from sandberth.lab.cluster.interrupts import run_with_cleanup  # noqa: PLC0415
         from sandberth.lab.cluster.local import LocalCluster  # noqa: PLC0415
         from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
-        from sandberth.lab.cluster.state import ClusterOptions  # noqa: PLC0415
 
         progress = progress_for_stderr()
-        asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
+        asked = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit, kubelets)
         if LocalCluster(name).is_complete():
             asked = _existing_options(LocalCluster(name), asked, context)
 
@@ -185,7 +192,7 @@ def up(
     typer.echo(f"stop it:                 {this_command()} cluster down{selector}")
 
 
-def _existing_options(cluster: "LocalCluster", asked: "ClusterOptions", context: typer.Context) -> "ClusterOptions":
+def _existing_options(cluster: "LocalCluster", asked: ClusterOptions, context: typer.Context) -> ClusterOptions:
     """Return the options of an existing cluster. Raises ClusterError if a command-line option contradicts them."""
     wanted, present = asdict(asked), asdict(cluster.options)
     different = [
@@ -201,22 +208,26 @@ def _existing_options(cluster: "LocalCluster", asked: "ClusterOptions", context:
 
 
 @app.command()
-def build(provider: ProviderOption = Provider.LOCAL) -> None:
+def build(
+    context: typer.Context, provider: ProviderOption = Provider.LOCAL, kubelets: KubeletsOption = Kubelets.KWOK
+) -> None:
     """Download and build a cluster's missing programs without starting them.
 
     For kind this builds the Sandberth image, and the node image unless kind's own is available.
 
     Example: sandberth cluster build
     """
+    _check_options(context, provider)
     with one_line_errors(), interruptible():
         if provider is Provider.KIND:
             kindcluster.build()
             return
         from sandberth.lab.cluster.places import programs_directory  # noqa: PLC0415
-        from sandberth.lab.cluster.programs import LOCAL_PROGRAMS, ensure_programs  # noqa: PLC0415
+        from sandberth.lab.cluster.programs import ensure_programs  # noqa: PLC0415
         from sandberth.lab.cluster.progress import progress_for_stderr  # noqa: PLC0415
+        from sandberth.lab.cluster.running import executables_of  # noqa: PLC0415
 
-        ensure_programs(LOCAL_PROGRAMS, progress_for_stderr())
+        ensure_programs(executables_of(ClusterOptions(scheduler=True, kubelets=kubelets)), progress_for_stderr())
     typer.echo(f"the programs of the local cluster are in {programs_directory()}")
 
 

@@ -12,12 +12,12 @@ from sandberth.lab.cluster.ports import LOOPBACK
 
 HERE = Path(__file__).parent
 PORT_NAMES = ("etcd", "etcd-peer", "kube-apiserver")
-START_ORDER = ("etcd", "kube-apiserver", "kube-controller-manager", "kwok", "kube-scheduler")
+BUILTIN_KUBELETS = "kubelets"  # The name of their process and its log.
 # kube-scheduler's default limit of 50 requests per second would be the bottleneck in a burst.
 SCHEDULER_RATE = {"qps": 5000, "burst": 10_000}
 _SERVICE_RANGE = "10.96.0.0/16"
 _SERVICE_ADDRESS = "10.96.0.1"  # The cluster IP of the `kubernetes` Service.
-_POD_RANGE = "10.128.0.0/9"
+POD_RANGE = "10.128.0.0/9"
 _ISSUER = "https://kubernetes.default.svc.cluster.local"
 
 # Maps the name of each kubeconfig to the user and group that it authenticates as.
@@ -26,6 +26,7 @@ _CLIENTS = {
     "kube-controller-manager": ("system:kube-controller-manager", None),
     "kube-scheduler": ("system:kube-scheduler", None),
     "kwok": ("kwok", "system:masters"),
+    BUILTIN_KUBELETS: (BUILTIN_KUBELETS, "system:masters"),
 }
 
 
@@ -110,6 +111,8 @@ def arguments(program: str, folder: ClusterFolder, ports: dict[str, int], *, aud
     if program == "kube-apiserver":
         return _kube_apiserver(folder, ports, audit=audit)
     config = folder.client_kubeconfig(program)
+    if program == BUILTIN_KUBELETS:
+        return [str(config)]
     if program == "kube-controller-manager":
         return [
             f"--kubeconfig={config}",
@@ -131,7 +134,7 @@ def arguments(program: str, folder: ClusterFolder, ports: dict[str, int], *, aud
         f"--config={HERE / 'stages.yaml'}",
         "--manage-all-nodes=true",
         f"--node-ip={LOOPBACK}",
-        f"--cidr={_POD_RANGE}",  # All simulated nodes share one Pod IP range, so no two Pods get the same address.
+        f"--cidr={POD_RANGE}",  # All simulated nodes share one Pod IP range, so no two Pods get the same address.
         "--node-lease-duration-seconds=40",  # Without node Leases, the simulated nodes flap between Ready and NotReady.
         "--server-address=",  # Disable kwok's server, because logs and exec are not simulated.
         "--v=WARN",  # At the default level, kwok logs two lines for each Pod.

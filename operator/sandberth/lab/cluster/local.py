@@ -1,7 +1,7 @@
-"""The local cluster: a real control plane on this machine, with nodes and kubelets simulated by kwok.
+"""The local cluster: a real control plane on this machine, with simulated kubelets.
 
-A cluster lives in a folder of the user's cache and outlives the command that starts it. Pods do not run: see
-`stages.yaml` for what happens to them instead. kwok does not enforce a node's capacity.
+A cluster lives in a folder of the user's cache and outlives the command that starts it. Pods do not run, and a node's
+capacity is not enforced. `stages.yaml` says what kwok does with them instead, and `kubelets.py` is the alternative.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -23,8 +23,8 @@ from sandberth.lab.cluster.places import KIND_STATE_FILE, locked, remove_cluster
 from sandberth.lab.cluster.ports import LOOPBACK
 from sandberth.lab.cluster.programs import ensure_programs
 from sandberth.lab.cluster.progress import Progress, QuietProgress
-from sandberth.lab.cluster.running import READY_SECONDS, RunningPrograms, programs_of
-from sandberth.lab.cluster.state import ClusterOptions, ClusterState
+from sandberth.lab.cluster.running import READY_SECONDS, RunningPrograms, executables_of, programs_of
+from sandberth.lab.cluster.state import ClusterOptions, ClusterState, Kubelets
 
 
 class LocalCluster(Cluster):
@@ -45,6 +45,7 @@ class LocalCluster(Cluster):
         node_pods: int = 500,
         scheduler: bool = False,
         audit: bool = True,
+        kubelets: Kubelets = Kubelets.KWOK,
         new: bool = False,
         progress: Progress | None = None,
         cleanup: ExitStack | None = None,
@@ -55,7 +56,7 @@ class LocalCluster(Cluster):
         are started. If that fails, the cluster is recreated. With `new`, an existing cluster is an error. Raises
         ClusterError, leaving only the logs. Before a cluster is created, its removal is put on `cleanup`.
         """
-        options = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit)
+        options = ClusterOptions(nodes, node_cpu, node_memory, node_pods, scheduler, audit, kubelets)
         progress = progress or QuietProgress()
         cluster = cls(name)
         cluster._reject_kind()
@@ -199,7 +200,7 @@ class LocalCluster(Cluster):
 
     def _create(self, options: ClusterOptions, progress: Progress) -> None:
         """Create the cluster. After any failure, including Ctrl-C, remove it again but keep the logs."""
-        programs = ensure_programs((*programs_of(options), "kubectl"), progress)
+        programs = ensure_programs(executables_of(options), progress)
         self._folder.logs.mkdir(parents=True, mode=0o700)
         self.directory.chmod(0o700)
         state = ClusterState(options, str(self._folder.programs))

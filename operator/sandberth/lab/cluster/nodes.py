@@ -1,4 +1,4 @@
-"""Builds the Node objects of a local cluster and waits until kwok has made them Ready."""
+"""Builds the Node objects of a local cluster and waits until they are Ready."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -49,7 +49,7 @@ def node_object(
             "nodeInfo": {
                 "architecture": _ARCHITECTURE,
                 "operatingSystem": "linux",
-                "kubeletVersion": "kwok",
+                "kubeletVersion": "simulated",
                 "osImage": "",
                 "kernelVersion": "",
                 "containerRuntimeVersion": "",
@@ -62,12 +62,15 @@ def node_object(
     }
 
 
+def is_ready(node_or_pod: Mapping[str, Any]) -> bool:
+    conditions = node_or_pod.get("status", {}).get("conditions", [])
+    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+
+
 def is_usable(node: Mapping[str, Any]) -> bool:
     """Return whether a Node is Ready and no longer has the taint that new Nodes start with."""
-    conditions = node.get("status", {}).get("conditions", [])
-    ready = any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
     taints = node.get("spec", {}).get("taints", [])
-    return ready and all(taint["key"] != NOT_READY_TAINT for taint in taints)
+    return is_ready(node) and all(taint["key"] != NOT_READY_TAINT for taint in taints)
 
 
 def wait_until_usable(api: ClusterApi, names: Sequence[str], timeout_seconds: float, check: Callable[[], None]) -> None:

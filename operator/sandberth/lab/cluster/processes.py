@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,6 +22,22 @@ class Process:
 
     pid: int
     birth: str
+
+
+def python_command(module: str) -> list[str]:
+    # With -P, files in the working directory cannot shadow modules.
+    return [sys.executable, "-P", "-m", module]
+
+
+def plain_environment(home: Path) -> dict[str, str]:
+    """Return the variables for a cluster's program. The user's others, such as a proxy, must not affect it."""
+    kept = {
+        "GOGC": os.environ.get("GOGC"),
+        "GOMAXPROCS": os.environ.get("GOMAXPROCS"),
+        "PYTHONPATH": os.environ.get("PYTHONPATH"),
+    }
+    own = {"HOME": str(home), "PATH": "/usr/bin:/bin", "PYTHONUNBUFFERED": "1"}
+    return own | {name: value for name, value in kept.items() if value}
 
 
 def start(argv: Sequence[str], log: Path, environment: Mapping[str, str]) -> Process:

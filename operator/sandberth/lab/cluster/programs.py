@@ -14,7 +14,6 @@ from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.places import programs_directory
 from sandberth.lab.cluster.progress import Progress, progress_for_stderr
 
-LOCAL_PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "kwok")
 _VARIABLE = "SANDBERTH_BUILD"
 
 
@@ -28,6 +27,11 @@ def ensure_programs(names: Iterable[str], progress: Progress) -> dict[str, Path]
         progress.say("Kubernetes packages exist for x86-64 Linux with glibc only; building it with Go")
     built = building.ensure_built(to_build, progress)
     return {name: (downloaded | built)[name] for name in wanted}
+
+
+def kubernetes_needs_go() -> bool:
+    """Return whether any program that exists as a package is built instead."""
+    return _from_packages() != set(packages.PACKAGES)
 
 
 def kubernetes_version(program: str = "kube-apiserver") -> str:

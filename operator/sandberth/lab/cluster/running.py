@@ -1,6 +1,5 @@
 """Starts, monitors and stops the control plane processes of a local cluster."""
 
-import os
 import random
 import shutil
 from collections.abc import Callable
@@ -8,14 +7,20 @@ from pathlib import Path
 
 from sandberth.lab.cluster import processes
 from sandberth.lab.cluster.api import ClusterApi
-from sandberth.lab.cluster.controlplane import PORT_NAMES, START_ORDER, ClusterFolder, arguments, write_client_configs
+from sandberth.lab.cluster.controlplane import (
+    BUILTIN_KUBELETS,
+    PORT_NAMES,
+    ClusterFolder,
+    arguments,
+    write_client_configs,
+)
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
 from sandberth.lab.cluster.interrupts import postponed
 from sandberth.lab.cluster.packages import PACKAGE_FLAGS, is_packaged
 from sandberth.lab.cluster.places import clusters_directory
 from sandberth.lab.cluster.polling import wait_until
 from sandberth.lab.cluster.ports import LOOPBACK, HeldPorts, accepts_connections
-from sandberth.lab.cluster.state import ClusterOptions, ClusterState
+from sandberth.lab.cluster.state import ClusterOptions, ClusterState, Kubelets
 
 READY_SECONDS = 120.0
 # Health checks time out quickly, because an unrelated process that has taken the port may never respond.
@@ -26,7 +31,14 @@ ADDRESS_IN_USE = "address already in use"
 
 def programs_of(options: ClusterOptions) -> list[str]:
     """Return the control plane programs that a cluster with these options needs, in start order."""
-    return [name for name in START_ORDER if options.scheduler or name != "kube-scheduler"]
+    kubelets = BUILTIN_KUBELETS if options.kubelets == Kubelets.BUILTIN else "kwok"
+    scheduler = ["kube-scheduler"] if options.scheduler else []
+    return ["etcd", "kube-apiserver", "kube-controller-manager", kubelets, *scheduler]
+
+
+def executables_of(options: ClusterOptions) -> list[str]:
+    """Return what has to be downloaded or built for such a cluster."""
+    return [name for name in (*programs_of(options), "kubectl") if name != BUILTIN_KUBELETS]
 
 
 class RunningPrograms:
@@ -115,17 +127,15 @@ class RunningPrograms:
             held.release()
 
     def _start(self, name: str) -> None:
-        environment = {"HOME": str(self._folder.directory), "PATH": "/usr/bin:/bin"}
-        # Pass GOGC on to the control plane, so that the user can tune the memory use of Go's garbage collector.
-        if "GOGC" in os.environ:
-            environment["GOGC"] = os.environ["GOGC"]
+        environment = processes.plain_environment(self._folder.directory)
         flags = arguments(name, self._folder, self.state.ports, audit=self.state.options.audit)
         program = Path(self.state.programs_directory) / name
         if is_packaged(program):
             flags += PACKAGE_FLAGS.get(name, ())
-        argv = [str(program), *flags]
+        is_builtin = name == BUILTIN_KUBELETS
+        command = processes.python_command("sandberth.lab.cluster.kubelets") if is_builtin else [str(program)]
         with postponed():  # Nothing would stop a program that is missing from the state file.
-            self.state.processes[name] = processes.start(argv, self._folder.log(name), environment)
+            self.state.processes[name] = processes.start([*command, *flags], self._folder.log(name), environment)
             self.state.write(self._folder.state)
 
     def _wait_until_it_answers(self, name: str) -> None:

@@ -9,7 +9,6 @@ import json
 import os
 import re
 import signal
-import sys
 from collections.abc import Mapping
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
@@ -228,14 +227,11 @@ def _spawn(cluster: LocalCluster, name: str, access: Path, arguments: list[str],
     if name == SCHEDULER:
         argv = scheduler_command(folder, access, port, state.ports[_EXTENDER])
     else:
-        # Python's -P option keeps files in the working directory from shadowing modules.
-        argv = [sys.executable, "-P", "-m", "sandberth", name, "--kubeconfig", str(access)]
+        argv = [*processes.python_command("sandberth"), name, "--kubeconfig", str(access)]
         argv += ["--metrics-host", LOOPBACK, "--metrics-port", str(port), *arguments]
     if page_port:
         argv += ["--dashboard-port", str(page_port)]
-    environment = {"HOME": str(folder.directory), "PATH": "/usr/bin:/bin", "PYTHONUNBUFFERED": "1"}
-    if "PYTHONPATH" in os.environ:
-        environment["PYTHONPATH"] = os.environ["PYTHONPATH"]
+    environment = processes.plain_environment(folder.directory)
     held.release()
     with postponed():  # Nothing would stop a program that is missing from the state file.
         service = Service(processes.start(argv, folder.log(name), environment), port, arguments, page_port)

@@ -2,10 +2,18 @@
 
 import json
 from dataclasses import asdict, dataclass, field
+from enum import StrEnum
 from pathlib import Path
 from typing import Self
 
 from sandberth.lab.cluster.processes import Process
+
+
+class Kubelets(StrEnum):
+    """What simulates the kubelets of a local cluster."""
+
+    KWOK = "kwok"
+    BUILTIN = "builtin"
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,6 +24,7 @@ class ClusterOptions:
     node_pods: int = 500
     scheduler: bool = False
     audit: bool = True
+    kubelets: Kubelets = Kubelets.KWOK
 
     def differences(self, asked: "ClusterOptions") -> list[str]:
         """Return the differences from `asked`, such as "nodes is 3, not 10"."""
