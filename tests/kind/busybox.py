@@ -38,6 +38,21 @@ def load_busybox_images(cluster):
         load_images(docker, cluster.workers, list(_STEPS), QuietProgress())
 
 
+def install_busybox(cluster):
+    """Give the workers the command `busybox`, because kind's official image has no program that can be a server."""
+    load_busybox_images(cluster)
+    with locked(cache_directory() / "busybox.lock"), tempfile.TemporaryDirectory() as folder:
+        container = cluster.docker.run("create", BUSYBOX, "true").strip()
+        try:
+            cluster.docker.run("cp", f"{container}:/bin/busybox", folder)
+        finally:
+            cluster.docker.run("rm", container)
+        for node in cluster.workers:
+            script = "p=/usr/local/bin/busybox; cat > $p.new && chmod +x $p.new && mv $p.new $p"
+            with Path(folder, "busybox").open("rb") as program:
+                cluster.docker.run("exec", "--interactive", node, "sh", "-c", script, stdin=program)
+
+
 def _build_from_debian(docker):
     if not docker.has_image(_SELF_BUILT):
         with tempfile.TemporaryDirectory() as folder:

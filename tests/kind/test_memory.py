@@ -39,12 +39,20 @@ def test_sandbox_may_exceed_its_memory_but_is_killed_at_its_memory_limit(
     assert "OOMKilled; its memory limit was 512Mi, so raise resources.memoryLimit" in message
 
 
+def test_nodes_divide_the_memory_of_the_host(cluster):
+    nodes = [cluster.control_plane, *cluster.workers]
+    share = max(int(cluster.docker.info("MemTotal")) / len(nodes), 2 * 2**30)
+
+    for node in nodes:
+        assert allocatable(cluster, node).memory_bytes == pytest.approx(share, rel=0.1)
+
+
 @pytest.mark.alone
 def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
     cluster: ClusterDriver, namespace: str, flags: FlagsMap
 ) -> None:
     node = cluster.workers[0]
-    # Every kind node claims all memory of the host, so the ceiling is set just above what this one uses now.
+    # Filling the node would take gigabytes, so the ceiling is set just above what it uses now.
     total, on_node = allocatable(cluster, node).memory_bytes, {"nodeSelector": {"kubernetes.io/hostname": node}}
 
     def used_percent() -> float:

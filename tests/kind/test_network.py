@@ -16,6 +16,7 @@ import pytest
 
 from sandberth import Client, SandboxNotPlaced
 from sandberth.kube import names
+from tests.kind.busybox import install_busybox
 from tests.kind.driver import IMAGE, a_sandbox, new_namespace
 
 PORT = 8080
@@ -48,15 +49,16 @@ print(*(name for name, works in zip(targets, ThreadPoolExecutor(16).map(answers,
 SERVING = {"image": IMAGE, "command": ["python3", "-c", SERVER], "cpu": "50m", "memory": "64Mi"}
 START_SERVERS = f"""
 set -e
+mkdir -p /run/empty
 ip netns add public{SLOT}
 ip link add public{SLOT} type veth peer name eth0 netns public{SLOT}
 ip address add 203.0.113.{4 * SLOT + 1}/30 dev public{SLOT}
 ip link set public{SLOT} up
 ip -n public{SLOT} address add {PUBLIC}/30 dev eth0
 ip -n public{SLOT} link set eth0 up
-ip netns exec public{SLOT} socat TCP-LISTEN:{PORT},fork,reuseaddr OPEN:/dev/null </dev/null >/dev/null 2>&1 &
+ip netns exec public{SLOT} busybox httpd -f -h /run/empty -p {PORT} </dev/null >/dev/null 2>&1 &
 echo $! > /run/servers{SLOT}
-socat TCP-LISTEN:{NODE_PORT},fork,reuseaddr OPEN:/dev/null </dev/null >/dev/null 2>&1 &
+busybox httpd -f -h /run/empty -p {NODE_PORT} </dev/null >/dev/null 2>&1 &
 echo $! >> /run/servers{SLOT}
 """
 STOP_SERVERS = (
@@ -73,6 +75,7 @@ DENY_ALL = {
 @pytest.fixture
 def node_servers(cluster):
     """On each worker, run one server at the public address and one on the node itself."""
+    install_busybox(cluster)
     try:
         for node in cluster.workers:
             # A killed test run may have left its servers running on the node.
@@ -126,8 +129,7 @@ def node_address(cluster, node):
 
 
 def node_reaches(cluster, node, sandbox):
-    address = f"TCP:{sandbox.pod_ip}:{PORT},connect-timeout=2"
-    return cluster.on_node(node, "socat", "-u", address, "-", check=False).stdout == "hello"
+    return cluster.on_node(node, "busybox", "nc", "-w", "2", sandbox.pod_ip, str(PORT), check=False).stdout == "hello"
 
 
 @pytest.mark.timeout(240)

@@ -10,14 +10,16 @@ import tarfile
 from pathlib import Path
 
 import pytest
+import yaml
 
 from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.kind import debian, hostsettings, network, nodebuilder, nodeimage
 from sandberth.lab.cluster.kind.archive import ProgramImage, write_archive
 from sandberth.lab.cluster.kind.cluster import KindCluster
+from sandberth.lab.cluster.kind.configuration import kind_configuration
 from sandberth.lab.cluster.kind.docker import Docker, DockerError, find_docker
 from sandberth.lab.cluster.kind.image import ensure_base, wheel_platforms
-from sandberth.lab.cluster.kind.loading import full_name, holds
+from sandberth.lab.cluster.kind.loading import full_name, holds, load_images
 from sandberth.lab.cluster.kind.network import ClusterNetwork
 from sandberth.lab.cluster.kind.privileges import kind_environment
 from sandberth.lab.cluster.kind.state import KindState
@@ -186,18 +188,54 @@ def test_node_image_is_not_pulled_if_present_locally(tmp_path: Path, capsys: pyt
 
 
 def test_kind_cluster_uses_the_official_images_if_they_can_be_pulled(tmp_path):
-    docker = a_docker(tmp_path, '[ "$1" = pull ]')
+    docker = a_docker(tmp_path, "case $1 in info) echo 2;; pull) ;; *) exit 1;; esac")
 
     assert nodeimage.ensure_node_image(docker, nodeimage.AUTO, QuietProgress()) == nodeimage.REGISTRY_IMAGE
     assert ensure_base(docker, QuietProgress()) == "python:3.11-slim"
 
 
+def test_on_cgroup_v1_only_a_node_image_whose_kubelet_accepts_it_is_used(tmp_path):
+    docker, older = a_docker(tmp_path, "echo 1"), "kindest/node:v1.34.0"
+
+    assert nodeimage.ensure_node_image(docker, nodeimage.AUTO, QuietProgress()) == nodebuilder.own_image_name()
+    assert nodeimage.ensure_node_image(docker, older, QuietProgress()) == older
+
+
+@pytest.mark.parametrize("wanted", [nodeimage.AUTO, "kindest/node:v1.35.0"])
+def test_error_names_cgroup_v1_and_the_fix_if_no_node_image_can_run_on_it(tmp_path, monkeypatch, wanted):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    docker = a_docker(tmp_path, '[ "$1" = info ] && echo 1')
+
+    with pytest.raises(ClusterError, match=r"Docker uses cgroup v1.*--node-image kindest/node:v1\.34"):
+        nodeimage.ensure_node_image(docker, wanted, QuietProgress())
+
+
+@pytest.mark.parametrize("table", ['"io.containerd.grpc.v1.cri".containerd', '"io.containerd.cri.v1.images"'])
+def test_image_is_unpacked_with_the_snapshotter_that_the_node_uses(tmp_path, table):
+    (tmp_path / "dump").write_text(f'[plugins.{table}]\nsnapshotter = "native"\n')
+    cases = 'save*) touch "$3";; *dump) cat dump;; *import*) echo "$@" > imported;;'
+
+    load_images(a_docker(tmp_path, f'cd {tmp_path}; case "$*" in {cases} esac'), ["node"], ["a:1"], QuietProgress())
+
+    assert "--snapshotter=native" in (tmp_path / "imported").read_text().split()
+
+
+@pytest.mark.parametrize(
+    ("workers", "host_gibibytes", "reserved"), [(2, 12, "8192Mi"), (0, 12, "0Mi"), (9, 8, "6144Mi"), (2, 1, "0Mi")]
+)
+def test_each_node_gets_an_equal_share_of_the_hosts_memory_but_at_least_2gi(workers, host_gibibytes, reserved):
+    (patch,) = yaml.safe_load(kind_configuration(workers, host_gibibytes * 2**30))["kubeadmConfigPatches"]
+
+    assert yaml.safe_load(patch)["systemReserved"] == {"memory": reserved}
+
+
+RATE_LIMITED = '[ "$1" != info ] || exec echo 2; echo "rate limit reached" >&2; exit 1'
 ENSURE_IMAGES = [ensure_base, lambda docker, progress: nodeimage.ensure_node_image(docker, nodeimage.AUTO, progress)]
 
 
 @pytest.mark.parametrize("ensure", ENSURE_IMAGES, ids=["base", "node"])
 def test_kind_setup_reports_a_failed_image_pull_and_uses_a_locally_built_image_instead(tmp_path, capsys, ensure):
-    docker = a_docker(tmp_path, 'case $3 in sandberth-bed/*) exit 0;; esac; echo "rate limit reached" >&2; exit 1')
+    docker = a_docker(tmp_path, f"case $3 in sandberth-bed/*) exit 0;; esac; {RATE_LIMITED}")
 
     assert ensure(docker, PlainProgress(sys.stdout)).startswith("sandberth-bed/")
     assert "rate limit reached" in capsys.readouterr().out
@@ -206,7 +244,7 @@ def test_kind_setup_reports_a_failed_image_pull_and_uses_a_locally_built_image_i
 @pytest.mark.parametrize("ensure", ENSURE_IMAGES, ids=["base", "node"])
 def test_error_gives_both_causes_if_the_kind_node_image_can_be_neither_pulled_nor_built(tmp_path, monkeypatch, ensure):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    docker = a_docker(tmp_path, 'echo "rate limit reached" >&2; exit 1')
+    docker = a_docker(tmp_path, RATE_LIMITED)
 
     with pytest.raises(ClusterError, match=r"docker pull .* rate limit reached.*needs root"):
         ensure(docker, QuietProgress())

@@ -20,6 +20,7 @@ from sandberth.lab.cluster.base import Cluster
 from sandberth.lab.cluster.errors import ClusterApiError, ClusterError, ClusterUnreachableError, ProgramFailedError
 from sandberth.lab.cluster.interrupts import undisturbed
 from sandberth.lab.cluster.kind import hostsettings
+from sandberth.lab.cluster.kind.configuration import kind_configuration
 from sandberth.lab.cluster.kind.docker import Docker, find_docker
 from sandberth.lab.cluster.kind.loading import load_images
 from sandberth.lab.cluster.kind.network import ClusterNetwork, fence_official_node, must_be_closed
@@ -27,6 +28,7 @@ from sandberth.lab.cluster.kind.nodeimage import AUTO, ensure_node_image, is_off
 from sandberth.lab.cluster.kind.privileges import kind_environment
 from sandberth.lab.cluster.kind.registry import route_registry
 from sandberth.lab.cluster.kind.state import KindState
+from sandberth.lab.cluster.nodes import is_ready
 from sandberth.lab.cluster.places import (
     KIND_STATE_FILE,
     cache_directory,
@@ -143,7 +145,7 @@ class KindCluster(Cluster):
         if state is None or not state.complete or len(self.containers(running_only=True)) != state.nodes + 1:
             return False
         nodes = self._nodes()
-        return nodes is not None and len(nodes) == state.nodes + 1 and all(map(_is_ready, nodes))
+        return nodes is not None and len(nodes) == state.nodes + 1 and all(map(is_ready, nodes))
 
     def status(self) -> dict[str, Any]:
         """Return the cluster's status for JSON output. `nodes` is None if the API server is unreachable."""
@@ -152,7 +154,7 @@ class KindCluster(Cluster):
             return {"name": self.name, "state": "down"}
         running = set(self.containers(running_only=True))
         nodes = self._nodes() if state.server else None
-        ready = None if nodes is None else {"total": len(nodes), "ready": sum(map(_is_ready, nodes))}
+        ready = None if nodes is None else {"total": len(nodes), "ready": sum(map(is_ready, nodes))}
         return {
             "name": self.name,
             "provider": "kind",
@@ -215,11 +217,8 @@ class KindCluster(Cluster):
             raise
 
     def _run_kind(self, kind: Path, state: KindState) -> None:
-        nodes = [{"role": "control-plane"}, *({"role": "worker"} for _ in range(state.nodes))]
         config = self.directory / "kind.yaml"
-        config.write_text(
-            yaml.safe_dump({"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4", "nodes": nodes}, sort_keys=False)
-        )
+        config.write_text(kind_configuration(state.nodes, int(self.docker.info("MemTotal"))))
         argv = [str(kind), "create", "cluster", "--name", self.cluster, "--config", str(config), "--retain"]
         argv += ["--image", state.image, "--kubeconfig", str(self.kubeconfig)]
         environment = kind_environment(self.docker, state, self.cluster, self.directory / "kind-path")
@@ -261,11 +260,11 @@ class KindCluster(Cluster):
         """Return whether the Nodes are usable and everything that runs in kube-system is Ready."""
         nodes = self._nodes()
         expected = self._known_state().nodes + 1
-        if nodes is None or len(nodes) != expected or not all(map(_is_ready, nodes)):
+        if nodes is None or len(nodes) != expected or not all(map(is_ready, nodes)):
             return False
         with self.api(_ANSWER_SECONDS) as api:
             pods = api.get(_SYSTEM)["items"]
-        return bool(pods) and all(map(_is_ready, pods))
+        return bool(pods) and all(map(is_ready, pods))
 
     def _wait_until(self, condition: Any, seconds: float) -> None:
         deadline = time.monotonic() + seconds
@@ -350,11 +349,6 @@ class KindCluster(Cluster):
         if state is None:
             raise ClusterError(f"there is no kind cluster {self.name}; start it with: {self.start_command}")
         return state
-
-
-def _is_ready(node_or_pod: dict[str, Any]) -> bool:
-    conditions = node_or_pod.get("status", {}).get("conditions", [])
-    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
 
 
 def _host_lock() -> Any:

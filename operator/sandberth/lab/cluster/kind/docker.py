@@ -54,6 +54,10 @@ class Docker:
         """Return whether Docker has this image locally, without pulling it."""
         return self.succeeds("image", "inspect", name)
 
+    def info(self, field: str) -> str:
+        """Return a field of `docker info`. It describes the daemon's host, which may be a virtual machine."""
+        return self.run("info", "--format", "{{." + field + "}}").strip()
+
     def lines(self, *arguments: str) -> list[str]:
         return self.run(*arguments).split("\n")[:-1]
 

@@ -1,6 +1,7 @@
 """Loads images from this machine's Docker into the nodes of a kind cluster."""
 
 import tempfile
+import tomllib
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -59,5 +60,16 @@ def full_name(image: str) -> str:
 
 
 def _import(docker: Docker, node: str, archive: Path) -> None:
+    snapshotter = f"--snapshotter={_snapshotter(docker, node)}"
     with archive.open("rb") as content:
-        docker.run("exec", "--interactive", node, *_CTR, "import", "--digests", "-", stdin=content)
+        docker.run("exec", "--interactive", node, *_CTR, "import", "--digests", snapshotter, "-", stdin=content)
+
+
+def _snapshotter(docker: Docker, node: str) -> str:
+    """Return the snapshotter of the node's Pods. On ZFS and with rootless Docker, it is not the default of `ctr`."""
+    match tomllib.loads(docker.run("exec", node, "containerd", "config", "dump")).get("plugins"):
+        case {"io.containerd.cri.v1.images": {"snapshotter": str(name)}}:  # containerd 2
+            return name
+        case {"io.containerd.grpc.v1.cri": {"containerd": {"snapshotter": str(name)}}}:
+            return name
+    raise ClusterError(f"the containerd configuration of node {node} names no snapshotter")

@@ -39,7 +39,6 @@ _PACKAGES = (
     "nftables",
     "procps",
     "runc",
-    "socat",
     "util-linux",
 )
 _COPIED = ("Dockerfile", "entrypoint", "fence", "systemctl", "journalctl", "default-cni.yaml", "default-storage.yaml")
