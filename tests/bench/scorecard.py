@@ -101,7 +101,7 @@ class Run:
         for node in NODES:
             images = [{"names": [image], "sizeBytes": cases.IMAGE_BYTES} for image in workload.listed.get(node, ())]
             await self._client.patch(f"{node_path(node)}/status", {"status": {"images": images}})
-        await asyncio.to_thread(refresh_reports, self._cluster, without="pods")
+        await asyncio.to_thread(refresh_reports, self._cluster)
         await asyncio.sleep(SETTLE_SECONDS)
 
     def _manifest(self, name: str) -> Body:

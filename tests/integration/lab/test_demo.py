@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
+from itertools import combinations
 from typing import Any
 
 import pytest
@@ -13,11 +13,10 @@ import pytest
 from sandberth.lab.cluster import processes, services
 from sandberth.lab.cluster.display import QuietDisplay
 from sandberth.lab.cluster.local import LocalCluster
-from sandberth.lab.cluster.state import ClusterState
 from sandberth.lab.demo.parameters import Parameters
 from sandberth.lab.demo.results import results
 from sandberth.lab.demo.runner import run_bursts
-from sandberth.lab.demo.statistics import Outcome, failures
+from sandberth.lab.demo.statistics import Outcome
 from tests.integration.support.applying import a_sandbox, an_image_spec
 from tests.integration.support.harness import wait_for
 
@@ -49,8 +48,10 @@ def programs(name: str) -> dict[str, dict[str, Any]]:
     return {program["name"]: program for program in status["programs"]}
 
 
-def test_cluster_up_starts_a_working_installation_and_cluster_down_removes_all_of_it(spare_name: str) -> None:
-    answer = sandberth("cluster", "up", "--name", spare_name, "--nodes", "2", "--report-interval", "1s")
+def test_cluster_up_starts_a_working_installation_restarts_what_has_died_and_down_removes_it(spare_name: str) -> None:
+    answer = sandberth(
+        "cluster", "up", "--name", spare_name, "--nodes", "2", "--report-interval", "1s", "--kubelets", "builtin"
+    )
 
     assert answer.returncode == 0, answer.stderr
     assert "kubectl get nodecapacities,sandboxes" in answer.stdout
@@ -69,8 +70,19 @@ def test_cluster_up_starts_a_working_installation_and_cluster_down_removes_all_o
     assert running["reporter"]["running"]
     doctor = sandberth("doctor", "--kubeconfig", str(local_cluster.kubeconfig), "--output", "json")
     assert [each for each in json.loads(doctor.stdout)["findings"] if each["severity"] != "ok"] == []
-    state = ClusterState.read(local_cluster.directory / "state.json")
-    assert state is not None
+
+    processes.kill(local_cluster.read_state().services["operator"].process)
+    wait_for(local_cluster.healthy, 60)
+    assert local_cluster.status()["state"] == "degraded"
+    assert not programs(spare_name)["operator"]["running"]
+    local_cluster.stop_program("kubelets", crash=True)
+
+    assert sandberth("cluster", "up", "--name", spare_name).returncode == 0
+
+    restarted = {name for name, each in programs(spare_name).items() if each["pid"] != running[name]["pid"]}
+    assert restarted == {"operator", "kubelets"}
+    wait_for(lambda: local_cluster.status()["state"] == "up", 60)
+    state = local_cluster.read_state()
 
     down = sandberth("cluster", "down", "--name", spare_name)
 
@@ -81,42 +93,11 @@ def test_cluster_up_starts_a_working_installation_and_cluster_down_removes_all_o
     assert not local_cluster.directory.exists()
 
 
-def test_starting_a_local_cluster_again_restarts_only_the_services_that_have_died(
-    spare_name: str,
-) -> None:
-    local_cluster = LocalCluster.up(spare_name, nodes=1, audit=False)
-    assert services.running(local_cluster) == set()
-
-    services.start_all(local_cluster, interval="1h", usage="none")
-    state = ClusterState.read(local_cluster.directory / "state.json")
-    assert state is not None
-    operator, reporter = state.services["operator"], state.services["reporter"]
-    processes.kill(operator.process)
-    wait_for(local_cluster.healthy, 60)
-    assert local_cluster.status()["state"] == "degraded"
-    assert not programs(spare_name)["operator"]["running"]
-
-    services.start_all(local_cluster, interval="1h", usage="none")
-
-    state = ClusterState.read(local_cluster.directory / "state.json")
-    assert state is not None
-    assert state.services["operator"].process != operator.process
-    assert state.services["reporter"] == reporter
-    wait_for(lambda: local_cluster.status()["state"] == "up", 60)
-
-    def sequence() -> int:
-        with local_cluster.api() as api:
-            (item,) = api.get("/apis/sandberth.dev/v1alpha1/nodecapacities")["items"]
-        return int(item["status"]["report"]["sequence"])
-
-    before = sequence()
-    services.report_now(local_cluster)
-    wait_for(lambda: sequence() > before, what="the node has a new report")
-
-
 @pytest.mark.main_path
-def test_demo_runs_a_burst_in_each_accounting_mode_and_removes_its_cluster(spare_name: str, tmp_path: Path) -> None:
-    parameters = Parameters(count=60, rate=30, nodes=4, interval_seconds=1, cluster=spare_name, check=False)
+def test_demo_passes_its_checks_although_the_machine_cannot_keep_up_and_removes_its_cluster(spare_name: str) -> None:
+    # By the clock, the nodes would report many times during each burst instead of once.
+    pace = {"rate": 1000, "interval_seconds": 0.1}
+    parameters = Parameters(count=120, nodes=4, foreign_millicores=1000, cluster=spare_name, **pace)
     shown: list[Outcome] = []
 
     outcomes, wrong = run_bursts(parameters, QuietDisplay(), shown.append)
@@ -125,11 +106,11 @@ def test_demo_runs_a_burst_in_each_accounting_mode_and_removes_its_cluster(spare
     assert wrong == []
     assert [outcome.setting for outcome in outcomes] == ["off", "optimistic", "reconciled"]
     for outcome in outcomes:
-        assert (sum(outcome.counts), outcome.running, outcome.faults) == (60, 60, ())
+        assert (sum(outcome.counts), outcome.running, outcome.faults) == (120, 120, ())
         assert len(outcome.counts) == 4
-    # Each node gets only about 15 Sandboxes, so a single extra one adds 7 %. The limit on the imbalance between nodes
-    # (coefficient of variation) must therefore be loose.
-    assert failures(outcomes[2:]) == [] or outcomes[2].cv_count < 0.15
+    # Only the two emptiest of four nodes can win a Best-of-3. The other two get just what comes after the report.
+    assert 20 in map(sum, combinations(outcomes[0].counts, 2))
+    assert sorted(outcomes[0].counts)[1] > 0
     assert set(results(parameters, outcomes, wrong)["settings"]) == {"off", "optimistic", "reconciled"}
     assert not LocalCluster(spare_name).directory.exists()
 

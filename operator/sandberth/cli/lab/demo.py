@@ -1,5 +1,6 @@
 """`sandberth demo`: shows on a local cluster how accounting prevents overloaded nodes."""
 
+import logging
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -36,7 +37,10 @@ def run_demo(
     nodes: Annotated[int, typer.Option(min=1, max=1000, help="Number of nodes, with 192 CPUs each.")] = _DEFAULTS.nodes,
     interval: Annotated[
         str,
-        typer.Option(callback=checked_by(duration_seconds), help="Time between two reports of a node: 20s, 500ms, 1m."),
+        typer.Option(
+            callback=checked_by(duration_seconds),
+            help="Time between two reports of a node: 20s, 500ms, 1m. They wait for a burst that falls behind.",
+        ),
     ] = "20s",
     output_dir: Annotated[Path, typer.Option(help="Folder for demo.json, demo.png and demo.svg.")] = Path("build"),
     seed: Annotated[int, typer.Option(min=0, help="Seed for the background load and the random choices.")] = 0,
@@ -49,7 +53,7 @@ def run_demo(
 
     Three bursts run on a local cluster, each right after all nodes have reported: off (only reports count), optimistic
     (later creates and deletes count too), reconciled (every Sandbox counts once, by its ID). The demo takes about two
-    minutes, the first time four. It creates a cluster named demo, and replaces an existing one.
+    minutes. It creates a cluster named demo, and replaces an existing one.
 
     Example: sandberth demo --keep
     """
@@ -70,6 +74,8 @@ def run_demo(
         from sandberth.lab.demo.results import results, save_results  # noqa: PLC0415
         from sandberth.lab.demo.runner import run_bursts  # noqa: PLC0415
 
+        # A busy API server breaks watches, and they recover by themselves.
+        logging.getLogger("sandberth.kube.api.informer").setLevel(logging.ERROR)
         make_folder(output_dir)
         shown: list[Outcome] = []
 
@@ -87,7 +93,6 @@ def run_demo(
     for line in wrong:
         typer.echo(f"sandberth: {line}", err=True)
     if wrong:
-        _warn_if_slow(parameters, outcomes)
         raise typer.Exit(1)
 
 
@@ -111,20 +116,6 @@ def _print_summary(outcomes: "list[Outcome]") -> None:
         rows.append((each.setting, f"{each.cv_count:.3f}", f"{each.cv_allocated:.3f}", *counts, f"{each.seconds:.1f}"))
     print_table([Column("SETTING"), *(Column(heading, is_number=True) for heading in headings)], rows)
     typer.echo("")
-
-
-def _warn_if_slow(parameters: Parameters, outcomes: "list[Outcome]") -> None:
-    from sandberth.lab.demo.statistics import was_on_schedule  # noqa: PLC0415
-
-    slow = [outcome for outcome in outcomes if not was_on_schedule(outcome, parameters.rate)]
-    if slow:
-        worst = max(slow, key=lambda outcome: outcome.seconds)
-        typer.echo(
-            f"note: this machine was too slow: {worst.setting} took {worst.seconds:.0f} s instead of "
-            f"{parameters.count / parameters.rate:.0f} s, so more reports arrived than intended; run it again with "
-            "less other load, or with a lower --rate and --count",
-            err=True,
-        )
 
 
 def _print_next_steps(name: str) -> None:

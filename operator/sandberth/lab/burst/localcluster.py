@@ -17,6 +17,8 @@ from sandberth.lab.cluster.polling import wait_until
 
 _TIMEOUT_SECONDS = 60.0
 _LATE = "not every node has a new report"
+_SANDBOXES = "sandberth_node_sandboxes{"
+_TAKEN = 'sandberth_reports_total{outcome="taken"}'
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,8 +92,11 @@ def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
     return service_account_kubeconfig(cluster, namespace, account, cluster.directory / f"{account}.kubeconfig")
 
 
-def refresh_reports(cluster: LocalCluster, *, without: str = "sandboxes") -> None:
-    """Trigger reports until their field `without` is empty, and wait until the operator has applied them."""
+def refresh_reports(cluster: LocalCluster, *, sandboxes: int = 0, other_pods: int = 0) -> None:
+    """Trigger reports until they count exactly these Pods, and wait until the operator has applied them."""
+    # A create or delete that the operator sees only after the report would count twice.
+    _wait(lambda: _total(cluster, _SANDBOXES) == sandboxes, f"the operator does not count {sandboxes} Sandboxes")
+    pods = sandboxes + other_pods
     with cluster.api() as api:
 
         def reports() -> dict[str, dict[str, Any]]:
@@ -99,24 +104,24 @@ def refresh_reports(cluster: LocalCluster, *, without: str = "sandboxes") -> Non
             return {each["metadata"]["name"]: each.get("status", {}).get("report", {}) for each in items}
 
         def renewed() -> bool:
-            before, taken = reports(), _reports_taken(cluster)
+            before, taken = reports(), _total(cluster, _TAKEN)
             services.report_now(cluster)
             _wait(lambda: all(_version(after) > _version(before[name]) for name, after in reports().items()), _LATE)
-            _wait(lambda: _reports_taken(cluster) >= taken + len(before), "the operator has not applied the reports")
-            return not any(report.get(without) for report in reports().values())
+            _wait(lambda: _total(cluster, _TAKEN) >= taken + len(before), "the operator has not applied the reports")
+            return sum(int(report.get("pods", 0)) for report in reports().values()) == pods
 
-        # Repeat until the reports are empty, because the reporter's Pod cache may still hold the last deleted Pods.
-        _wait(renewed, f"the reports still list {without.capitalize()}")
+        # One round may not be enough, because the reporter's Pod cache can lag behind.
+        _wait(renewed, f"the reports do not count {pods} Pods")
 
 
 def _version(report: dict[str, Any]) -> tuple[int, int]:
     return (report.get("epoch", 0), report.get("sequence", 0))
 
 
-def _reports_taken(cluster: LocalCluster) -> int:
-    prefix = 'sandberth_reports_total{outcome="taken"} '
+def _total(cluster: LocalCluster, prefix: str) -> float:
+    """Return the sum of the operator's time series that start with `prefix`."""
     lines = services.metrics(cluster).splitlines()
-    return next((int(float(line.removeprefix(prefix))) for line in lines if line.startswith(prefix)), 0)
+    return sum(float(line.rpartition(" ")[2]) for line in lines if line.startswith(prefix))
 
 
 def _wait(condition: Callable[[], bool], problem: str) -> None:

@@ -19,9 +19,9 @@ class Parameters:
     """The settings of one demo. The defaults reproduce the benchmark of the article that Sandberth is based on."""
 
     count: int = 500  # The number of Sandboxes to create in each accounting mode.
-    rate: float = 20.0  # Sandboxes created per second, without waiting for responses.
+    rate: float = 20.0  # Sandboxes created per second, if the machine keeps up.
     nodes: int = 10
-    interval_seconds: float = 20.0  # The time between two node reports. All nodes report at the same moment.
+    interval_seconds: float = 20.0  # All nodes report together, after every `rate * interval_seconds` Sandboxes.
     seed: int = 0  # The random seed for the sizes of foreign Pods and for the operator's choices.
     settings: tuple[str, ...] = tuple(SETTINGS)
     cluster: str = "demo"

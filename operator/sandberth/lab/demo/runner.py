@@ -1,5 +1,10 @@
-"""Runs the demo: starts a local cluster, runs one burst per accounting mode, and removes the cluster."""
+"""Runs the demo: starts a local cluster, runs one burst per accounting mode, and removes the cluster.
 
+The nodes report when a burst has come far enough, not when the clock says so. On a slow machine they would otherwise
+report more often during a burst, which evens it out without any accounting.
+"""
+
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -22,12 +27,21 @@ from sandberth.lab.cluster.errors import ClusterError
 from sandberth.lab.cluster.interrupts import run_cancellable, run_with_cleanup
 from sandberth.lab.cluster.local import LocalCluster
 from sandberth.lab.cluster.places import clusters_directory, is_locked, locked
+from sandberth.lab.cluster.state import Kubelets
 from sandberth.lab.demo.parameters import SETTINGS, Parameters
 from sandberth.lab.demo.statistics import Outcome, failures
-from sandberth.lab.demo.workload import FOREIGN_NAMESPACE, NAMESPACE, demo_sandbox, faults, foreign_pods
+from sandberth.lab.demo.workload import (
+    FOREIGN_NAMESPACE,
+    NAMESPACE,
+    between_reports,
+    demo_sandbox,
+    faults,
+    foreign_pods,
+)
 
 Show = Callable[[Outcome], None]
 _READY_SECONDS = 60.0
+_ON_REQUEST_SECONDS = 86_400  # With the longest interval, the reporter reports only when it is asked to.
 _RUNNING = Readiness(path=("phase",), value=names.Phase.RUNNING)
 
 
@@ -67,17 +81,22 @@ def run_bursts(parameters: Parameters, display: Display, show: Show) -> tuple[li
 
 def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[Outcome]:
     cluster = LocalCluster.up(
-        parameters.cluster, nodes=parameters.nodes, node_cpu=parameters.node_cpu, audit=False, progress=display
+        parameters.cluster,
+        nodes=parameters.nodes,
+        node_cpu=parameters.node_cpu,
+        audit=False,
+        kubelets=Kubelets.BUILTIN,
+        progress=display,
     )
     with display.step("installing Sandberth, and one foreign pod on each node"):
         services.install(cluster)
         run_cancellable(partial(_prepare, cluster, parameters))
     with display.step("starting the operator and the reporter"):
-        start_services(cluster, parameters.seed, parameters.interval_seconds, "none")
+        start_services(cluster, parameters.seed, _ON_REQUEST_SECONDS, "none")
     for setting in parameters.settings:
         with display.step(f"{setting}: setting the flags and refreshing all reports"):
             services.set_flags(cluster, SETTINGS[setting])
-            refresh_reports(cluster)
+            refresh_reports(cluster, other_pods=parameters.nodes)
         yield run_cancellable(partial(_burst, cluster, parameters, setting, display, show))
 
 
@@ -98,27 +117,40 @@ async def _burst(cluster: LocalCluster, parameters: Parameters, setting: str, di
         if notes:
             raise ClusterError(notes[0])
         async with open_burst(client, NAMESPACE, SANDBOXES, demo_sandbox, _RUNNING) as burst:
-            records = [burst.add(f"sandbox-{number:05}", number / rate) for number in range(count)]
             reached = burst.recorder.counts
-            label = f"{setting}: applying {counted(count, 'Sandbox', 'Sandboxes')}, {rate:g} per second"
-            async with progress(display, label, count, lambda: reached["created"]):
-                # A slow response must not delay the next create.
-                await burst.create_all(records, at_once=count)
-            async with progress(display, f"{setting}: waiting until all are Running", count, lambda: reached["ready"]):
-                await burst.until(burst.is_settled, _READY_SECONDS)
-            outcome = _outcome(setting, burst, census)
+            label = f"{setting}: starting {counted(count, 'Sandbox', 'Sandboxes')}, {rate:g} per second"
+            async with progress(display, label, count, lambda: reached["ready"]):
+                await _start_sandboxes(cluster, parameters, burst)
+            outcome = _outcome(setting, count, burst, census)
             show(outcome)
             if setting != parameters.settings[-1]:
                 async with progress(display, f"{setting}: deleting them", count, lambda: reached["gone"]):
-                    left = await burst.delete_all()
-                if left:
-                    raise ClusterError(
-                        f"the Sandboxes of setting {setting} are not gone two minutes after their deletion"
-                    )
+                    await burst.delete_all()
+                    if not await _wait_while_progressing(burst, lambda: burst.watches.left):
+                        raise ClusterError(f"the Sandboxes of setting {setting} are not gone after their deletion")
     return outcome
 
 
-def _outcome(setting: str, burst: Burst, census: Census | None) -> Outcome:
+async def _start_sandboxes(cluster: LocalCluster, parameters: Parameters, burst: Burst) -> None:
+    for numbers in between_reports(parameters):
+        if burst.records:
+            placed = burst.recorder.counts["placed"]
+            await asyncio.to_thread(refresh_reports, cluster, sandboxes=placed, other_pods=parameters.nodes)
+        began = burst.now() - numbers[0] / parameters.rate
+        await burst.create_all([burst.add(f"sandbox-{each:05}", began + each / parameters.rate) for each in numbers])
+        if not await _wait_while_progressing(burst, lambda: len(burst.recorder.records) - burst.recorder.settled):
+            return
+
+
+async def _wait_while_progressing(burst: Burst, left: Callable[[], int]) -> bool:
+    """Return whether `left()` reaches 0. It may take any time, as long as it keeps falling."""
+    while before := left():
+        if not await burst.until(lambda: left() < before, _READY_SECONDS):
+            return False
+    return True
+
+
+def _outcome(setting: str, asked: int, burst: Burst, census: Census | None) -> Outcome:
     records, sandboxes = burst.records, burst.watches.objects[0].store
     figures = node_figures(census, records, at_once=True)
     return Outcome(
@@ -126,7 +158,7 @@ def _outcome(setting: str, burst: Burst, census: Census | None) -> Outcome:
         nodes=tuple(figures["counts"]),
         counts=tuple(figures["counts"].values()),
         cv_allocated=figures["cv_allocated"],
-        asked=len(records),
+        asked=asked,
         running=sum(_RUNNING.holds(each.status) for each in sandboxes),
         seconds=burst.now(),
         applied_late_seconds=max(0.0, *(record.between("due", "submitted") or 0.0 for record in records)),

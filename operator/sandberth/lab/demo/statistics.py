@@ -45,11 +45,6 @@ class Outcome:
         }
 
 
-def was_on_schedule(outcome: Outcome, rate: float) -> bool:
-    """Return whether the burst took about the planned time. A slow burst benefits from extra node reports."""
-    return outcome.seconds <= 1.2 * outcome.asked / rate + 2.0
-
-
 def failures(outcomes: Iterable[Outcome]) -> list[str]:
     """Return a message for each result that differs from what its accounting mode should achieve."""
     found: list[str] = []

@@ -3,6 +3,7 @@
 import random
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import groupby
 
 from sandberth.core.quantity import format_cpu
 from sandberth.lab.burst.recorder import SeenObject, SeenPod
@@ -16,6 +17,12 @@ FOREIGN_NAMESPACE = "demo-others"
 def demo_sandbox(name: str) -> Body:
     resources = {"cpu": "1", "memory": "1Gi"}
     return sandbox(name, {"image": "busybox:1.36", "command": ["sleep", "infinity"], "resources": resources})
+
+
+def between_reports(parameters: Parameters) -> list[list[int]]:
+    """Return the numbers of a burst's Sandboxes, split where the nodes would report if the burst kept its rate."""
+    per_interval = parameters.rate * parameters.interval_seconds
+    return [list(numbers) for _, numbers in groupby(range(parameters.count), lambda number: number // per_interval)]
 
 
 def foreign_pods(parameters: Parameters) -> dict[str, Body]:

@@ -52,7 +52,7 @@ class Machine:
             services: "install service_account_kubeconfig _answers _wait_until_ready wait_until_reported set_flags",
             runner: "refresh_reports",
         }.items():
-            fakes.setdefault(module, {}).update(dict.fromkeys(names.split(), lambda *_: True))
+            fakes.setdefault(module, {}).update(dict.fromkeys(names.split(), lambda *_, **__: True))
         fakes[measuring]["cluster_access"] = lambda _: Mock(server="")
         for module, replacements in fakes.items():
             for name, fake in replacements.items():
@@ -118,6 +118,7 @@ def run_with_signals_at(moment, run):
     return len(seen) >= moment
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["bench", "demo"])
 def test_command_leaves_nothing_of_its_cluster_after_two_signals_at_any_moment(machine, command):
     moment = 1

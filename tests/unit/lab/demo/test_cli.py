@@ -58,16 +58,6 @@ def test_demo_exits_with_1_if_no_node_is_overloaded_in_the_baseline_run_that_has
     assert (tmp_path / "demo.json").exists()
 
 
-def test_failed_demo_says_that_the_machine_was_too_slow_if_sandboxes_were_created_late(
-    recorded_runs: list[Parameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(globals(), "GOOD", [an_outcome("off", (10, 90, 10, 90), seconds=73.8)])
-
-    _, _, errors = run("--output-dir", str(tmp_path), "--seed", "13", "--count", "200", "--rate", "8")
-
-    assert "note: this machine was too slow: off took 74 s instead of 25 s" in errors
-
-
 def test_demo_without_matplotlib_succeeds_and_prints_the_install_command(
     recorded_runs: list[Parameters], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -100,6 +90,7 @@ def test_demo_reports_an_unwritable_output_directory_before_starting(
     assert recorded_runs == []
 
 
+@pytest.mark.slow
 def test_demo_plot_is_identical_for_identical_results(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
 

@@ -1,7 +1,7 @@
 import pytest
 
 from sandberth.core.evenness import coefficient_of_variation
-from sandberth.lab.demo.statistics import Outcome, failures, was_on_schedule
+from sandberth.lab.demo.statistics import Outcome, failures
 
 
 def an_outcome(setting: str = "reconciled", counts: tuple[int, ...] = (50, 50, 50, 50), **changes: object) -> Outcome:
@@ -72,10 +72,3 @@ def test_demo_passes_if_the_load_imbalance_with_optimistic_accounting_equals_the
 
     assert even.cv_count == pytest.approx(0.05)
     assert failures([even, herd]) == []
-
-
-@pytest.mark.parametrize(("seconds", "kept"), [(25.2, True), (31.9, True), (32.1, False), (74.0, False)])
-def test_demo_burst_counts_as_behind_schedule_if_creating_its_sandboxes_takes_much_longer_than_planned(
-    seconds: float, kept: bool
-) -> None:
-    assert was_on_schedule(an_outcome(counts=(250, 250), seconds=seconds), rate=20) is kept

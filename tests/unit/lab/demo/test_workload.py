@@ -8,7 +8,7 @@ from sandberth.flags import KEYS, Flags, read
 from sandberth.lab.burst.recorder import SeenObject
 from sandberth.lab.demo.parameters import SETTINGS, Parameters
 from sandberth.lab.demo.results import results, save_results
-from sandberth.lab.demo.workload import faults, foreign_pods
+from sandberth.lab.demo.workload import between_reports, faults, foreign_pods
 from tests.unit.bench_builders import a_pod
 from tests.unit.lab.demo.test_statistics import an_outcome
 
@@ -64,3 +64,16 @@ def test_demo_json_output_has_an_entry_for_each_configuration(tmp_path: Path) ->
     for entry in stored["settings"].values():
         assert set(entry) == {"cv_count", "cv_allocated", "max", "min", "counts", "running", "seconds"}
     assert (stored["parameters"]["count"], stored["parameters"]["bed"]) == (500, "demo")
+
+
+@pytest.mark.parametrize(
+    ("changes", "sizes"),
+    [
+        ({}, [400, 100]),
+        ({"count": 400}, [400]),
+        ({"count": 6, "rate": 2.5, "interval_seconds": 1}, [3, 2, 1]),
+        ({"count": 2, "rate": 0.1, "interval_seconds": 1}, [1, 1]),
+    ],
+)
+def test_nodes_report_after_the_sandboxes_that_one_interval_holds_at_the_planned_rate(changes, sizes):
+    assert [len(numbers) for numbers in between_reports(Parameters(**changes))] == sizes
