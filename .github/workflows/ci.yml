@@ -1,4 +1,4 @@
-# The commands of .ci/run, side by side, and the tests with gVisor and Karpenter.
+# The commands of .ci/run, side by side, and the tests with the newest Kubernetes, gVisor and Karpenter.
 name: ci
 on:
   push: {branches: [main]}
@@ -6,6 +6,19 @@ on:
 permissions: {contents: read}
 concurrency: {group: "ci-${{ github.ref }}", cancel-in-progress: true}
 jobs:
+  readme:
+    name: the README's commands
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix: {python: ["3.11", "3.15"]}
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with: {python-version: "${{ matrix.python }}"}
+      - run: make demo
+      - run: make test
   test:
     name: lint, unit and integration tests
     runs-on: ubuntu-24.04

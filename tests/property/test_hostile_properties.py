@@ -152,6 +152,7 @@ templates = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(templates, some_of(nodeSelector=st.just({"a": "b"})))
 def test_any_pod_template_builds_a_pod_or_is_rejected_with_a_message(
     template: dict[str, Any], placement: dict[str, Any]

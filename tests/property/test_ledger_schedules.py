@@ -27,6 +27,7 @@ FIRST = 1_000_000 if os.environ.get("CI") else Random().randrange(10**9)
 CLOCKS = {"seen_at_s", "usage_counts_until_s", "counts_until_s"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", range(8))
 def test_capacity_ledger_invariants_hold_in_random_sequences_of_cluster_events(batch: int) -> None:
     first = FIRST + batch * BATCH

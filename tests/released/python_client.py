@@ -94,7 +94,7 @@ def _attributes(classes):
     """Return the classes' public attributes with their types, or None for one that only a constructor sets."""
     found = {}
     for each in classes:
-        annotated = vars(each).get("__annotations__", {})
+        annotated = inspect.get_annotations(each)
         constructor = vars(each).get("__init__")
         if annotated:
             found |= {name: annotation for name, annotation in get_type_hints(each).items() if name in annotated}

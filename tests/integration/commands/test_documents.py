@@ -20,8 +20,8 @@ pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).parents[3]
 BLOCK_SECONDS = 300
-# The demo's results need an idle machine, so this test only checks that the command works.
-SMALL_DEMO = "--count 60 --rate 30 --nodes 4 --interval 1s --no-check"
+# This only shows that the command works. test_demo.py checks its results.
+SMALL_DEMO = "--count 10 --nodes 2 --settings optimistic --no-check"
 START = 'make cluster\neval "$(.venv/bin/sandberth cluster env)"\n'
 
 
@@ -90,8 +90,9 @@ def copied_checkout(folder: Path) -> Path:
             copy.chmod(0o755)
         else:
             copy.symlink_to(program)
-    (venv / ".complete").unlink(missing_ok=True)
-    (venv / ".complete").touch()
+    for step in (".runtime", ".tools", ".complete"):
+        (venv / step).unlink(missing_ok=True)
+        (venv / step).touch()
     return checkout
 
 

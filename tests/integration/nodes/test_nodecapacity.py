@@ -1,8 +1,6 @@
 """The operator keeps one NodeCapacity for each Node, and publishes its view of the node there."""
 
 import json
-import subprocess
-import sys
 from datetime import UTC, datetime
 
 import pytest
@@ -10,6 +8,7 @@ import pytest
 from sandberth.kube import names
 from tests.integration.conftest import Kubectl
 from tests.integration.support.applying import an_image_spec
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import VIEW_SECONDS, NodeGroup, a_sized_template
@@ -126,14 +125,12 @@ def test_nodecapacity_metrics_top_command_and_placement_agree_on_a_nodes_cpu_loa
 
         wait_for(lambda cpu=cpu: node_group.view(node)["accounted"]["cpu"] == cpu, what=f"the view shows {cpu}")
         node_group.wait_for_metric("accounted_cpu_cores", {node: float(cpu)})
-        top = [sys.executable, "-m", "sandberth", "top", "-o", "json", "--kubeconfig", cluster.kubeconfig]
-        rows = json.loads(subprocess.check_output(top))["nodes"]
+        rows = json.loads(run_command(cluster.kubeconfig, "top", "-o", "json").stdout)["nodes"]
         assert [row["accounted"]["cpu"] for row in rows if row["name"] == node] == [cpu]
         node_group.apply(f"after-{cpu}")
         assert node_group.running(f"after-{cpu}")["placement"]["candidates"][0]["accounted"] == cpu
 
 
-@pytest.mark.main_path
 def test_nodecapacity_conditions_say_why_a_node_is_unschedulable(node_group: NodeGroup, objects: Objects) -> None:
     good, cordoned, tainted, disabled, full, down, at_limit = node_group.add_nodes(7)
     node_group.set_node(cordoned, unschedulable=True)
@@ -161,7 +158,6 @@ def test_nodecapacity_conditions_say_why_a_node_is_unschedulable(node_group: Nod
     assert {_conditions(node_group, node)["Fresh"] for node in expected} == {("False", "NoReport")}
 
 
-@pytest.mark.main_path
 def test_nodecapacity_is_deleted_with_its_node(node_group: NodeGroup, objects: Objects) -> None:
     node = node_group.add_node()
 

@@ -6,10 +6,11 @@ from tests.integration.support.applying import a_template_spec, an_image_spec
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.node_group import VIEW_SECONDS, NodeGroup, condition
 
-pytestmark = [pytest.mark.integration, pytest.mark.main_path]
+pytestmark = pytest.mark.integration
 NOT_READY = "kwok.sandberth.test/ready"
 
 
+@pytest.mark.main_path
 @pytest.mark.parametrize("effect", ["NoSchedule", "NoExecute"])
 def test_tainted_node_accepts_only_sandboxes_that_tolerate_the_taint(node_group: NodeGroup, effect: str) -> None:
     node = node_group.add_node(taints=[{"key": "team", "value": "a", "effect": effect}])
@@ -64,6 +65,7 @@ def test_placed_condition_does_not_mention_a_prefer_no_schedule_taint_that_the_s
     assert "not scored" not in condition(node_group.running("box"), "Placed")["message"]
 
 
+@pytest.mark.main_path
 def test_cordoned_node_gets_no_sandboxes_until_it_is_uncordoned(node_group: NodeGroup) -> None:
     node = node_group.add_node()
     node_group.apply("early")
@@ -103,6 +105,7 @@ def test_not_ready_node_gets_no_sandboxes_until_it_is_ready_again(node_group: No
     assert node_group.status("early")["phase"] == "Running"
 
 
+@pytest.mark.main_path
 def test_pending_sandbox_is_placed_when_a_node_is_added(node_group: NodeGroup) -> None:
     node_group.apply("box")
     node_group.refused("box", text="NodeSelectorMismatch")
@@ -112,6 +115,7 @@ def test_pending_sandbox_is_placed_when_a_node_is_added(node_group: NodeGroup) -
     assert node_group.running("box")["nodeName"] == node
 
 
+@pytest.mark.main_path
 def test_pending_sandbox_is_placed_when_node_allocatable_grows(node_group: NodeGroup, objects: Objects) -> None:
     node = node_group.add_node(memory="1Gi")
     node_group.apply("box", an_image_spec(memory="2Gi"))
@@ -176,6 +180,7 @@ def test_node_recreated_with_the_same_name_is_treated_as_a_new_empty_node(node_g
 # --- limits that the administrator sets for one node ---
 
 
+@pytest.mark.main_path
 def test_node_gets_no_more_sandboxes_than_its_max_sandboxes_setting(node_group: NodeGroup) -> None:
     node = node_group.add_node()
     node_group.limit(node, maxSandboxes=2)

@@ -1,13 +1,12 @@
 """Tests that a Sandbox runs wherever the same plain Pod would, whatever admission adds to it."""
 
-import subprocess
-import sys
 from contextlib import ExitStack
 
 import pytest
 
 from tests.integration.sandboxes.test_budget import apply_all
 from tests.integration.support.applying import an_image_spec
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
 from tests.integration.support.node_group import a_sized_template, pod_creates
 from tests.integration.support.pools import Pool
@@ -72,8 +71,7 @@ def test_explain_judges_nodes_by_the_admitted_pod(node_group, admission_adds, cl
     node_group.apply("box", annotations=simulate(fail_reason="NodeAffinity"))
     node_group.refused("box")
 
-    command = [sys.executable, "-m", "sandberth", "explain", "box", "-n", namespace, "--kubeconfig", cluster.kubeconfig]
-    said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
+    said = run_command(cluster.kubeconfig, "explain", "box", "-n", namespace).stdout
 
     assert "Now: 0 of" in said
 

@@ -3,7 +3,6 @@
 import itertools
 import json
 import subprocess
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -14,10 +13,11 @@ from sandberth.flags import Flags as FlagValues
 from sandberth.flags import read_configmap
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import AuditLog, Object, Objects, OperatorProgram, wait_for
 from tests.integration.support.node_group import NodeGroup, pod_creates
 
-pytestmark = [pytest.mark.integration, pytest.mark.versions, pytest.mark.main_path]
+pytestmark = [pytest.mark.integration, pytest.mark.versions]
 Flags = Callable[..., None]
 
 
@@ -71,6 +71,7 @@ def test_target_load_keeps_the_newest_node_empty_until_the_flag_is_turned_off(
     assert nodes_of("h") == [newest]
 
 
+@pytest.mark.main_path
 def test_flag_change_takes_effect_with_the_next_placement(node_group: NodeGroup, flags: Flags) -> None:
     node_group.add_nodes(3)
     optimistic = "sandbox_placement_optimistic_resource_accounting"
@@ -142,6 +143,7 @@ def test_flag_changes_during_a_burst_still_give_each_sandbox_exactly_one_pod(
 # --- invalid values are reported and ignored ---
 
 
+@pytest.mark.main_path
 def test_each_flag_set_to_an_invalid_value_keeps_its_last_valid_value_and_causes_an_event(
     operator: OperatorProgram, objects: Objects, flags: Flags
 ) -> None:
@@ -195,6 +197,7 @@ def test_unknown_flag_key_causes_only_one_warning_event(
         _set(objects, {"best-of-k-sampel-size": None})
 
 
+@pytest.mark.main_path
 def test_removed_flag_returns_to_its_default_with_an_event(
     operator: OperatorProgram, objects: Objects, flags: Flags
 ) -> None:
@@ -304,8 +307,7 @@ def test_flags_command_marks_projected_usage_and_image_locality_flags_inactive_w
 
 
 def _flags_command(cluster: LocalCluster, *arguments: str) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-m", "sandberth", "flags", *arguments, "--kubeconfig", str(cluster.kubeconfig)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    return run_command(cluster.kubeconfig, "flags", *arguments)
 
 
 def test_flags_command_shows_each_value_its_source_and_any_problem(

@@ -1,8 +1,6 @@
 """A broken node, a mistyped Sandbox or a failing webhook does not spoil placement for the others."""
 
 import itertools
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
@@ -13,6 +11,7 @@ from sandberth.lab.cluster import services
 from tests.exposition import value_of
 from tests.integration.conftest import temporary_namespace
 from tests.integration.support.applying import an_image_spec
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
 from tests.integration.support.kubelets import kubelets
 from tests.integration.support.node_group import PENDING, VIEW_SECONDS, condition
@@ -64,8 +63,7 @@ def test_sandboxes_leave_a_broken_node_which_is_named_and_avoided_until_it_is_re
         assert fault in schedulable(node_group, bad)["message"]
         selector = f"reason=StartsFailing,involvedObject.name={bad}"
         wait_for(lambda: objects.list("Event", "default", field_selector=selector), what="an Event names the node")
-        doctor = [sys.executable, "-m", "sandberth", "doctor", "--kubeconfig", cluster.kubeconfig, "--output=json"]
-        assert f"starts fail on {bad};" in subprocess.run(doctor, capture_output=True, text=True, check=False).stdout
+        assert f"starts fail on {bad};" in run_command(cluster.kubeconfig, "doctor", "--output=json").stdout
 
         operator.kill()
         operator.restart()

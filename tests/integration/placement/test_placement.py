@@ -11,13 +11,14 @@ from tests.integration.support.applying import a_template_spec, an_image_spec
 from tests.integration.support.harness import Objects
 from tests.integration.support.node_group import NodeGroup, condition
 
-pytestmark = [pytest.mark.integration, pytest.mark.main_path]
+pytestmark = pytest.mark.integration
 Flags = Callable[..., None]
 
 
 # --- Best-of-K and its record ---
 
 
+@pytest.mark.main_path
 def test_sandbox_status_records_the_placement_decision_with_flags_candidates_and_scores(
     node_group: NodeGroup, flags: Flags
 ) -> None:
@@ -46,6 +47,7 @@ def test_sandbox_status_records_the_placement_decision_with_flags_candidates_and
     }
 
 
+@pytest.mark.main_path
 def test_placement_sample_size_counts_only_eligible_nodes(node_group: NodeGroup, flags: Flags) -> None:
     flags(best_of_k_sample_size="2")
     node_group.add_nodes(3)
@@ -82,6 +84,7 @@ def test_placement_record_lists_at_most_ten_candidates_sorted_by_score(
     assert record["score"] == scores[0]
 
 
+@pytest.mark.main_path
 def test_sandboxes_spread_evenly_when_placement_compares_all_nodes(node_group: NodeGroup, flags: Flags) -> None:
     flags(best_of_k_sample_size="all", sandbox_placement_id_reconciliation="true", best_of_k_image_locality="false")
     node_group.add_nodes(3)
@@ -117,6 +120,7 @@ def test_placed_condition_says_so_if_the_chosen_node_has_no_fresh_report(node_gr
     assert "no fresh report" in placed["message"]
 
 
+@pytest.mark.main_path
 def test_kubectl_get_and_describe_show_the_node_reason_and_message_of_a_sandbox(
     node_group: NodeGroup, kubectl: Kubectl, namespace: str
 ) -> None:
@@ -165,6 +169,7 @@ def test_conflicting_node_selectors_are_reported_as_invalid_pod_until_corrected(
     assert node_group.running("box")["nodeName"] == node
 
 
+@pytest.mark.main_path
 def test_pending_sandbox_is_placed_when_a_node_gets_the_selected_label(node_group: NodeGroup, objects: Objects) -> None:
     node = node_group.add_node()
     node_group.apply("box", an_image_spec(placement={"nodeSelector": {"disk": "ssd"}}))
@@ -243,6 +248,7 @@ def test_placed_condition_names_the_scheduling_preferences_that_placement_did_no
 # --- the preferred node ---
 
 
+@pytest.mark.main_path
 def test_preferred_node_is_chosen_even_if_others_are_less_loaded(node_group: NodeGroup) -> None:
     preferred, _ = node_group.add_nodes(2)
     node_group.foreign_pod("load", preferred, {"cpu": "2"})

@@ -18,6 +18,7 @@ from sandberth.lab.cluster.kubectl import run_kubectl
 from sandberth.lab.cluster.local import LocalCluster
 from tests.exposition import labels_by_metric
 from tests.integration.support.browser import chromium, visit
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import wait_for
 
 pytestmark = pytest.mark.integration
@@ -42,7 +43,7 @@ def schedule(cluster: LocalCluster, name: str, **spec: Any) -> str:
 
 
 def reason(cluster: LocalCluster, *what: str) -> str:
-    return str(json.loads(sandberth(cluster, "explain", *what, "-o", "json"))["reason"])
+    return str(json.loads(run_command(cluster.kubeconfig, "explain", *what, "-o", "json").stdout)["reason"])
 
 
 def followed(cluster: LocalCluster, prefix: str) -> tuple[str, str]:

@@ -97,7 +97,6 @@ def test_sandbox_is_starting_while_its_pod_is_pending(sandboxes: Sandboxes) -> N
     assert "startedAt" not in status
 
 
-@pytest.mark.main_path
 def test_sandbox_succeeds_when_its_program_exits_with_0(sandboxes: Sandboxes) -> None:
     sandboxes.apply(annotations=simulate(exit="0", exit_after="300ms"))
 
@@ -120,7 +119,6 @@ def test_sandbox_fails_and_reports_the_exit_code_when_its_program_exits_nonzero(
     assert attempt_of(sandboxes.pod() or {}) == 1
 
 
-@pytest.mark.main_path
 def test_finished_sandbox_frees_its_node_capacity(sandboxes: Sandboxes, objects: Objects) -> None:
     sandboxes.apply("short", an_image_spec("500", "1Gi"), annotations=simulate(exit="0", exit_after="200ms"))
     node = sandboxes.has_phase("Succeeded", "short")["nodeName"]
@@ -176,6 +174,7 @@ def test_sandbox_that_waits_for_a_node_finishes_at_its_shutdown_time(sandboxes: 
     assert sandboxes.reason("Finished") == "Expired"
 
 
+@pytest.mark.main_path
 def test_shutdown_time_set_on_a_running_sandbox_takes_effect_at_once(sandboxes: Sandboxes) -> None:
     sandboxes.apply()
     sandboxes.has_phase("Running")

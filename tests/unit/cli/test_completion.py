@@ -36,6 +36,7 @@ def command(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "offered"),
     [
@@ -71,6 +72,7 @@ def test_zsh_and_fish_completion_scripts_set_an_environment_variable_to_ask_the_
     assert f"_SANDBERTH_COMPLETE=complete_{shell}" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "offered", "directive"),
     [

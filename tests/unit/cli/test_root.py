@@ -94,6 +94,7 @@ def test_error_for_an_invalid_duration_or_selector_names_the_option(run_in_proce
     assert f"sandberth: Invalid value for '{option}'" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["nope", "operator --nope", "reporter --interval soon", "simulate --plot a.pdf"])
 def test_usage_error_is_the_same_in_a_process_of_its_own(run_in_process, command: str) -> None:
     expected = run_in_process(*command.split())
@@ -111,6 +112,7 @@ def test_cli_error_message_neutralises_newlines_and_terminal_escape_sequences() 
     assert len(result.stderr.splitlines()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command", ["operator", "flags", "bench", "top", "explain box", "what-if", "list", "wait box", "doctor"]
 )
@@ -143,6 +145,7 @@ def test_help_of_every_command_has_an_example_that_uses_that_command(words: tupl
     assert any(shlex.split(example)[: len(words)] == list(words) for example in examples), examples
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [[], ["cluster"], ["flags"], ["list"], ["doctor"]])
 def test_help_option_prints_usage_and_exits_with_0(arguments: list[str]) -> None:
     result = run(*arguments, "--help")
@@ -151,6 +154,7 @@ def test_help_option_prints_usage_and_exits_with_0(arguments: list[str]) -> None
     assert "Usage: sandberth" in result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [[], ["run"], ["top"], ["flags", "set"]])
 def test_help_shows_no_value_after_options_that_take_none(arguments: list[str]) -> None:
     text = run(*arguments, "--help").stdout
@@ -159,6 +163,7 @@ def test_help_shows_no_value_after_options_that_take_none(arguments: list[str]) 
     assert "<bool>" not in text
 
 
+@pytest.mark.slow
 def test_version_command_and_option_print_the_package_version() -> None:
     assert run("version", "--client").stdout == run("--version").stdout == f"sandberth {__version__}\n"
     assert json.loads(run("version", "--client", "--output", "json").stdout) == {"client": __version__}
@@ -175,6 +180,7 @@ def test_cli_output_escapes_characters_that_the_locale_cannot_encode() -> None:
     assert done.stdout == b"\\u2717 \xe9\n", done.stderr.decode()
 
 
+@pytest.mark.slow
 def test_version_command_without_a_kubeconfig_prints_the_client_version_and_a_warning() -> None:
     result = run("version", "--kubeconfig", "/nowhere/kubeconfig", "--output", "json")
 
@@ -183,6 +189,7 @@ def test_version_command_without_a_kubeconfig_prints_the_client_version_and_a_wa
     assert "/nowhere/kubeconfig" in result.stderr
 
 
+@pytest.mark.slow
 def test_unreachable_api_server_gives_one_error_line_with_the_server_url(tmp_path: Path) -> None:
     kubeconfig = tmp_path / "kubeconfig"
     kubeconfig.write_text(

@@ -133,6 +133,7 @@ def test_closing_the_blocking_client_cancels_a_running_coroutine_and_lets_it_cle
     assert sorted(seen) == ["closed", "tidied up", "told"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "interrupt",
     ["os.kill(os.getpid(), signal.SIGINT)", "await asyncio.sleep(0.1); signal.raise_signal(signal.SIGINT)"],
@@ -147,6 +148,7 @@ def test_blocking_client_lets_the_running_coroutine_clean_up_after_ctrl_c(interr
     assert done.stdout == "tidied up\ninterrupted\n", done.stderr
 
 
+@pytest.mark.slow
 def test_blocking_client_still_resolves_host_names_after_the_main_thread_exits() -> None:
     done = subprocess.run(
         [sys.executable, "-c", OUTLIVING], cwd=ROOT, capture_output=True, text=True, check=False, timeout=60

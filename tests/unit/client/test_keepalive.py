@@ -3,6 +3,8 @@
 import asyncio
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from sandberth.client.keepalive import KeepAlive
 from sandberth.client.tasks import Tasks
 
@@ -39,6 +41,7 @@ class SlowRequests:
         self.shutdown_time = datetime.fromisoformat(spec["lifetime"]["shutdownTime"])
 
 
+@pytest.mark.slow
 async def test_delayed_keep_alive_renewal_cannot_undo_a_later_extension_of_the_sandbox_lifetime():
     requests, tasks = SlowRequests(), Tasks()
     keep_alive = KeepAlive(requests, tasks, "default")

@@ -125,6 +125,7 @@ async def test_logs_error_for_a_missing_pod_says_that_the_sandbox_has_ended(serv
         await (await client.get("box")).logs()
 
 
+@pytest.mark.slow
 async def test_reading_logs_stops_waiting_for_the_pod_of_the_sandbox_after_the_request_timeout(server):
     for _ in range(20):
         server.answer(warm()).answer(a_pod("pool"))

@@ -95,6 +95,7 @@ async def test_port_is_forwarded_under_gvisor_if_the_node_can_connect():
         assert await reader.read() == b"hello"
 
 
+@pytest.mark.slow
 async def test_port_forward_delivers_the_whole_response_to_a_slow_reader_even_if_the_node_closes_first(
     monkeypatch, caplog
 ):
@@ -110,6 +111,7 @@ async def test_port_forward_delivers_the_whole_response_to_a_slow_reader_even_if
     assert "failed" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_port_forward_delivers_all_of_a_large_response_to_a_reader_that_pauses(monkeypatch, caplog):
     monkeypatch.setattr(websocket, "PING_SECONDS", 0.1)
     received = 0

@@ -179,6 +179,7 @@ async def test_client_list_restarts_from_the_first_page_if_the_continue_token_ex
     assert server.seen[0].query["labelSelector"] == "a=b,c=d"
 
 
+@pytest.mark.slow
 async def test_client_restarts_the_placement_timeout_when_a_running_sandbox_becomes_pending_again(
     server: ScriptedServer, client: AsyncClient
 ) -> None:
@@ -200,6 +201,7 @@ async def test_client_restarts_the_placement_timeout_when_a_running_sandbox_beco
     assert sandbox.phase == "Succeeded"
 
 
+@pytest.mark.slow
 async def test_client_request_timeout_does_not_include_time_spent_waiting_for_other_requests(
     server: ScriptedServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -216,6 +218,7 @@ async def test_client_request_timeout_does_not_include_time_spent_waiting_for_ot
     assert len(found) == 24
 
 
+@pytest.mark.slow
 async def test_client_renews_its_token_only_once_for_concurrent_401_responses(
     server: ScriptedServer,
 ) -> None:
@@ -256,6 +259,7 @@ async def test_client_renews_its_token_only_once_for_concurrent_401_responses(
     assert len(server.seen) - before < 20
 
 
+@pytest.mark.slow
 async def test_sandbox_context_manager_sends_a_delete_for_its_sandbox_if_the_create_request_times_out(
     server: ScriptedServer,
 ) -> None:

@@ -166,6 +166,7 @@ async def test_dashboard_rejects_cross_site_requests_for_its_event_stream(
         assert answer.status == 200, "a link may lead here"
 
 
+@pytest.mark.slow
 async def test_dashboard_computes_snapshots_only_for_connected_viewers_and_shares_them(
     http: aiohttp.ClientSession, url: Url, server: DashboardServer, snapshots: FakeSnapshots
 ) -> None:
@@ -218,6 +219,7 @@ async def test_dashboard_server_stops_counting_a_disconnected_browser_without_wa
     await wait_until(lambda: server.watchers == 0)
 
 
+@pytest.mark.slow
 async def test_dashboard_drops_a_viewer_that_stops_reading_without_blocking_others(
     http: aiohttp.ClientSession,
     url: Url,

@@ -100,6 +100,7 @@ async def test_api_write_is_blocked_if_leadership_expires_while_the_write_waits_
         assert [request.method for request in server.seen] == ["GET", "GET"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("how", "code"), [("expires", 1), ("ends", 0)])
 def test_watchdog_kills_a_leader_that_stops_renewing_its_lease_but_not_one_that_has_stepped_down(
     how: str, code: int

@@ -229,6 +229,7 @@ async def test_work_queue_with_a_concurrency_limit_of_two_processes_two_keys_at_
         await task
 
 
+@pytest.mark.slow
 async def test_tenant_whose_work_hangs_in_every_slot_does_not_stop_another_tenant():
     gate = Gate()
     queue = WorkQueue(gate, lambda key: ("", key.partition("/")[0]))

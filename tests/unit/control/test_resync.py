@@ -121,6 +121,7 @@ async def test_resync_reports_an_unreadable_resource_until_the_read_succeeds(
     assert resync.obstacle is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("garbage", [b"<html>502</html>", [], {}, {"metadata": {}, "items": [{}]}], ids=str)
 async def test_resync_retries_after_a_malformed_list_response(
     server: ScriptedServer, state: State, resync: Resync, garbage: Any

@@ -33,6 +33,7 @@ def metrics() -> SlowMetrics:
     return SlowMetrics()
 
 
+@pytest.mark.slow
 async def test_concurrent_scrapes_share_one_computation_of_the_metrics_but_get_no_stale_values(
     metrics: SlowMetrics,
 ) -> None:

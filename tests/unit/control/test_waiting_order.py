@@ -141,6 +141,7 @@ async def answer_after(event, body):
     return body
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True], ids=["one leader", "new leader"])
 async def test_quota_goes_by_priority_and_then_to_the_oldest_that_fits(restarts):
     api = LimitedApi()

@@ -83,6 +83,7 @@ def test_every_sandberth_exception_is_unchanged_after_it_is_pickled_or_copied(du
     assert sandberth.ExecTimeout in map(type, errors)
 
 
+@pytest.mark.slow
 def test_every_sandberth_exception_reaches_the_parent_process_from_a_multiprocessing_worker():
     # A worker process cannot import functions from this test module, so it raises the error with the built-in `exec`.
     with multiprocessing.get_context("spawn").Pool(1) as pool:

@@ -230,6 +230,7 @@ async def test_refused_push_raises_the_reason(engine, build):
         await Builder().image(build)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "cause"), [("echo dial tcp: connection refused; exit 1", "connection refused"), (HANG, "no answer")]
 )
@@ -258,6 +259,7 @@ async def test_push_is_stopped_only_once_the_registry_is_unreachable(engine, bui
     await until(lambda: have_ended(pids))
 
 
+@pytest.mark.slow
 async def test_call_that_is_cancelled_while_the_engine_starts_leaves_no_process(engine, build):
     engine.on("--version", HANG)
     call = asyncio.create_task(Builder().image(build))

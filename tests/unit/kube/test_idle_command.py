@@ -79,6 +79,7 @@ def test_default_sandbox_command_restarts_its_child_process_after_a_kill_and_sti
     assert idle.wait(10) == 143
 
 
+@pytest.mark.slow
 def test_default_idle_command_of_a_sandbox_survives_a_user_running_pkill_sh(idle):
     subshell, _ = subshell_and_sleep(idle)
     assert Path(f"/proc/{subshell}/cmdline").read_bytes() == Path(f"/proc/{idle.pid}/cmdline").read_bytes()

@@ -359,6 +359,7 @@ def comparison(tmp_path_factory):
         yield Comparison(folder, values, seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ACCEPTED)
 async def test_sandberth_sends_the_same_credentials_as_kubectl_for_the_same_kubeconfig(comparison, monkeypatch, case):
     comparison.use(ACCEPTED[case], monkeypatch)
@@ -370,6 +371,7 @@ async def test_sandberth_sends_the_same_credentials_as_kubectl_for_the_same_kube
     assert sent == dict.fromkeys(sent, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", REJECTED | UNSUPPORTED)
 async def test_a_kubeconfig_that_cannot_be_used_gives_an_error_with_the_cause(comparison, monkeypatch, case):
     texts, cause = (REJECTED | UNSUPPORTED)[case]

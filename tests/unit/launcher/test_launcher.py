@@ -87,6 +87,7 @@ def cold_start(container, secrets, services):
     return variables, [expand(word, variables) for word in container.get("args", ())]
 
 
+@pytest.mark.slow
 @linux
 def test_warm_pod_launcher_passes_the_same_variables_and_arguments_as_a_normal_container_start(tmp_path):
     rng, compared = Random(1), 0
@@ -121,6 +122,7 @@ def test_warm_pod_launcher_passes_the_same_variables_and_arguments_as_a_normal_c
     assert compared > 250
 
 
+@pytest.mark.slow
 @linux
 def test_warm_pod_launcher_does_not_crash_if_the_file_with_the_sandbox_command_is_corrupt(tmp_path):
     rng, outcomes = Random(1), set()

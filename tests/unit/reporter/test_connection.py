@@ -117,6 +117,7 @@ async def test_reporter_reconnects_after_the_connection_was_idle_too_long(
     assert server.connections == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["hang", "drip"])
 async def test_reporter_request_times_out_on_a_slow_server_and_the_next_succeeds(server: HttpFake, how: str) -> None:
     server.answers["/slow"] = Reply(b"x" * 1000, how=how)

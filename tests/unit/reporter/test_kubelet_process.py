@@ -81,6 +81,7 @@ def metrics(log: Path) -> str:
     return text
 
 
+@pytest.mark.slow
 def test_reporter_process_writes_reports_and_exits_cleanly_on_sigterm(start: Start, api: HttpFake, log: Path) -> None:
     # Use a long report interval, because a short one makes the request timeout too short for a slow machine.
     process = start("--interval", "1h")
@@ -109,6 +110,7 @@ def test_sigusr1_triggers_an_immediate_report(start: Start, api: HttpFake) -> No
     api.until_asked(STATUS, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/pods", "/stats/summary"])
 def test_reporter_process_exits_on_sigterm_while_the_kubelet_hangs(start: Start, kubelet: HttpFake, path: str) -> None:
     kubelet.answers[path] = Reply(how="hang")
@@ -122,6 +124,7 @@ def test_reporter_process_exits_on_sigterm_while_the_kubelet_hangs(start: Start,
     assert time.monotonic() - began < 8, "the kubelet has ten seconds to answer"
 
 
+@pytest.mark.slow
 def test_reporter_refuses_impersonation_because_the_kubelet_would_see_the_real_user(
     tmp_path: Path, pair: Pair, kubelet: HttpFake, api: HttpFake
 ) -> None:
@@ -145,6 +148,7 @@ def test_reporter_does_not_put_its_token_on_the_command_line_when_it_re_executes
     assert b"a-token" not in b"".join(command)
 
 
+@pytest.mark.slow
 def test_reporter_process_stays_under_40_mib_with_a_hundred_pods(
     start: Start, api: HttpFake, kubelet: HttpFake
 ) -> None:
@@ -158,6 +162,7 @@ def test_reporter_process_stays_under_40_mib_with_a_hundred_pods(
     assert peak_kib < 40 * 1024  # The reporter's peak memory is about 30 MiB with Python 3.11 on x86-64.
 
 
+@pytest.mark.slow
 def test_reporter_options_can_be_set_by_environment_variables(
     pair: Pair, kubelet: HttpFake, api: HttpFake, tmp_path: Path
 ) -> None:

@@ -246,6 +246,7 @@ def test_reporters_that_start_together_get_different_schedule_offsets() -> None:
 # --- Kubelet and API server failures ---
 
 
+@pytest.mark.slow
 async def test_reporter_retries_an_unreachable_kubelet_and_logs_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     harness = Harness()
@@ -338,6 +339,7 @@ async def test_report_is_marked_incomplete_if_a_pod_is_unreadable(caplog: pytest
 # --- Ownership of the NodeCapacity ---
 
 
+@pytest.mark.slow
 async def test_reporter_waits_until_the_nodecapacity_of_its_node_exists(caplog: pytest.LogCaptureFixture) -> None:
     harness = Harness()
     harness.server.is_there = False
@@ -363,6 +365,7 @@ async def test_reporter_does_not_write_to_a_nodecapacity_without_an_owner_refere
     assert harness.server.sent == []
 
 
+@pytest.mark.slow
 async def test_reporter_uses_the_new_node_uid_after_the_node_is_recreated() -> None:
     harness = Harness()
     await harness.tick()

@@ -65,6 +65,7 @@ def test_python_client_does_not_import_kopf_or_kubernetes() -> None:
     assert done.stderr.strip() == "['aiohttp']"
 
 
+@pytest.mark.slow
 def test_python_client_logs_only_if_logging_is_configured() -> None:
     warn = "import logging, sandberth.client; logging.getLogger('sandberth.kube.api.informer').warning('a break')"
 

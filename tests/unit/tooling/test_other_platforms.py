@@ -93,6 +93,7 @@ def test_help_and_simulate_commands_run_without_linux_only_python_modules(option
     assert [command for command in commands if f"{command}: exit code 0" not in done.stdout] == []
 
 
+@pytest.mark.slow
 async def test_cli_commands_reach_the_api_server_without_linux_only_python_modules(options, tmp_path):
     commands = [
         "list",

@@ -106,6 +106,7 @@ async def reply_at(port):
     return reply.decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
 async def test_dashboard_forwards_the_given_port_to_the_leader_pod_until_interrupted(cluster, stop):
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -120,6 +121,7 @@ async def test_dashboard_forwards_the_given_port_to_the_leader_pod_until_interru
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 async def test_dashboard_closes_old_connections_and_keeps_its_local_port_when_the_leader_changes(cluster):
     process = await cluster.start()
     port = await printed_port(process)
@@ -148,6 +150,7 @@ async def test_dashboard_command_with_the_scheduler_option_port_forwards_to_the_
     assert await reply_at(await printed_port(await cluster.start("--scheduler"))) == "sandberth-system/a:8091 hello\n"
 
 
+@pytest.mark.slow
 async def test_error_for_a_disabled_dashboard_gives_the_command_to_enable_it(cluster):
     cluster.lead("a")
 
@@ -157,6 +160,7 @@ async def test_error_for_a_disabled_dashboard_gives_the_command_to_enable_it(clu
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("resource", "text"),
     [
@@ -171,6 +175,7 @@ async def test_dashboard_error_names_the_missing_permission(cluster, resource, t
     assert text in await cluster.error_of()
 
 
+@pytest.mark.slow
 async def test_dashboard_error_names_the_local_port_if_it_is_in_use(cluster):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -178,6 +183,7 @@ async def test_dashboard_error_names_the_local_port_if_it_is_in_use(cluster):
         assert f"cannot listen on 127.0.0.1:{port}" in await cluster.error_of("--port", str(port))
 
 
+@pytest.mark.slow
 async def test_dashboard_error_names_the_namespace_if_no_operator_is_found(cluster):
     cluster.pods = []
 
@@ -188,5 +194,6 @@ async def test_dashboard_error_names_the_namespace_if_no_operator_is_found(clust
     )
 
 
+@pytest.mark.slow
 async def test_dashboard_error_for_a_missing_cluster_gives_the_command_to_start_it(cluster):
     assert "sandberth cluster up --name nowhere" in await cluster.error_of("--name", "nowhere")

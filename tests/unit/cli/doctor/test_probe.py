@@ -113,6 +113,7 @@ async def test_fix_for_missing_dns_names_a_section_of_the_manual():
     assert f"## {heading}\n" in (Path(__file__).parents[4] / "docs/other-tools.md").read_text()
 
 
+@pytest.mark.slow
 def test_dns_script_repeats_a_valid_query_until_it_is_answered():
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))

@@ -111,6 +111,7 @@ def test_top_command_counts_warm_pods_separately_and_lists_pools(cluster: Cluste
     assert (node["sandboxes"], node["starting"], node["warm"]) == (0, 0, {"count": 4, "cpu": "4"})
 
 
+@pytest.mark.slow
 def test_top_and_explain_mark_spare_nodes_only_with_a_target_load(cluster: Cluster) -> None:
     older = cluster.content[node_path()][0]
     newer = an_object("node-0", "", status=older["status"])

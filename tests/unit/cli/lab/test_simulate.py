@@ -24,6 +24,7 @@ def parameters(*arguments: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_simulate_without_options_prints_histograms_a_table_and_a_legend() -> None:
     code, output, errors = run()
 
@@ -35,6 +36,7 @@ def test_simulate_without_options_prints_histograms_a_table_and_a_legend() -> No
     assert "the article's measure" in output
 
 
+@pytest.mark.slow
 def test_simulate_compares_node_hours_without_and_with_a_target_load_in_the_day_scenario(tmp_path: Path) -> None:
     short = ("--scenario", "day", "--duration", "900", "--measure-after", "0", "--target-load", "60")
 
@@ -97,6 +99,7 @@ def test_simulate_command_can_disable_the_projection_of_cpu_usage_between_node_r
     assert found["projected_usage"] is False
 
 
+@pytest.mark.slow
 def test_simulate_output_is_identical_for_the_same_seed() -> None:
     arguments = ("--scenario", "chaos", "--duration", "20", "--measure-after", "5", "--output", "json")
 
@@ -157,6 +160,7 @@ def test_simulate_fails_before_running_if_the_plot_folder_is_missing(tmp_path: P
     assert done.stderr == f"sandberth: --plot: there is no folder {tmp_path / 'nowhere'}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["simulate", "--help"], ["simulate", "--duration", "1"]])
 def test_simulate_does_not_import_cluster_or_plotting_libraries(arguments: list[str]) -> None:
     unwanted = ("kopf", "kubernetes", "aiohttp", "matplotlib", "cryptography")

@@ -73,6 +73,7 @@ def test_cli_error_for_an_invalid_cpu_memory_port_or_path_says_what_is_wrong(par
         parse(text)
 
 
+@pytest.mark.slow
 @given(st.text() | st.text("019.:/\\ -eCmMgGiB~"))
 def test_argument_parsers_raise_only_usage_or_file_errors_for_arbitrary_text(text):
     for parse in ACCEPTED | REJECTED:

@@ -87,6 +87,7 @@ async def test_exec_keeps_the_users_command_and_environment_variables_out_of_the
     assert (shell, option, mark.isdigit()) == ("/bin/sh", "-s", True)
 
 
+@pytest.mark.slow
 async def test_failed_sandbox_file_operation_raises_the_exception_class_that_matches_the_cause(sandbox, tmp_path):
     (tmp_path / "file").write_text("content")
     (tmp_path / "local/file").mkdir(parents=True)
@@ -224,6 +225,7 @@ async def test_exec_rejects_large_stdin_but_otherwise_works_if_the_server_offers
     assert (await sandbox.exec(["cat"], stdin="works")).stdout == "works"
 
 
+@pytest.mark.slow
 async def test_exec_timeout_error_names_the_command_that_timed_out_and_not_another_running_command(sandbox):
     with pytest.raises(ExecTimeout) as raised:
         async with sandbox.process(["sleep", "61"]):
@@ -232,6 +234,7 @@ async def test_exec_timeout_error_names_the_command_that_timed_out_and_not_anoth
     assert raised.value.command == ("sleep", "60")
 
 
+@pytest.mark.slow
 async def test_queued_exec_calls_do_not_time_out_while_earlier_calls_keep_finishing(node):
     alone = ["sh", "-c", "mkdir lock && sleep 0.2 && rmdir lock"]
     async with local_sandbox(node, commands_at_once=1, request_timeout=5) as sandbox, sandbox.process(GREETING):
@@ -240,6 +243,7 @@ async def test_queued_exec_calls_do_not_time_out_while_earlier_calls_keep_finish
     assert [result.exit_code for result in results] == [0] * 30
 
 
+@pytest.mark.slow
 async def test_file_read_times_out_if_the_client_stays_at_its_limit_of_concurrent_commands(node):
     async with local_sandbox(node, commands_at_once=1, request_timeout=2) as sandbox:
         blocking = asyncio.create_task(sandbox.exec(["sleep", "60"]))

@@ -32,6 +32,7 @@ def all_closed(node):
     return all(process.returncode is not None for process in node.processes)
 
 
+@pytest.mark.slow
 async def test_commands_and_small_files_share_a_connection_but_no_state(node, sandbox, tmp_path):
     (tmp_path / "sub").mkdir()
     before = await sandbox.exec(["sh", "-c", "env; pwd; umask; cat"])
@@ -55,6 +56,7 @@ async def test_bash_that_keeps_here_documents_in_files_is_reused_too(tmp_path):
     assert len(node.commands) < 5
 
 
+@pytest.mark.slow
 async def test_unread_input_is_no_failure_if_the_container_turns_on_pipefail(node, sandbox):
     node.environment["SHELLOPTS"] = "pipefail"
 
@@ -77,6 +79,7 @@ async def test_input_for_a_process_without_stdin_is_never_run_by_the_shell(sandb
     assert (await sandbox.exec(["ls"])).stdout == "go\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", ["", "setsid"])
 async def test_background_process_neither_prints_into_later_commands_nor_gets_their_signals(sandbox, start):
     noisy = "while echo noise && echo noise >&2; do sleep 0.01; done"
@@ -145,6 +148,7 @@ async def test_idle_shell_is_not_used_once_another_pod_has_the_name(node, sandbo
         await sandbox.exec(["true"])
 
 
+@pytest.mark.slow
 async def test_timeout_lets_a_command_clean_up_and_then_kills_one_that_goes_on(sandbox, tmp_path):
     script = "trap 'echo bye; rm lock' TERM; touch lock; echo $$; while :; do sleep 0.05; done"
 
@@ -164,6 +168,7 @@ async def test_user_gets_its_home_unless_the_container_has_set_one(tmp_path, hom
         assert (await sandbox.exec(["printenv", "HOME"], user="nobody")).stdout == f"{expected}\n"
 
 
+@pytest.mark.slow
 async def test_client_with_200_idle_sandboxes_holds_no_connection_after_the_idle_time(tmp_path, monkeypatch):
     monkeypatch.setattr(shells, "IDLE_SECONDS", 1.0)
     node = LocalNode(["sh"], tmp_path)

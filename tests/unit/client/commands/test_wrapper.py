@@ -39,6 +39,7 @@ def test_exec_does_not_hold_back_output_that_cannot_be_the_start_of_its_end_of_c
     assert StreamReader("token").feed(START + b"name: \x1ex") == b"name: \x1ex"
 
 
+@pytest.mark.slow
 async def test_exec_passes_arguments_unchanged_even_if_they_total_more_than_one_mebibyte(sandbox):
     words = ["", "-n", "it's", '"$HOME" `id` \\', "a\nb\n", "é\udcff\udc81", "*", *["'x" * 60_000] * 9]
 
@@ -90,6 +91,7 @@ async def test_background_process_started_by_exec_outlives_the_command_and_can_k
     await sandbox.exec(["sh", "-c", "until [ -e printed ]; do sleep 0.05; done"], timeout=20)
 
 
+@pytest.mark.slow
 async def test_exec_timeout_kills_even_detached_children_of_the_command_but_no_unrelated_process(sandbox):
     bystander = (await sandbox.exec(["sh", "-c", "sleep 60 & echo $!"])).stdout
     script = "(setsid env -i sleep 60 & echo $!); (ulimit -S -m unlimited; setsid sleep 60 & echo $!; wait) & wait"
@@ -101,6 +103,7 @@ async def test_exec_timeout_kills_even_detached_children_of_the_command_but_no_u
     assert is_alive(bystander)
 
 
+@pytest.mark.slow
 async def test_exec_kills_the_command_if_its_output_exceeds_the_limit_or_the_call_is_cancelled(sandbox, tmp_path):
     with pytest.raises(OutputTooLarge) as raised:
         await sandbox.exec(["sh", "-c", "echo $$ >first; yes; sleep 60"], max_output_bytes=5)

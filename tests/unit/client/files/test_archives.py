@@ -37,6 +37,7 @@ def test_folder_is_unchanged_after_packing_it_as_tar_and_unpacking_it_even_over_
     assert describe(tmp_path / "copy") | {".": expected["."]} == expected
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from([FILE, FOLDER, LINK, HARD]), PATHS, PATHS), max_size=5))
 @example([(LINK, "./a", ".."), (FILE, "./a/kept", "")])
 @example([(LINK, "./a", ".."), (FOLDER, "./a", ""), (FILE, "./a/kept", "")])

@@ -127,6 +127,7 @@ async def test_followed_log_of_an_exited_container_is_complete_even_if_the_serve
     assert output == b"1\n2\n"
 
 
+@pytest.mark.slow
 async def test_followed_log_is_opened_again_if_its_stream_stays_silent(follow, log, monkeypatch):
     monkeypatch.setattr(following, "_IDLE_SECONDS", 0.5)
     monkeypatch.setattr(following, "_WORKING_SECONDS", 0.2)
@@ -187,6 +188,7 @@ async def test_followed_log_raises_the_kubelets_error_if_the_log_file_was_remove
         await follow(RUNNING, log(ONE, then="reset"), ENDED, removed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chunks", "cause"),
     [

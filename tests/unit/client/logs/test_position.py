@@ -45,6 +45,7 @@ def logs(draw: st.DrawFn) -> list[Entry]:
     return entries
 
 
+@pytest.mark.slow
 @given(logs(), st.lists(st.floats(0, 1), max_size=5), st.sampled_from([7, 31, 1000, 2**20]), st.booleans())
 def test_followed_log_delivers_every_byte_exactly_once_wherever_the_connection_breaks(
     entries, cuts, size, keeps_timestamps

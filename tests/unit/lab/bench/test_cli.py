@@ -48,6 +48,7 @@ def run(*arguments: str) -> tuple[int, str, str]:
     return answer.exit_code, answer.stdout, answer.stderr
 
 
+@pytest.mark.slow
 def test_successful_bench_prints_results_and_saves_summary_records_and_plots(
     recorded_runs: list[Parameters], tmp_path: Path
 ) -> None:
@@ -66,6 +67,7 @@ def test_successful_bench_prints_results_and_saves_summary_records_and_plots(
     assert len((folder / "bench.jsonl").read_text().splitlines()) == 3
 
 
+@pytest.mark.slow
 def test_bench_options_are_passed_to_the_run_as_parameters(recorded_runs: list[Parameters], tmp_path: Path) -> None:
     options = (
         "--target pod --count 7 --rate 2.5 --arrivals poisson --concurrency 3 --lifetime exp:2 --namespace here "
@@ -100,6 +102,7 @@ def test_bench_options_are_passed_to_the_run_as_parameters(recorded_runs: list[P
     ]
 
 
+@pytest.mark.slow
 def test_bench_exits_with_1_and_saves_results_if_an_object_misses_the_deadline(
     recorded_runs: list[Parameters], tmp_path: Path
 ) -> None:
@@ -110,6 +113,7 @@ def test_bench_exits_with_1_and_saves_results_if_an_object_misses_the_deadline(
     assert json.loads((tmp_path / "bench.json").read_text())["runs"][0]["lost"] == 1
 
 
+@pytest.mark.slow
 def test_bench_json_output_equals_the_saved_json_file(recorded_runs: list[Parameters], tmp_path: Path) -> None:
     _, output, _ = run("--output-dir", str(tmp_path), "--output", "json")
 
@@ -209,6 +213,7 @@ def test_bench_saves_for_each_object_when_it_reached_each_lifecycle_step() -> No
     assert (line["placed"], line["gone"], line["node"]) == (0.1, None, "node-1")
 
 
+@pytest.mark.slow
 def test_bench_draws_identical_plots_from_the_same_results(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     runs: list[Run] = [*GOOD, a_run([a_record(placed=None, node="")], kind="singles"), a_run([])]

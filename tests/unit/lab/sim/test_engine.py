@@ -28,6 +28,7 @@ def run(settings: Settings, mode: AccountingMode = AccountingMode.RECONCILED, nu
     return simulate(settings, mode, number)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", AccountingMode)
 @pytest.mark.parametrize(
     "settings",
@@ -58,6 +59,7 @@ def test_simulation_does_not_end_before_slow_pod_creates_finish() -> None:
     assert outcome.tally.starting == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", AccountingMode)
 def test_simulation_result_is_determined_by_the_seed(mode: AccountingMode) -> None:
     assert run(CHURN, mode) == run(CHURN, mode)

@@ -3,6 +3,8 @@
 from collections import Counter
 from dataclasses import replace
 
+import pytest
+
 from sandberth.core.images import Presence
 from sandberth.core.modes import AccountingMode
 from sandberth.flags import Flags
@@ -41,6 +43,7 @@ def run_until(world, seconds):
     world.clock.run(round(seconds * MICROSECONDS), lambda: False, None)
 
 
+@pytest.mark.slow
 def test_image_locality_avoids_most_pulls_and_most_waiting_in_a_simulated_ai_evaluation():
     off, on = as_json(EVALUATION, run_all(EVALUATION))["results"].values()
 

@@ -20,6 +20,7 @@ def replay(trace: Trace, size: str, **memory: Any) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["built-in", "recorded"])
 def test_two_memory_sizes_finish_several_times_as_many_agents_and_the_ceiling_prevents_evictions(source):
     if source == "recorded" and not RECORDED.exists():

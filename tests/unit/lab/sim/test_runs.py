@@ -53,6 +53,7 @@ def test_simulation_result_does_not_depend_on_the_number_of_workers(monkeypatch:
     assert run_all(SMALL, workers=2) == run_all(SMALL, workers=1)
 
 
+@pytest.mark.slow
 def test_simulation_progress_rises_steadily_to_1() -> None:
     reported: list[float] = []
 
@@ -85,6 +86,7 @@ def test_simulation_table_has_percentile_columns_only_for_repeated_runs(repeat: 
     assert (made.row_count, len(made.columns)) == (4, columns)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 300])
 def test_simulation_plot_is_a_reproducible_svg(nodes: int, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")

@@ -41,6 +41,7 @@ async def container(options):
         await process.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_upload_begun", [False, True], ids=["resumed", "run_was_killed"])
 async def test_detached_command_fails_with_the_cause_if_nobody_copies_its_files(options, tmp_path, has_upload_begun):
     if has_upload_begun:
@@ -54,6 +55,7 @@ async def test_detached_command_fails_with_the_cause_if_nobody_copies_its_files(
     assert "a suspend has removed them" in (tmp_path / "_TERMINATION_LOG").read_text()
 
 
+@pytest.mark.slow
 async def test_detached_command_starts_after_an_upload_that_outlasts_its_patience(options):
     async def upload(*_):
         # A second container, which gets no heartbeats, shows when the first would have given up.
