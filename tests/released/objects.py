@@ -50,9 +50,9 @@ SERVER_SET_FIELDS = (
 
 
 @contextmanager
-def cluster_of_two_nodes():
+def cluster_of_two_nodes(prefix="released"):
     """Yield a cluster with Sandberth's manifests installed but none of its programs running."""
-    name = f"released-{os.getpid()}"
+    name = f"{prefix}-{os.getpid()}"
     try:
         cluster = LocalCluster.up(name, nodes=2)
         services.install(cluster)

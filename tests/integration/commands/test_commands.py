@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from tests.integration.conftest import Kubectl
 from tests.integration.support.applying import an_image_spec
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Objects, OperatorProgram, wait_for
 from tests.integration.support.sandboxes import Sandboxes, simulate
 
@@ -26,12 +28,7 @@ Command = Callable[..., subprocess.CompletedProcess[str]]
 
 def command_of(kubeconfig: Path) -> Command:
     """Return a function that runs `sandberth` with this kubeconfig."""
-
-    def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "sandberth", *arguments, "--kubeconfig", str(kubeconfig)]
-        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-
-    return run
+    return partial(run_command, kubeconfig)
 
 
 @pytest.fixture

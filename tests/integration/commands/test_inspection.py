@@ -14,6 +14,7 @@ import pytest
 from sandberth.kube import names
 from sandberth.lab.cluster.local import LocalCluster, service_account_kubeconfig
 from tests.integration.support.applying import an_image_spec
+from tests.integration.support.cli import run_command
 from tests.integration.support.harness import Object, Objects, OperatorProgram, wait_for
 from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import PENDING, VIEW_SECONDS, NodeGroup, a_sized_template, condition
@@ -43,14 +44,7 @@ def ask(inspector: Path) -> Ask:
     """Run a Sandberth command as a read-only user, and return its parsed JSON output."""
 
     def run(*arguments: str, input: str | None = None, codes: tuple[int, ...] = (0,)) -> Any:  # noqa: A002
-        result = subprocess.run(
-            [sys.executable, "-m", "sandberth", *arguments, "--kubeconfig", str(inspector), "-o", "json"],
-            input=input,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=60,
-        )
+        result = run_command(inspector, *arguments, "-o", "json", text=input)
         assert result.returncode in codes, result.stderr
         return json.loads(result.stdout)
 

@@ -100,17 +100,15 @@ def is_leading(program: OperatorProgram) -> bool:
 
 @pytest.fixture
 def replicas(
-    request: pytest.FixtureRequest, cluster: LocalCluster, operator: OperatorProgram, objects: Objects, tmp_path: Path
+    request: pytest.FixtureRequest, cluster: LocalCluster, no_operator: None, objects: Objects, tmp_path: Path
 ) -> Iterator[Replicas]:
     """Two ready replicas, one of which leads. The shared operator ignores the Lease, so it is stopped meanwhile."""
-    operator.stop()
     pair = Replicas(cluster, tmp_path, objects, getattr(request, "param", LEASE_SECONDS))
     try:
         pair.start()
         yield pair
     finally:
         pair.end()
-        operator.restart()
 
 
 @pytest.fixture
@@ -131,22 +129,17 @@ def takeover_seconds(
     return seconds
 
 
-def test_two_replicas_are_ready_and_one_of_them_leads(replicas: Replicas) -> None:
+def test_standby_is_ready_and_exports_the_leaders_counts_but_places_nothing(
+    replicas: Replicas, sandboxes: Sandboxes
+) -> None:
     leader = replicas.leader()
     standby = replicas.other(leader)
-
     assert standby.probe("readyz") == 200
     assert standby.probe("livez") == 200
     assert "sandberth_leader 0.0" in standby.metrics()
     assert replicas.lease()["leaseDurationSeconds"] == LEASE_SECONDS
     assert replicas.lease()["holderIdentity"]
 
-
-def test_standby_exports_the_leaders_node_and_sandbox_counts_but_its_placement_counter_stays_zero(
-    replicas: Replicas, sandboxes: Sandboxes
-) -> None:
-    leader = replicas.leader()
-    standby = replicas.other(leader)
     sandboxes.apply()
     sandboxes.has_phase("Running")
 

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import pytest
@@ -130,16 +131,20 @@ UNREADABLE: dict[str, tuple[dict[str, Any], str]] = {
 }
 
 
-@pytest.mark.parametrize(("fields", "message"), UNREADABLE.values(), ids=UNREADABLE.keys())
 def test_unparsable_node_report_is_logged_with_node_and_field_and_the_previous_report_stays(
-    node_group: NodeGroup, reporter: ManualReporter, operator: OperatorProgram, fields: dict[str, Any], message: str
+    node_group: NodeGroup, reporter: ManualReporter, operator: OperatorProgram
 ) -> None:
     node = node_group.add_node()
     reporter.report(node, 1, 1, "2")
 
-    reporter.report(node, 1, 2, "3", "unreadable", **fields)
+    def is_logged_last(message: str) -> bool:
+        _, found, rest = operator.log.read_text().rpartition(f"NodeCapacity {node}")
+        return bool(found) and message in rest.partition("\n")[0]
 
-    wait_for(lambda: operator.has_logged(f"NodeCapacity {node}", message), what=f"the log names {message}")
+    for case, (fields, message) in UNREADABLE.items():
+        reporter.report(node, 1, 2, "3", "unreadable", **{"used": None, "sandboxes": None} | fields)
+        wait_for(partial(is_logged_last, message), what=f"the log names {case}")
+
     assert _candidate(node_group, "box")["accounted"] == "2"
     reporter.report(node, 1, 3, "1", used=None, sandboxes=None)
     assert _candidate(node_group, "later")["accounted"] == "1"

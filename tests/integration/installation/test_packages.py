@@ -67,11 +67,24 @@ def test_the_source_archive_has_every_file_of_the_repository(release):
     assert sorted(file for file in wanted - archived if file.is_file()) == []
 
 
-@pytest.mark.parametrize("source", [SOURCE_ARCHIVE, WHEEL, pytest.param("git", marks=pytest.mark.soak)])
+def install(package, site):
+    python(
+        "-m", "pip", "install", "--no-deps", "--no-index", "--no-build-isolation", "--no-compile", "-t", site, package
+    )
+    return site
+
+
+def test_source_archive_installs_the_same_files_as_the_wheel(release, tmp_path):
+    def installed(package):
+        folder = install(release / package, tmp_path / package) / "sandberth"
+        return {file.relative_to(folder): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+    assert installed(SOURCE_ARCHIVE) == installed(WHEEL) != {}
+
+
+@pytest.mark.parametrize("source", [WHEEL, pytest.param("git", marks=pytest.mark.soak)])
 def test_installed_python_package_starts_a_cluster_and_runs_a_sandbox(source, release, tmp_path):
-    package = f"git+{ROOT.as_uri()}" if source == "git" else release / source
-    site = tmp_path / "site"
-    python("-m", "pip", "install", "--no-deps", "--no-index", "--no-build-isolation", "--target", site, package)
+    site = install(f"git+{ROOT.as_uri()}" if source == "git" else release / source, tmp_path / "site")
     outside = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(site)}}
     cluster = LocalCluster(f"package-{os.getpid()}")
 

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -82,6 +83,25 @@ class UpgradeCluster:
 def upgrade_cluster(tmp_path):
     with released.cluster_of_two_nodes() as cluster:
         yield UpgradeCluster(cluster, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def lasting_cluster():
+    with released.cluster_of_two_nodes("shared") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def shared_cluster(lasting_cluster, tmp_path):
+    """A cluster for the tests that neither change the manifests nor count what is stored."""
+    shared = UpgradeCluster(lasting_cluster, tmp_path)
+    shared.objects.delete("Lease", names.OPERATOR_LEASE, names.NAMESPACE)
+    return shared
+
+
+@pytest.fixture(scope="module")
+def source_of(tmp_path_factory):
+    return cache(lambda release: extract(release, tmp_path_factory.mktemp("source")))
 
 
 def assert_sandboxes_managed(sandboxes):
@@ -205,8 +225,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback(upgrade_cluster, tmp_path, release):
-    source = source_of(release, tmp_path / "source")
+def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback(upgrade_cluster, source_of, release):
+    source = source_of(release)
     now, then = upgrade_cluster.operator("now"), upgrade_cluster.operator("then", PYTHONPATH=str(source / "operator"))
     try:
         now.restart()
@@ -226,9 +246,9 @@ def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback
 
 
 def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests_are_upgraded(
-    upgrade_cluster, tmp_path
+    upgrade_cluster, source_of
 ):
-    source = source_of("02feb29", tmp_path / "source")
+    source = source_of("02feb29")
     run_kubectl(upgrade_cluster.cluster, "delete", "crd", "sandboxpools.sandberth.dev")
     run_kubectl(upgrade_cluster.cluster, "apply", "-k", str(source / "manifests/overlays/local"))
     program = upgrade_cluster.operator("now")
@@ -257,9 +277,9 @@ SETUID = {"image": "busybox:1.36", "cpu": "100m", "memory": "64Mi", "allow_privi
 
 
 def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installed_manifests_are_outdated(
-    upgrade_cluster, tmp_path
+    upgrade_cluster, source_of
 ):
-    cluster, old = upgrade_cluster.cluster, source_of("77b0173", tmp_path / "source")
+    cluster, old = upgrade_cluster.cluster, source_of("77b0173")
     run_kubectl(cluster, "apply", "-k", str(old / "manifests/overlays/local"))
     sandboxes = released.a_home(upgrade_cluster.objects, "closed")
     program = upgrade_cluster.operator("now")
@@ -311,10 +331,10 @@ def test_network_isolated_sandbox_is_refused_with_upgrade_advice_if_the_installe
             assert sandboxes.pod(name)["metadata"]["labels"][names.NETWORK_LABEL] == "Isolated"
 
 
-def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sandbox(upgrade_cluster, tmp_path):
-    program = upgrade_cluster.operator("then", PYTHONPATH=str(source_of("77b0173", tmp_path / "source") / "operator"))
-    sandboxes = released.a_home(upgrade_cluster.objects, "closed")
-    with Client(kubeconfig=upgrade_cluster.cluster.kubeconfig, namespace="closed") as client, ExitStack() as stack:
+def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sandbox(shared_cluster, source_of):
+    program = shared_cluster.operator("then", PYTHONPATH=str(source_of("77b0173") / "operator"))
+    sandboxes = released.a_home(shared_cluster.objects, "closed")
+    with Client(kubeconfig=shared_cluster.cluster.kubeconfig, namespace="closed") as client, ExitStack() as stack:
         stack.callback(program.kill)
         program.restart()
 
@@ -330,15 +350,15 @@ def test_client_raises_if_the_operator_is_too_old_to_isolate_the_network_of_a_sa
             client.get("from-yaml").exec(["true"])
 
 
-def test_new_fields_are_never_silently_ignored_during_or_after_an_upgrade_of_the_operator(upgrade_cluster, tmp_path):
-    old = upgrade_cluster.operator("then", PYTHONPATH=str(source_of("77b0173", tmp_path / "source") / "operator"))
-    new, objects = upgrade_cluster.operator("now"), upgrade_cluster.objects
+def test_new_fields_are_never_silently_ignored_during_or_after_an_upgrade_of_the_operator(shared_cluster, source_of):
+    old = shared_cluster.operator("then", PYTHONPATH=str(source_of("77b0173") / "operator"))
+    new, objects = shared_cluster.operator("now"), shared_cluster.objects
     objects.create(
         {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "gvisor"}, "handler": "runsc"}
     )
     sandboxes, other = released.a_home(objects, "runtime"), released.a_home(objects, "annotated")
     template, annotations = SMALL | {"runtimeClassName": "gvisor"}, {names.REQUIRES_RUNTIME_CLASS_ANNOTATION: "true"}
-    with Client(kubeconfig=upgrade_cluster.cluster.kubeconfig, namespace="runtime") as client, ExitStack() as stack:
+    with Client(kubeconfig=shared_cluster.cluster.kubeconfig, namespace="runtime") as client, ExitStack() as stack:
         stack.callback(old.kill)
         stack.callback(new.kill)
         old.restart()
@@ -366,8 +386,8 @@ def test_new_fields_are_never_silently_ignored_during_or_after_an_upgrade_of_the
         assert [pod["spec"]["runtimeClassName"] for pod in annotated.full().pods().values()] == ["gvisor"]
 
 
-def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_release(upgrade_cluster, tmp_path):
-    old = {"PYTHONPATH": str(source_of("77b0173", tmp_path / "source") / "operator")}
+def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_release(shared_cluster, source_of):
+    old = {"PYTHONPATH": str(source_of("77b0173") / "operator")}
     alpha, values = "best-of-k-alpha", iter(range(1, 100))
 
     def flags(environment, *arguments):
@@ -378,14 +398,14 @@ def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_re
             "flags",
             *arguments,
             "--kubeconfig",
-            upgrade_cluster.cluster.kubeconfig,
+            shared_cluster.cluster.kubeconfig,
         ]
         return subprocess.check_output(command, env=os.environ | environment, text=True)
 
     def shown(environment):
         return {flag["key"]: flag["value"] for flag in json.loads(flags(environment, "-o", "json"))["flags"]}
 
-    for program in (upgrade_cluster.operator("now"), upgrade_cluster.operator("then", **old)):
+    for program in (shared_cluster.operator("now"), shared_cluster.operator("then", **old)):
         try:
             program.restart()
             for setter in (old, {}):
@@ -393,7 +413,7 @@ def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_re
                 flags(setter, "set", f"{alpha}={value}")
                 wait_for(lambda: f'key="{alpha}",value="{value}"' in program.metrics(), 30)  # noqa: B023
             invalid = {"data": {alpha: f"not {value}"}}
-            upgrade_cluster.objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, invalid, names.NAMESPACE)
+            shared_cluster.objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, invalid, names.NAMESPACE)
             expected = installed() | {alpha: value}
             newer = {"best-of-k-image-locality", "best-of-k-target-load", "best-of-k-memory-ceiling"}
             known_to_old = {key: each for key, each in expected.items() if key not in newer}
@@ -402,9 +422,10 @@ def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_re
             program.kill()
 
 
-def source_of(release, folder):
+def extract(release, folder):
     """Extract a release's operator, CRDs and manifests from git. Skip the test if the git history lacks it."""
-    folder.mkdir()
+    if sys.version_info >= (3, 15):
+        pytest.importorskip("orjson", reason="earlier releases need orjson, which .venv lacks on this Python")
     git = shutil.which("git") or "false"
     packed = subprocess.run(
         [git, "-C", ROOT, "archive", release, "operator", "crds", "manifests"], capture_output=True, check=False

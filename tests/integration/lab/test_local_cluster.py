@@ -301,17 +301,16 @@ def test_token_request_for_a_missing_service_account_fails_with_404(
 
 
 @pytest.mark.parametrize("program", ["kube-apiserver", "etcd"])
-@pytest.mark.parametrize("crash", [False, True], ids=["stopped", "crashed"])
 def test_restarted_api_server_or_etcd_keeps_its_address_and_data(
-    local_clusters: tuple[LocalCluster, LocalCluster], program: str, crash: bool
+    local_clusters: tuple[LocalCluster, LocalCluster], program: str
 ) -> None:
     local_cluster = local_clusters[1]
     server = local_cluster.server
-    name = f"kept-{program}-{crash}".lower()
+    name = f"kept-{program}"
     with local_cluster.api() as api:
         api.post("/api/v1/namespaces", {"metadata": {"name": name}})
 
-    local_cluster.stop_program(program, crash=crash)
+    local_cluster.stop_program(program)
     stopped = not local_cluster.healthy() and program not in local_cluster.pids
     local_cluster.start_program(program)
 
@@ -335,16 +334,18 @@ def test_cluster_up_reuses_a_healthy_cluster_and_says_how_it_differs_from_the_re
     assert not any("scheduler" in line for line in progress.lines)
 
 
-def test_cluster_up_restarts_stopped_processes_and_keeps_stored_objects(spare_name: str) -> None:
-    local_cluster = LocalCluster.up(spare_name, nodes=1)
+def test_cluster_up_restarts_crashed_processes_and_keeps_their_address_and_data(local_clusters) -> None:
+    local_cluster = local_clusters[1]
+    server = local_cluster.server
     with local_cluster.api() as api:
         api.post("/api/v1/namespaces", {"metadata": {"name": "kept"}})
     for program in ("kwok", "kube-apiserver", "etcd"):
         local_cluster.stop_program(program, crash=True)
 
-    LocalCluster.up(spare_name, nodes=0)
+    LocalCluster.up(local_cluster.name, nodes=0)
 
     wait_for(local_cluster.healthy, 60)
+    assert local_cluster.server == server
     assert read(local_cluster, "/api/v1/namespaces/kept")
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.integration.support.browser import PHONE, chromium, visit
+from tests.integration.support.browser import DESKTOP, PHONE, chromium, visit
 from tests.integration.support.harness import wait_for
 from tests.integration.support.snapshot_server import SnapshotServer, a_placement, a_row, a_snapshot, snapshot_server
 
@@ -71,12 +71,13 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
     ]
     server.show(moment)
 
-    for options in ({}, {"viewport": PHONE}):
-        with visit(browser, server.url, **options) as visitor:
-            visitor.is_live()
-            for summary in visitor.page.locator("#entries summary").all():
-                summary.click()
+    with visit(browser, server.url) as visitor:
+        visitor.is_live()
+        for summary in visitor.page.locator("#entries summary").all():
+            summary.click()
 
+        for viewport in (DESKTOP, PHONE):
+            visitor.page.set_viewport_size(viewport)
             shown = visitor.page.locator("body").inner_text()
             # The injected markup must appear as plain text in the nodes, the leader, decisions, candidates and flags.
             assert shown.count(text) >= 12

@@ -28,28 +28,36 @@ runpy.run_module("sandberth", run_name="__main__", alter_sys=True)
 Step = Callable[[float], None]
 
 
+@pytest.fixture(scope="module")
+def offset_file(operator: OperatorProgram, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The file with the seconds by which the operator's wall clock is wrong."""
+    usual, file = operator.command, tmp_path_factory.mktemp("clock") / "step"
+    file.write_text("0")
+    operator.kill()
+    operator.command = [sys.executable, "-c", SETTABLE, str(file), *usual[usual.index("operator") :]]
+    operator.restart()
+    yield file
+    operator.kill()
+    operator.command = usual
+    operator.restart()
+
+
 @pytest.fixture
-def step(operator: OperatorProgram, tmp_path: Path) -> Iterator[Step]:
+def step(operator: OperatorProgram, offset_file: Path) -> Iterator[Step]:
     """A function that offsets the operator's wall clock by some seconds and waits until the operator notices."""
-    usual, file = operator.command, tmp_path / "step"
 
     def noticed() -> int:
         return operator.log.read_text().count("The clock jumped")
 
     def put(seconds: float) -> None:
-        before, replacement = noticed(), file.with_suffix(".new")
+        before, replacement = noticed(), offset_file.with_suffix(".new")
         replacement.write_text(str(seconds))
-        replacement.replace(file)
+        replacement.replace(offset_file)
         wait_for(lambda: noticed() > before, what="the operator has noticed")
 
-    file.write_text("0")
-    operator.kill()
-    operator.command = [sys.executable, "-c", SETTABLE, str(file), *usual[usual.index("operator") :]]
-    operator.restart()
     yield put
-    operator.kill()
-    operator.command = usual
-    operator.restart()
+    if float(offset_file.read_text()):
+        put(0)
 
 
 @pytest.fixture

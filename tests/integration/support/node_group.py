@@ -247,8 +247,7 @@ class NodeGroup:
     def clear(self) -> None:
         """Delete every pool, Sandbox and Pod in the namespace, and wait until no Pod is left."""
         for kind in (names.SANDBOXPOOL_KIND, names.SANDBOX_KIND, "Pod"):
-            for item in self._objects.list(kind, self.namespace):
-                self._objects.delete(kind, item["metadata"]["name"], self.namespace)
+            self._objects.delete_all(kind, self.namespace)
         wait_for(lambda: not self._objects.list("Pod", self.namespace), 30, "no Pod is left")
 
 
