@@ -148,8 +148,14 @@ test-main-path: FILES_AT_ONCE = 2
 test-main-path: $(VENV)/.tools control-plane ## the integration tests of make test: apply, placement, accounting, flags, node updates
 	$(PARALLEL_PYTEST) --kubelets=builtin -m main_path $$(grep -rlw --include='test_*.py' main_path tests/integration | sort)
 
-test-rest: test-programs ## the tests that make test-all adds to make test
+.PHONY: test-slow test-other-paths
+test-rest: ## the tests that make test-all adds to make test
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-slow test-other-paths
+
+test-slow: $(VENV)/.tools control-plane
 	$(BIN)/pytest -q -n $(FILES_AT_ONCE) --dist worksteal -m slow $$(grep -rl --include='test_*.py' mark.slow $(UNIT_TESTS) | sort)
+
+test-other-paths: test-programs
 	$(PARALLEL_PYTEST) -m "not main_path and not soak" tests/integration
 
 test-page: programs chromium ## test the dashboard in a real browser: build/screenshots
@@ -197,8 +203,14 @@ chaos: programs ## everything fails at once for minutes, then an audit (SEED=1, 
 churn: programs ## replace 20 Sandboxes per second and check for leaks (MINUTES=10)
 	$(BIN)/python -m tests.chaos.churn --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),10)
 
-test-kind: venv docker frameworks ## tests against real kubelets, in a kind cluster of their own that stays up (kindtest)
+.PHONY: test-kind-together test-kind-alone
+test-kind: ## tests against real kubelets, in a kind cluster of their own that stays up (kindtest)
+	@$(MAKE) --no-print-directory --jobs=1 test-kind-together test-kind-alone
+
+test-kind-together: venv docker frameworks
 	$(BIN)/pytest -q -n 5 --maxschedchunk 1 -m "not alone and not soak" tests/kind
+
+test-kind-alone: venv docker frameworks
 	$(BIN)/pytest -q -m "alone and not soak" tests/kind
 
 .PHONY: count-evaluations

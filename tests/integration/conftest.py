@@ -29,6 +29,11 @@ _NUMBERS = itertools.count(1)
 Kubectl = Callable[..., subprocess.CompletedProcess[str]]
 
 
+def pytest_collection_modifyitems(items):
+    """Start with the longest file, so that no worker is still busy with it when the others have finished."""
+    items.sort(key=lambda item: item.path.name != "test_released_objects.py")
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     """Add the namespace's objects and the end of the operator's log to a failure, before fixtures remove them."""

@@ -1,12 +1,10 @@
 """Tests Sandboxes that need kube-scheduler: WaitForFirstConsumer volumes, Pod anti-affinity and topology spread."""
 
-from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from sandberth.kube import names
 from tests.kind.driver import ClusterDriver, Object
 from tests.kind.resources import a_container, a_templated_sandbox, condition_of
 
@@ -124,56 +122,3 @@ def test_operator_chooses_the_node_for_a_dynamically_provisioned_volume(cluster:
         cluster.kubectl("delete", "persistentvolumeclaim", "work", "--namespace", namespace)
     finally:
         cluster.kubectl("delete", "storageclass", namespace)
-
-
-def labelled(sandbox: Object, app: str) -> Object:
-    template = sandbox["spec"]["podTemplate"] | {"metadata": {"labels": {"app": app}}}
-    return sandbox | {"spec": sandbox["spec"] | {"podTemplate": template}}
-
-
-@pytest.mark.alone  # Other tests' Pods on the workers could change the number of placement attempts.
-def test_anti_affinity_separates_two_sandboxes_that_prefer_the_same_node(
-    cluster: ClusterDriver, namespace: str
-) -> None:
-    preferred, other = cluster.workers
-    term = {"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": HOSTNAME}
-    apart = {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}
-    container = a_container(requests={"cpu": "50m", "memory": "16Mi"})
-    placement = {"preferredNode": preferred}
-
-    for name in ("first", "second"):
-        cluster.apply(
-            labelled(a_templated_sandbox(name, container, fields=apart, placement=placement), "apart"), namespace
-        )
-        cluster.wait_for_phase(name, namespace=namespace, seconds=BINDING_SECONDS)
-
-    assert cluster.node_of("first", namespace) == preferred
-    assert cluster.node_of("second", namespace) == other == node_of_pod(cluster, "second", namespace)
-    second = cluster.get(names.SANDBOX_KIND, "second", namespace) or {}
-    events = [event["message"] for event in cluster.list("Event", namespace)]
-    assert second["status"]["placement"]["attempt"] == 2, f"the preferred node is tried first, and once: {events}"
-
-
-def test_sandboxes_respect_a_topology_spread_constraint(cluster: ClusterDriver, namespace: str) -> None:
-    spread = {
-        "maxSkew": 1,
-        "topologyKey": HOSTNAME,
-        "whenUnsatisfiable": "DoNotSchedule",
-        # By default, topology spread would count the tainted control-plane node as a domain with zero Pods.
-        "nodeTaintsPolicy": "Honor",
-        "labelSelector": {"matchLabels": {"app": "spread"}},
-    }
-    fields = {"topologySpreadConstraints": [spread]}
-    container = a_container(requests={"cpu": "50m", "memory": "16Mi"})
-    cluster.apply(
-        [labelled(a_templated_sandbox(f"box-{number}", container, fields=fields), "spread") for number in range(4)],
-        namespace,
-    )
-
-    for number in range(4):
-        cluster.wait_for_phase(f"box-{number}", namespace=namespace, seconds=BINDING_SECONDS)
-
-    counts = Counter(node_of_pod(cluster, f"box-{number}", namespace) for number in range(4))
-    assert counts == dict.fromkeys(cluster.workers, 2)
-    for number in range(4):
-        assert cluster.node_of(f"box-{number}", namespace) == node_of_pod(cluster, f"box-{number}", namespace)

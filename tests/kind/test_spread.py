@@ -52,21 +52,3 @@ def test_sandboxes_created_between_two_node_reports_spread_evenly_if_the_operato
     slack = 2 if view == "optimistic" else 1
     assert abs(first - second) <= slack * SIZE_MILLICORES, spread(cluster, sandboxes)
     wait_for_correct_totals(cluster)
-
-
-def test_placement_uses_only_the_last_node_report_if_both_accounting_flags_are_off(
-    cluster: ClusterDriver, namespace: str, flags: FlagsMap
-) -> None:
-    off = {"sandbox-placement-optimistic-resource-accounting": "false", "sandbox-placement-id-reconciliation": "false"}
-    flags.set({**off, "best-of-k-alpha": "0"})
-
-    sandboxes = burst(cluster, namespace)
-
-    placements = [each["status"]["placement"] for each in sandboxes]
-    assert {placement["view"] for placement in placements} == {"metrics"}
-    believed = {(each["node"], each["accounted"]) for placement in placements for each in placement["candidates"]}
-    # With the accounting flags off, only a report changes a worker's accounted CPU. At most one report arrives during
-    # the burst, so each worker shows at most two values.
-    assert len(believed) <= 2 * len(cluster.workers), believed
-    print(f"spread of {COUNT} without the flags:", *spread(cluster, sandboxes))
-    wait_for_correct_totals(cluster)

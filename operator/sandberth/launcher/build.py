@@ -1,6 +1,7 @@
 """Compiles the launcher with `ziglang`, when the package or the image is built. It also runs as a script."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -16,10 +17,14 @@ def build(destination: Path = _FOLDER) -> None:
     with tempfile.TemporaryDirectory() as cache:
         environment = os.environ | {"ZIG_GLOBAL_CACHE_DIR": cache, "ZIG_LOCAL_CACHE_DIR": cache}
         for architecture, target in _TARGETS.items():
+            compiled, installed = Path(cache) / architecture, destination / architecture
             argv = [sys.executable, "-m", "ziglang", "build-exe", "-target", target, "-mcpu=baseline", "-OReleaseSmall"]
-            argv += ["-fstrip", "-fno-compiler-rt", f"-femit-bin={destination / architecture}"]
+            argv += ["-fstrip", "-fno-compiler-rt", f"-femit-bin={compiled}"]
             argv += ["-cflags", *_C_FLAGS, "--", str(_FOLDER / "launcher.c")]
             subprocess.run(argv, env=environment, check=True)
+            # An editable install may be using the file while a wheel is built.
+            if not installed.exists() or installed.read_bytes() != compiled.read_bytes():
+                shutil.copy(compiled, installed)
 
 
 if __name__ == "__main__":
