@@ -14,8 +14,7 @@ async def ensure_python(version: str) -> Path:
     prefix = cache_directory() / f"python-{version}"
     with locked(cache_directory() / "python.lock"):
         if not (prefix / ".complete").exists():
-            wanted = [f"python {version}.*", "python-gil"]
-            records = await solve([CHANNEL], wanted, virtual_packages=VirtualPackage.detect())
+            records = await solve([CHANNEL], [f"python {version}.*"], virtual_packages=VirtualPackage.detect())
             await install(records, prefix, show_progress=False)
             (prefix / ".complete").touch()
     return prefix / "bin/python3"

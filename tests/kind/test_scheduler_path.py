@@ -1,4 +1,4 @@
-"""Tests Sandboxes that need kube-scheduler: WaitForFirstConsumer volumes, Pod anti-affinity and topology spread."""
+"""Tests Sandboxes that need kube-scheduler for their WaitForFirstConsumer volumes."""
 
 from collections.abc import Iterator
 from typing import Any

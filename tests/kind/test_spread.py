@@ -1,4 +1,4 @@
-"""Tests how Sandboxes created between two node reports spread over two workers, with and without accounting."""
+"""Tests how Sandboxes created between two node reports spread over two workers."""
 
 from collections import Counter
 

@@ -95,7 +95,7 @@ def kubeconfig_of(plan: ClusterPlan, cluster: LocalCluster) -> Path:
 def refresh_reports(cluster: LocalCluster, *, sandboxes: int = 0, other_pods: int = 0) -> None:
     """Trigger reports until they count exactly these Pods, and wait until the operator has applied them."""
     # A create or delete that the operator sees only after the report would count twice.
-    _wait(lambda: _total(cluster, _SANDBOXES) == sandboxes, f"the operator does not count {sandboxes} Sandboxes")
+    _wait(lambda: _total(cluster, _SANDBOXES) == sandboxes, "the operator's count of Sandboxes is wrong")
     pods = sandboxes + other_pods
     with cluster.api() as api:
 
@@ -111,7 +111,7 @@ def refresh_reports(cluster: LocalCluster, *, sandboxes: int = 0, other_pods: in
             return sum(int(report.get("pods", 0)) for report in reports().values()) == pods
 
         # One round may not be enough, because the reporter's Pod cache can lag behind.
-        _wait(renewed, f"the reports do not count {pods} Pods")
+        _wait(renewed, "the reports' count of Pods is wrong")
 
 
 def _version(report: dict[str, Any]) -> tuple[int, int]:

@@ -479,7 +479,7 @@ def test_kind_cluster_is_reported_as_degraded_if_its_containers_are_gone(cache: 
 def firewalls(cache, tmp_path, monkeypatch):
     """Return a function that starts a cluster of fake nodes and reports where firewalls were set up."""
     calls = tmp_path / "calls"
-    a_docker(tmp_path, f'echo "$@" >> {calls}; [ "$1" != ps ] || echo node')
+    a_docker(tmp_path, f'echo "$@" >> {calls}; case $1 in ps) echo node;; info) echo 2;; esac')
     programs = dict.fromkeys(("kind", "kubectl"), tmp_path / "docker")
     monkeypatch.setattr("sandberth.lab.cluster.kind.cluster.ensure_programs", lambda *_: programs)
     for function in ("remember", "raise_limits", "restore"):

@@ -34,9 +34,18 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.01)
 
 
-def test_started_cluster_process_runs_in_its_own_unix_session(sleeper: Process) -> None:
+def can_spawn_sessions() -> bool:
+    try:
+        os.waitpid(os.posix_spawnp("true", ["true"], os.environ, setsid=True), 0)
+    except NotImplementedError:  # conda's Python
+        return False
+    return True
+
+
+def test_started_cluster_process_has_its_own_process_group_and_if_possible_session(sleeper: Process) -> None:
     assert processes.is_running(sleeper)
-    assert os.getsid(sleeper.pid) == sleeper.pid != os.getsid(0)
+    assert os.getpgid(sleeper.pid) == sleeper.pid
+    assert (os.getsid(sleeper.pid) == sleeper.pid) == can_spawn_sessions()
     assert processes.resident_bytes(sleeper) > 0
 
 
