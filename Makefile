@@ -126,9 +126,7 @@ image: venv ## build the image sandberth:dev
 	$(BIN)/sandberth cluster image
 
 test: ## the quick suite: the fast tests of every package, and the main path on a real API server
-	@$(MAKE) --no-print-directory --jobs=2 $(VENV)/.tools control-plane
-	@$(MAKE) --no-print-directory test-fast
-	@$(MAKE) --no-print-directory test-main-path
+	@$(MAKE) --no-print-directory --jobs=1 test-fast test-main-path
 
 test-all: test-programs test-unit test-integration ## all tests that need neither Docker nor minutes each
 

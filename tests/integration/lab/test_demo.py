@@ -96,8 +96,9 @@ def test_cluster_up_starts_a_working_installation_restarts_what_has_died_and_dow
 @pytest.mark.main_path
 def test_demo_passes_its_checks_although_the_machine_cannot_keep_up_and_removes_its_cluster(spare_name: str) -> None:
     # By the clock, the nodes would report many times during each burst instead of once.
-    pace = {"rate": 1000, "interval_seconds": 0.1}
-    parameters = Parameters(count=120, nodes=4, foreign_millicores=1000, cluster=spare_name, **pace)
+    pace = {"rate": 1000, "interval_seconds": 0.18}
+    # With fewer Sandboxes, bad luck alone would now and then exceed the limits.
+    parameters = Parameters(count=200, nodes=4, foreign_millicores=1000, cluster=spare_name, **pace)
     shown: list[Outcome] = []
 
     outcomes, wrong = run_bursts(parameters, QuietDisplay(), shown.append)
@@ -106,7 +107,7 @@ def test_demo_passes_its_checks_although_the_machine_cannot_keep_up_and_removes_
     assert wrong == []
     assert [outcome.setting for outcome in outcomes] == ["off", "optimistic", "reconciled"]
     for outcome in outcomes:
-        assert (sum(outcome.counts), outcome.running, outcome.faults) == (120, 120, ())
+        assert (sum(outcome.counts), outcome.running, outcome.faults) == (200, 200, ())
         assert len(outcome.counts) == 4
     # Only the two emptiest of four nodes can win a Best-of-3. The other two get just what comes after the report.
     assert 20 in map(sum, combinations(outcomes[0].counts, 2))
