@@ -1,4 +1,5 @@
 # A workspace on a claimed volume. kube-scheduler binds the Pod, on the node that Sandberth chose.
+# It needs a default StorageClass, which the local cluster does not have.
 apiVersion: sandberth.dev/v1alpha1
 kind: Sandbox
 metadata:

@@ -1,4 +1,5 @@
 # Twenty Pods without requests, placed by load. Each counts as half a core.
+# They need the optional scheduler: see docs/scheduler.md.
 apiVersion: batch/v1
 kind: Job
 metadata:
