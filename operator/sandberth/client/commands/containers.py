@@ -14,7 +14,7 @@ from sandberth.client.sockets import Sockets
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.websocket import PingingWebSocket
 
-_SCRIPT_SECONDS = 15.0
+_SCRIPT_SECONDS = 30.0
 _STATUS_SECONDS = 10.0  # How long to wait for the Pod's or the Sandbox's status to show that a container has ended.
 # Once a Pod's status shows that a container has ended, wait this long for the Sandbox's more detailed status.
 _SANDBOX_STATUS_SECONDS = 2.0

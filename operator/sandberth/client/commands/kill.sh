@@ -1,7 +1,7 @@
 # Kills all processes of one command, and prints "done" if none is left. $1 is the process ID of its wrapper, or "none",
 # and $2 is its mark in bytes. With $3, they first get TERM and two seconds to clean up. A process belongs to the command
 # if it has the mark, or if its parent or the leader of its session belongs to the command.
-wrapper=$1 mark=$2 with_grace=$3 found=" $1 "
+wrapper=$1 mark=$2 with_grace=$3 found=" $1 " unmarked=" "
 PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 exec 2>/dev/null
 
@@ -11,12 +11,16 @@ has_mark() {
     arguments=
     read -r arguments <$1/cmdline # This drops the zero bytes between the arguments.
     case $arguments in *"-s$mark") return 0 ;; esac
+  else
+    # The shell reads byte by byte, which is slow under gVisor, so each process is checked once.
+    case $unmarked in *" $1 "*) return 1 ;; esac
   fi
   while read -r max kind rest; do
     [ "$kind" = resident ] || continue
-    set -- $rest
-    [ "$2" = "$mark" ]
-    return
+    set -- $1 $rest
+    [ "$3" = "$mark" ] && return
+    unmarked="$unmarked$1 "
+    break
   done <$1/limits
   return 1
 }

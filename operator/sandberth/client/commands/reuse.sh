@@ -27,12 +27,12 @@ sb_list_processes() {
   sb_processes=" $* "
 }
 
-# Sets $sb_parent and $sb_session for the process whose folder is $1. Fails if it is gone.
+# Sets $sb_state, $sb_parent and $sb_session for the process whose folder is $1. Fails if it is gone.
 sb_read_process() {
   sb_stat=
   while IFS= read -r sb_line; do sb_stat=$sb_line; done <$1/stat
   set -- ${sb_stat##*) }
-  sb_parent=$2 sb_session=$4
+  sb_state=$1 sb_parent=$2 sb_session=$4
   [ -n "$sb_stat" ]
 }
 
@@ -65,6 +65,34 @@ sb_count_oom_kills() {
 sb_close_output() {
   exec 4>&- 6>&-
   for sb_relay in $sb_relays; do wait $sb_relay || exit; done
+}
+
+sb_is_alive() {
+  sb_read_process /proc/$1 && [ $sb_state != Z ]
+}
+
+sb_relay_after() {
+  while sb_is_alive $1; do sleep 0.1 || sleep 1; done
+  exec "$sb_cat"
+}
+
+# Gives the remaining processes two seconds to close the pipes, as Docker does, because one such as `tee` may still have
+# output. $1 and $2 are the relays, which end when their pipe has no writer left.
+sb_await_output() {
+  sb_report exit
+  exec 3</proc/self/fd/4 5</proc/self/fd/6 4>&- 6>&-
+  for sb_pause in 0.002 0.008 0.02 0.02 0.05 0.1 0.1 0.2 0.25 0.25 0.25 0.25 0.5; do
+    sb_is_alive $1 || sb_is_alive $2 || break
+    sleep $sb_pause || { sleep 2; break; }
+  done
+  # The end report needs the pipes again. A relay may be just about to end, so each gets a successor.
+  exec 4>/proc/self/fd/3 6>/proc/self/fd/5
+  (exec <&3 3<&- 4>&- 5<&- 6>&- 9>&-; sb_relay_after $1) &
+  sb_relays=$!
+  (exec <&5 >&9 3<&- 4>&- 5<&- 6>&- 9>&-; sb_relay_after $2) &
+  sb_relays="$sb_relays $!"
+  for sb_relay; do sb_is_alive $sb_relay && sb_relays="$sb_relays $sb_relay"; done
+  exec 3<&- 5<&-
 }
 
 # Waits until the client has read the end report, and exits.
@@ -110,6 +138,7 @@ sb_run() {
     echo "sandberth: the command was killed because the Sandbox ran out of memory; raise its memory limit" >&6
 
   sb_has_leftovers && sb_leftovers=yes
+  [ -n "$sb_leftovers" ] && [ -n "$sb_relays" ] && command -v sleep >/dev/null && sb_await_output $sb_relays
   if [ -n "$sb_relays" ] && [ -n "$sb_may_reuse" ] && [ -z "$sb_stdin$sb_leftovers" ]; then
     sb_report "end $sb_code 0 next"
     sb_close_output

@@ -20,6 +20,7 @@ from sandberth.kube.api.websocket import PingingWebSocket
 # The exit codes for SIGKILL and SIGTERM. They may mean that the whole container has ended, not only the command.
 _SIGNAL_EXIT_CODES = frozenset({137, 143})
 _LATE_START_SECONDS = 5.0
+_LATE_OUTPUT_SECONDS = 10.0
 
 
 class NoShell(ExecError):  # noqa: N818
@@ -125,8 +126,12 @@ class WrappedProcess(SupervisedProcess):
             await super()._send(message)
 
     async def _handle_output(self, chunk: Chunk) -> None:
-        if data := self._readers[chunk.stream].feed(chunk.data):
+        reader = self._readers[chunk.stream]
+        had_exited = reader.has_exited
+        if data := reader.feed(chunk.data):
             self._unread.append(Chunk(chunk.stream, data))
+        if reader.has_exited and not had_exited and self._deadline is not None:
+            self._deadline += _LATE_OUTPUT_SECONDS  # The command itself has met its timeout.
         await self._finish_if_reported()
 
     async def _finish_if_reported(self) -> None:

@@ -10,7 +10,8 @@ slow reader has not taken, waits for background processes, and has no way to kil
 2. It prints a start report on stdout and stderr. Only then does the client send input, unless that was small enough to
    be part of the script.
 3. When the command ends, the wrapper prints an end report with the exit code on both streams. A report contains a
-   random token, so the command's own output is never mistaken for one. Only end reports prove a result.
+   random token, so the command's own output is never mistaken for one. Only end reports prove a result. If the
+   command has left processes, an exit report comes first, and the end report once they close the pipes or after 2 s.
 4. The report also says whether the shell takes another command. It does not if the command has read from the
    connection, or has left a process behind, which the next command's signals or timeout could otherwise hit.
 5. After its last command, the wrapper waits until the client has read the reports and closes its input. If the command
@@ -36,7 +37,7 @@ DONE: Final = b"done\n"  # The helper scripts built by `killing`, `releasing` an
 # wrapper.sh inserts start and end messages into a command's output, delimited by this byte. The byte is rare in text,
 # so the client seldom has to hold output back to check for a message.
 _SEPARATOR = b"\x1e"
-_REPORT = re.compile(rb"(?:start (\d{1,10})|end (\d{1,3}) (\d{1,10}) (next|last))\x1e")
+_REPORT = re.compile(rb"(?:start (\d{1,10})|end (\d{1,3}) (\d{1,10}) (next|last)|exit)\x1e")
 _MAX_REPORT_BYTES = 25
 # Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
 _MAX_EMBEDDED_BYTES = 32_000
@@ -46,9 +47,12 @@ _SMALLEST_MARK_KIB = 2**40
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
 _WRONG_USER, _WRONG_CWD = 77, 78
 # Starts a program in a session of its own and without the command's pipes, so that the shell can be used again.
+# The second `setsid` forks, because it already leads a session. With `&` the program would ignore SIGINT.
 _DETACH = """command -v "$1" >/dev/null || { echo "$1 was not found" >&2; exit 127; }
 log=/proc/1/fd/1; [ -w $log ] || log=/dev/null
-exec $(command -v setsid) /bin/sh -c '"$@" &' sh "$@" </dev/null >>$log 2>&1"""
+exec </dev/null >>$log 2>&1
+setsid=$(command -v setsid) && exec "$setsid" "$setsid" "$@"
+"$@" &"""
 
 
 def _script(name: str) -> str:
@@ -176,6 +180,7 @@ class StreamReader:
 
     def __init__(self, token: str) -> None:
         self.pid: int | None = None  # The process ID of wrapper.sh, which it prints before it starts the command.
+        self.has_exited = False  # The command is over, but what it has left may still print.
         self.exit_code: int | None = None
         # The process ID of a `sleep` that keeps wrapper.sh running, or 0 if there is none. It keeps the connection open
         # until all output has arrived, and the client kills it once the command has ended.
@@ -202,6 +207,8 @@ class StreamReader:
                 break
             if report[1]:
                 self.pid = int(report[1])
+            elif not report[2]:
+                self.has_exited = True
             else:
                 self.exit_code, self.holder, self.takes_next = int(report[2]), int(report[3]), report[4] == b"next"
             data = data[report.end() :]

@@ -223,3 +223,23 @@ async def test_command_waits_while_the_api_server_refuses_new_connections(tmp_pa
         await listener()
 
         assert (await running).stdout == "sent\n"
+
+
+async def test_output_that_a_child_prints_just_after_the_command_has_ended_is_returned(sandbox):
+    result = await sandbox.exec(["sh", "-c", "(sleep 0.2; echo late; echo later >&2) & echo early; exit 3"])
+
+    assert (result.exit_code, result.stdout, result.stderr) == (3, "early\nlate\n", "later\n")
+
+
+@pytest.mark.slow
+async def test_wait_for_the_output_of_a_background_process_does_not_count_towards_the_timeout(sandbox):
+    pid = int((await sandbox.exec(["sh", "-c", "sleep 60 & echo $!"], timeout=1.5)).stdout)
+
+    assert is_alive(pid)
+    os.kill(pid, signal.SIGKILL)
+
+
+async def test_detached_program_does_not_ignore_sigint(sandbox, tmp_path):
+    await sandbox.exec(["sh", "-c", "trap ': >caught' INT; kill -s INT $$"], detach=True)
+
+    await until((tmp_path / "caught").exists)
