@@ -427,5 +427,6 @@ spec:
                   not eligible, by reason. decidedAt: when. pool, podUID: the SandboxPool and the Pod of a warm start.
                   coldAttempt: a coming attempt that found no warm Pod. suspendedPod: the Pod that must be gone before a resume.
                   firstVersion: the resourceVersion that orders waiting Sandboxes which were created in the same second.
+                  ran: an init container has run. evictions: how many Pods were evicted because their node ran short.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true  # validating each field costs a sixth of a status write

@@ -89,11 +89,10 @@ def test_sandbox_that_exceeds_its_memory_limit_fails_as_oomkilled(cluster: Clust
     assert "OOMKilled" in cluster.kubectl("describe", "sandbox", "box", "--namespace", namespace).stdout
 
 
-def test_sandbox_with_a_missing_image_fails_at_the_start_deadline(cluster: ClusterDriver, namespace: str) -> None:
+def test_sandbox_with_a_missing_image_fails_with_the_cause(cluster: ClusterDriver, namespace: str) -> None:
     absent = a_container() | {"image": f"{IMAGE}-absent"}
-    lifetime = {"startDeadlineSeconds": 30}
     with Recording(cluster, names.SANDBOX_KIND, namespace) as sandboxes:
-        cluster.apply(a_templated_sandbox("box", absent, lifetime=lifetime), namespace)
+        cluster.apply(a_templated_sandbox("box", absent), namespace)
         waiting = sandboxes.wait(
             lambda sandbox: condition_of(sandbox, "Ready").get("reason") == "ImagePullFailed",
             "the status shows the missing image",
@@ -104,7 +103,7 @@ def test_sandbox_with_a_missing_image_fails_at_the_start_deadline(cluster: Clust
     assert waiting["status"]["phase"] == names.Phase.STARTING
     assert "ErrImageNeverPull" in condition_of(waiting, "Ready")["message"]
     finished = condition_of(failed, "Finished")
-    assert finished["reason"] == "StartDeadlineExceeded"
-    assert "the Pod did not run within 30 s" in finished["message"]
+    assert finished["reason"] == "Failed"
+    assert "its node lacks its image" in finished["message"]
     assert "ErrImageNeverPull" in finished["message"]
     cluster.wait(lambda: cluster.get("Pod", "box", namespace) is None, "its Pod is gone", namespace=namespace)

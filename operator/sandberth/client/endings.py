@@ -4,8 +4,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
+
 from sandberth.client.milestones import Snapshot
 from sandberth.kube.names import PlacedReason, SandboxCondition
+from sandberth.kube.resources.podmodel import PodStatus
+from sandberth.kube.resources.pods import HIDDEN_REJECTION, hides_rejection
 
 _DELETED = "Deleted"
 _POD_LOST = "PodLost"
@@ -46,6 +50,8 @@ def of_disruption(pod: Mapping[str, Any]) -> Ending | None:
     status = pod["status"]
     if status.get("reason"):
         return _ending("its Pod failed", status)
+    if hides_rejection(msgspec.convert(status, PodStatus)):
+        return Ending(*HIDDEN_REJECTION)
     for condition in status.get("conditions") or ():
         if condition["type"] == "DisruptionTarget" and condition["status"] == "True":
             return _ending("its Pod was evicted", condition)

@@ -11,7 +11,7 @@ from sandberth.client.exits import Exit, exit_of
 from sandberth.client.locating import Locator
 from sandberth.client.milestones import Snapshot
 from sandberth.kube.api.retries import backoff_seconds
-from sandberth.kube.names import START_ERRORS, Phase, PlacedReason, SandboxCondition
+from sandberth.kube.names import MADE_UP_EXIT, START_ERRORS, Phase, PlacedReason, SandboxCondition
 
 _OPERATOR_SECONDS = 15.0
 _POLL_SECONDS = 0.1
@@ -46,7 +46,8 @@ async def _wait_for_last_pod(locator: Locator, container: str) -> Mapping[str, A
         else:
             ended, phase = exit_of(pod, container), pod["status"].get("phase")
             has_run |= phase == "Running"
-            if ended and ended.reason in START_ERRORS and not has_run and not is_final:
+            is_unstarted = ended.reason in {*START_ERRORS, MADE_UP_EXIT} if ended else phase == "Failed"
+            if is_unstarted and not has_run and not is_final:
                 is_final = bool((await locator.read_sandbox()).ending)
             elif ended or phase == "Failed":
                 return pod
@@ -58,8 +59,8 @@ def _is_moving(sandbox: Snapshot) -> bool:
     """Return whether a Sandbox is leaving a node that could not start it, or may have just reached the next."""
     placed = sandbox.status.condition(SandboxCondition.PLACED)
     if sandbox.status.phase is Phase.PENDING:
-        return placed is not None and placed.reason == PlacedReason.NODES_REFUSED
-    return sandbox.status.phase in {Phase.STARTING, Phase.RUNNING}
+        return placed is not None and placed.reason != PlacedReason.SUSPENDED
+    return sandbox.status.phase in {Phase.STARTING, Phase.RUNNING, Phase.TERMINATING}
 
 
 def _may_hide_eviction(pod: Mapping[str, Any]) -> bool:

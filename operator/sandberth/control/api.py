@@ -3,7 +3,7 @@
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.telemetry.metrics import Metrics
@@ -31,6 +31,11 @@ R = TypeVar("R")
 _BLOCKING_RETRY_SECONDS = 60.0
 
 
+class PodEvents(NamedTuple):
+    message: str
+    times: int = 1
+
+
 class Api:
     """Sends the operator's requests. Methods raise ApiError and Unreachable; writes also raise NotLeading.
 
@@ -53,11 +58,14 @@ class Api:
                 return None
             raise
 
-    async def list_pod_events(self, namespace: str, reason: str) -> dict[str, str]:
-        """Return the messages of the kubelets' Events with this reason in a namespace, by the Pod's UID."""
-        path = path_of("", "v1", "events", namespace=namespace)
-        events = await list_objects(self.client, path, {"fieldSelector": f"reason={reason},source=kubelet"})
-        return {event["involvedObject"].get("uid", ""): event.get("message", "") for event in events}
+    async def list_pod_events(self, namespace: str, reason: str) -> dict[str, PodEvents]:
+        """Return the kubelets' Events with this reason in a namespace, by the Pod's UID."""
+        path, found = path_of("", "v1", "events", namespace=namespace), dict[str, PodEvents]()
+        for event in await list_objects(self.client, path, {"fieldSelector": f"reason={reason},source=kubelet"}):
+            uid = event["involvedObject"].get("uid", "")
+            earlier = found[uid].times if uid in found else 0
+            found[uid] = PodEvents(event.get("message", ""), earlier + (event.get("count") or 1))
+        return found
 
     async def create_pod(self, body: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...]]:
         """Create a Pod; return it with the server's warnings. An unknown field is rejected, not dropped."""

@@ -11,6 +11,7 @@ starts failed there, until those of a second namespace fail too.
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple, TypeVar
 
 V = TypeVar("V")
@@ -20,7 +21,9 @@ _NAMESPACES_THAT_CLOSE_FOR_ALL = 2
 FIRST_PAUSE_SECONDS = 10.0
 LONGEST_PAUSE_SECONDS = 60.0
 FORGOTTEN_SECONDS = 900.0
+HICCUP_SECONDS = 30.0  # A healthy node may be without addresses for this long.
 _MOST_WORKLOADS = 4096
+_LONGEST_CAUSE = 500
 
 
 class Start(NamedTuple):
@@ -41,6 +44,7 @@ class Health:
     namespaces: frozenset[str] = frozenset()
     cause: str = ""
     starts: int = 0
+    no_address_since_s: float = inf  # When a Pod first got none, if nothing has started here since.
     _failed_pods: set[str] = field(default_factory=set)
     _forgotten_at_s: float = 0.0
     _is_try_due: bool = False
@@ -127,7 +131,7 @@ class StartHistory:
         return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < LONGEST_PAUSE_SECONDS]
 
     def count_failure(self, health: Health, start: Start, cause: str, now_s: float) -> None:
-        failure = _Failure(start, cause, health.starts, now_s)
+        failure = _Failure(start, cause[:_LONGEST_CAUSE], health.starts, now_s)
         other, created_at = self._newest.get(start.workload, (health, ""))
         if other is not health and created_at >= start.created_at:
             self._confirm(health, failure, now_s)
@@ -136,8 +140,16 @@ class StartHistory:
         by_node[health] = [*by_node.get(health, ()), failure][-FAILURES_THAT_CLOSE:]
         _remember(self._unconfirmed, start.workload, by_node)
 
+    def count_missing_address(self, health: Health, start: Start, cause: str, now_s: float, *, times: int) -> bool:
+        """Count a Pod that got no address as a failure, unless that may be a hiccup. Return whether it counted."""
+        health.no_address_since_s = min(health.no_address_since_s, now_s)
+        if counts := times > 1 or now_s - health.no_address_since_s >= HICCUP_SECONDS:
+            self.count_failure(health, start, cause, now_s)
+        return counts
+
     def count_start(self, health: Health, start: Start, now_s: float) -> None:
         health.starts += 1
+        health.no_address_since_s = inf
         self.set_healthy(health)
         by_node = self._unconfirmed.pop(start.workload, {})
         if health in by_node:

@@ -3,6 +3,7 @@
 import json
 import time
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -124,6 +125,7 @@ def test_sandbox_labels_and_annotations_are_copied_to_the_pod_except_those_of_ku
         "karpenter.sh/do-not-disrupt": "true",
         "cluster-autoscaler.kubernetes.io/safe-to-evict": "false",
         names.GENERATION_ANNOTATION: str(sandbox["generation"]),
+        names.SPEC_ANNOTATION: ANY,
         names.NODE_UID_ANNOTATION: node_group.node(node)["metadata"]["uid"],
     }
     (owner,) = metadata["ownerReferences"]

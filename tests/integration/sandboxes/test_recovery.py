@@ -135,7 +135,7 @@ def test_sandbox_runs_on_another_node_when_the_kubelet_rejects_its_pod(
     refused = uid_of(sandboxes.pod())
 
     sandboxes.patch(metadata={"annotations": dict.fromkeys(simulate(pending=""))})
-    refusal = {"phase": "Failed", "reason": reason, "message": "Pod was rejected"}
+    refusal = {"phase": "Failed", "reason": reason, "message": "Pod was rejected: it does not fit"}
     objects.patch("Pod", "box", {"status": refusal}, sandboxes.namespace, status=True)
 
     status = sandboxes.has_phase("Running")

@@ -2,116 +2,72 @@
 
 import pytest
 
-from sandberth.control.sandboxes.transitions import (
-    Ending,
-    Finish,
-    Retry,
-    after_missing_pod,
-    after_terminal_pod,
-    ending_of,
-)
+from sandberth.control.sandboxes.endings import Cause, cause_of, outcome_of
+from sandberth.control.sandboxes.messages import terminal_ending
 from sandberth.core.resources import Requests
-from sandberth.kube.names import FinishedReason, Phase, PlacedReason
-from sandberth.kube.resources.sandbox import Sandbox
-from tests.unit.pods import a_failed_pod, a_running_pod
+from sandberth.kube.names import Phase
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size
+from tests.unit.pods import a_failed_pod
 from tests.unit.sandbox_specs import a_sandbox, a_template, an_image
 
 
-def test_pod_with_exit_code_0_has_completed() -> None:
-    assert ending_of(a_running_pod(phase="Succeeded")) is Ending.COMPLETED
+def outcome(spec, pod, fleet=None):
+    spec = a_sandbox(spec).spec
+    return outcome_of(terminal_ending(pod, spec, fleet or a_fleet(), failed_starts=0, is_last_try=False), spec.recovery)
 
 
-def test_pod_with_a_nonzero_exit_code_has_failed() -> None:
-    assert ending_of(a_failed_pod()) is Ending.FAILED
+UNSTARTED = {"ran": False, "exit_code": None}
+REJECTED = UNSTARTED | {"message": "Pod was rejected: no"}
 
 
 @pytest.mark.parametrize(
-    "reason",
+    ("fields", "cause"),
     [
-        "OutOfcpu",
-        "OutOfmemory",
-        "OutOfpods",
-        "OutOfephemeral-storage",
-        "OutOfnvidia.com/gpu",
-        "NodePorts",
-        "NodeAffinity",
-        "TaintToleration",
-        "PodOSNotSupported",
-        "UnexpectedAdmissionError",
-        "Evicted",
-        "NodeShutdown",
-        "SMTAlignmentError",
-        "OfALaterKubelet",
+        *((REJECTED | {"reason": each}, Cause.REJECTED) for each in ("Evicted", "NodeShutdown", "OfALaterKubelet")),
+        (REJECTED | {"reason": "SysctlForbidden"}, Cause.START_FAILED),
+        *(
+            ({"reason": each}, Cause.LOST)
+            for each in ("Evicted", "NodeShutdown", "Terminated", "Preempting", "NodeLost")
+        ),
+        ({"disruption": "DeletionByTaintManager"}, Cause.LOST),
+        ({"exit_code": 137, "exit_reason": "ContainerStatusUnknown"}, Cause.LOST),
+        ({"exit_code": 255, "exit_reason": "Unknown"}, Cause.LOST),
+        ({"exit_code": 255, "exit_reason": "Error"}, Cause.OWN_FAULT),
+        ({"exit_code": 137, "exit_reason": "OOMKilled"}, Cause.OWN_FAULT),
+        (UNSTARTED | {"reason": "DeadlineExceeded"}, Cause.OWN_FAULT),
     ],
 )
-def test_pod_that_the_kubelet_did_not_admit_counts_as_refused_by_the_node(reason: str) -> None:
-    pod = a_failed_pod(reason=reason, message="Pod was rejected: no", ran=False, exit_code=None)
-
-    assert ending_of(pod) is Ending.NODE_REFUSED
+def test_cause_of_a_failed_pod(fields, cause):
+    assert cause_of(a_failed_pod(**fields)) is cause
 
 
-@pytest.mark.parametrize("reason", ["Evicted", "NodeShutdown", "Terminated", "Preempting", "NodeLost"])
-def test_pod_terminated_by_its_node_counts_as_lost_even_if_it_has_an_exit_code(reason: str) -> None:
-    assert ending_of(a_failed_pod(reason=reason, exit_code=137)) is Ending.LOST
+@pytest.mark.parametrize(
+    ("message", "field"),
+    [
+        ("Pod ephemeral local storage usage exceeds the total limit of containers 1Gi. ", "ephemeralStorage"),
+        ('Container sandbox exceeded its local ephemeral storage limit "1Gi". ', "ephemeralStorage"),
+        ('Usage of EmptyDir volume "scratch" exceeds the limit "1Mi". ', "sizeLimit"),
+    ],
+)
+def test_sandbox_that_exceeds_its_own_disk_limit_fails_and_names_the_field(message, field):
+    finish = outcome(an_image(), a_failed_pod(reason="Evicted", message=message))
+
+    assert finish.phase is Phase.FAILED
+    assert field in finish.message
 
 
-def test_disrupted_pod_counts_as_lost() -> None:
-    assert ending_of(a_failed_pod(disruption="DeletionByTaintManager")) is Ending.LOST
-
-
-@pytest.mark.parametrize(("code", "reason"), [(137, "ContainerStatusUnknown"), (255, "Unknown")])
-def test_pod_counts_as_lost_if_the_kubelet_did_not_observe_its_exit(code: int, reason: str) -> None:
-    assert ending_of(a_failed_pod(exit_code=code, exit_reason=reason)) is Ending.LOST
-
-
-def test_pod_whose_program_itself_exits_with_255_counts_as_failed_and_not_as_lost() -> None:
-    assert ending_of(a_failed_pod(exit_code=255, exit_reason="Error")) is Ending.FAILED
-
-
-@pytest.mark.parametrize("phase", ["Succeeded", "Failed"])
-def test_pod_that_ends_while_being_deleted_counts_as_lost_regardless_of_its_exit_code(phase: str) -> None:
-    assert ending_of(a_failed_pod(phase=phase, deleting=True)) is Ending.LOST
-
-
-def test_pod_rejected_for_a_forbidden_sysctl_counts_as_never_started() -> None:
-    assert (
-        ending_of(a_failed_pod(ran=False, exit_code=None, reason="SysctlForbidden", message="Pod was rejected: no"))
-        is Ending.NEVER_RAN
+@pytest.mark.parametrize(
+    ("other", "seconds", "is_advised"), [("amd64", 0, True), ("amd64", 9, False), ("arm64", 0, False)]
+)
+def test_immediate_exit_in_a_mixed_cluster_names_the_architecture(other, seconds, is_advised):
+    fleet = a_fleet(
+        *(a_node(name, labels={"kubernetes.io/arch": arch}) for name, arch in (("a", "arm64"), ("b", other)))
     )
+    times = {"started_at": "2030-01-01T00:00:00Z", "finished_at": f"2030-01-01T00:00:0{seconds}Z"}
 
+    message = outcome(an_image(), a_failed_pod(node_name="a", exit_code=255, **times), fleet).message
 
-def test_pod_that_exceeded_its_active_deadline_before_running_has_failed() -> None:
-    assert ending_of(a_failed_pod(ran=False, exit_code=None, reason="DeadlineExceeded")) is Ending.FAILED
-
-
-def test_oom_killed_pod_has_failed() -> None:
-    assert ending_of(a_failed_pod(exit_code=137, exit_reason="OOMKilled")) is Ending.FAILED
-
-
-def a_placed_sandbox(node="node-a", **spec):
-    metadata = {"name": "box", "namespace": "team", "uid": "uid-box"}
-    spec |= {"image": "busybox", "resources": {"cpu": "1", "memory": "1Gi"}}
-    return Sandbox.model_validate({"metadata": metadata, "spec": spec, "status": {"nodeName": node}})
-
-
-def test_sandbox_whose_pod_is_gone_is_placed_again_by_default():
-    outcome = after_missing_pod(a_placed_sandbox(), "it was evicted")
-
-    assert outcome == Retry(PlacedReason.POD_LOST, "the Pod on node-a is gone: it was evicted")
-
-
-def test_missing_pod_fails_a_sandbox_with_recovery_disabled_only_if_the_sandbox_was_already_placed():
-    placed, unplaced = (after_missing_pod(a_placed_sandbox(node, recovery="Never"), None) for node in ("node-a", None))
-
-    assert placed == Finish(Phase.FAILED, FinishedReason.FAILED, "the Pod on node-a is gone, and recovery is Never")
-    assert unplaced == Retry(PlacedReason.POD_LOST, "the Pod went before it was recorded")
-
-
-@pytest.mark.parametrize(("failed_starts", "reason"), [(2, PlacedReason.NODES_REFUSED), (3, FinishedReason.FAILED)])
-def test_sandbox_fails_after_three_of_its_pods_never_started(failed_starts, reason):
-    pod = a_failed_pod(ran=False, exit_code=None)
-
-    assert after_terminal_pod(a_placed_sandbox(), pod, failed_starts).reason is reason
+    assert ("on arm64" in message and "placement.architecture" in message) == is_advised
 
 
 LOW_ON_MEMORY = (
@@ -135,7 +91,7 @@ UP_TO_4GI = an_image(resources={"memoryLimit": "4Gi"})
 def test_sandbox_evicted_for_memory_says_what_it_had_reserved_and_what_to_raise(spec, field, eviction, recovery):
     pod = a_failed_pod(requests=Requests(memory_bytes=2**30), **eviction)
 
-    message = after_terminal_pod(a_sandbox(spec | {"recovery": recovery}), pod, 0).message
+    message = outcome(spec | {"recovery": recovery}, pod).message
 
     assert "was using 3Gi" in message
     assert message.endswith(f"; it had reserved 1Gi of memory, so raise {field}")
@@ -145,7 +101,7 @@ def test_sandbox_evicted_for_memory_says_what_it_had_reserved_and_what_to_raise(
     "fields", [{}, {"reason": "Evicted", "message": "The node was low on resource: ephemeral-storage. "}]
 )
 def test_sandbox_that_ends_for_another_reason_gets_no_advice_on_memory(fields):
-    assert "raise" not in after_terminal_pod(a_sandbox(UP_TO_4GI), a_failed_pod(**fields), 0).message
+    assert "raise" not in outcome(UP_TO_4GI, a_failed_pod(**fields)).message
 
 
 @pytest.mark.parametrize(
@@ -160,4 +116,12 @@ def test_sandbox_that_ends_for_another_reason_gets_no_advice_on_memory(fields):
 def test_oom_killed_sandbox_names_the_field_that_sets_its_limit(spec, advice):
     pod = a_failed_pod(exit_code=137, exit_reason="OOMKilled")
 
-    assert after_terminal_pod(a_sandbox(spec), pod, 0).message.endswith(advice)
+    assert outcome(spec, pod).message.endswith(advice)
+
+
+def test_oom_kill_on_a_nearly_full_node_advises_to_reserve_more_first():
+    fleet = a_fleet()
+    fleet.accept_report(a_report(sequence=2, used=a_size(memory_bytes=30 * GIB)), NOW_S)
+    pod = a_failed_pod(node_name="node-a", exit_code=137, exit_reason="OOMKilled")
+
+    assert "so raise resources.memory, or resources.memoryLimit" in outcome(UP_TO_4GI, pod, fleet).message

@@ -2,6 +2,7 @@
 
 import pytest
 
+from sandberth.control.api import PodEvents
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.defaults import EARLIER_IDLE
 from tests.unit.fake_api import LOST_RESPONSE, Harness
@@ -39,7 +40,7 @@ class EvictionHarness(Harness):
 
     async def exit_with_0(self, name="box", *, is_evicted=False, **status):
         if is_evicted:
-            self.evictions[self.pod(name)["metadata"]["uid"]] = TOO_MUCH
+            self.evictions[self.pod(name)["metadata"]["uid"]] = PodEvents(TOO_MUCH)
         self.set_pod_status(name, phase="Succeeded", **status)
         await self.step(f"uid-{name}")
 
@@ -98,18 +99,13 @@ async def test_sandbox_status_mentions_an_eviction_even_if_the_pod_is_gone_befor
 
 
 @pytest.mark.parametrize("spec", [{"resources": WITH_DISK}, {"image": None, "podTemplate": {"spec": LIMITED_VOLUME}}])
-@pytest.mark.parametrize(
-    ("recovery", "phase", "condition"), [("Never", "Failed", "Finished"), ("Recreate", "Pending", "Placed")]
-)
-async def test_pod_that_exits_with_0_counts_as_lost_if_a_kubernetes_event_shows_that_it_was_evicted(
-    harness, spec, recovery, phase, condition
-):
-    await harness.start(recovery=recovery, **spec)
+async def test_sandbox_fails_despite_exit_code_0_if_an_event_shows_that_it_exceeded_its_disk_limit(harness, spec):
+    await harness.start(recovery="Recreate", **spec)
 
     await harness.exit_with_0(is_evicted=True)
 
-    assert harness.status()["phase"] == phase
-    assert harness.outcome(kind=condition)[1].endswith(f"Evicted: {TOO_MUCH}")
+    assert harness.outcome()[0] == "Failed"
+    assert harness.outcome()[1].startswith(f"Evicted: {TOO_MUCH[:-1]}; raise ")
 
 
 async def test_sandbox_that_runs_the_idle_command_of_an_earlier_release_fails_even_if_the_command_exits_with_0(harness):

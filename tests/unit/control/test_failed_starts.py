@@ -2,6 +2,7 @@
 
 import pytest
 
+from sandberth.control.api import PodEvents
 from sandberth.control.nodes.stuckpods import StuckPods
 from sandberth.core.node import NodeSettings
 from sandberth.kube.api.errors import ApiError
@@ -39,13 +40,13 @@ class Cluster(Harness):
 
     def __init__(self, nodes="abcde"):
         super().__init__(a_fleet(*(a_node(name, allocatable=an_allocatable(memory_bytes=GIB)) for name in nodes)))
-        self.events, self.lists = {}, 0
+        self.events, self.times, self.lists = {}, 1, 0
         self.api.list_pod_events = self.list_pod_events
         self.stuck_pods = StuckPods(self.state)
 
     async def list_pod_events(self, _namespace, reason):
         self.lists += 1
-        return dict.fromkeys(self.events.get(reason, ()), "no address")
+        return dict.fromkeys(self.events.get(reason, ()), PodEvents("no address", self.times))
 
     async def start(self, name="box", **spec):
         await self.step(self.apply(name, **spec))
@@ -138,7 +139,9 @@ async def test_mistyped_command_fails_with_its_cause_after_at_most_three_nodes(n
     assert "startedAt" not in cluster.status()
 
 
-@pytest.mark.parametrize(("answer", "phase"), [(NOT_FOUND, "Failed"), ("503 Service Unavailable", "Starting")])
+@pytest.mark.parametrize(
+    ("answer", "phase"), [(NOT_FOUND, "Failed"), ('pulling "acme/notfound-page": 503', "Starting")]
+)
 async def test_third_pod_waits_for_its_image_unless_the_registry_says_that_there_is_none(answer, phase):
     cluster = Cluster()
     await cluster.start()
@@ -333,3 +336,83 @@ async def test_pool_stays_off_a_failing_node_even_if_no_other_has_room():
 
     assert harness.created() == []
     assert "1 StartsFailing" in harness.ready_condition()["message"]
+
+
+async def report_no_address(cluster, name="box"):
+    cluster.events = {"FailedCreatePodSandBox": [cluster.pod(name)["metadata"]["uid"]]}
+    await cluster.wait(3)
+    await cluster.settle(name)
+
+
+async def test_pod_without_an_address_waits_half_a_minute_if_no_other_node_has_room():
+    cluster = Cluster("ab")
+    await cluster.start("other")
+    await cluster.start()
+
+    await report_no_address(cluster)
+    assert cluster.status()["phase"] == "Starting"
+    await cluster.wait(30)
+    await cluster.settle()
+
+    assert cluster.status()["phase"] == "Pending"
+
+
+async def test_first_move_for_a_missing_address_is_free():
+    cluster = Cluster()
+    await cluster.start()
+
+    for _ in range(5):
+        await report_no_address(cluster)
+
+    assert len(cluster.nodes_tried()) == 4
+
+
+@pytest.mark.parametrize(("times", "pause", "is_failing"), [(1, 0, False), (2, 0, True), (1, 30, True)])
+async def test_missing_address_counts_against_a_node_only_if_it_repeats_or_lasts(times, pause, is_failing):
+    cluster = Cluster()
+    cluster.times = times
+
+    for name in "xyz":
+        await cluster.start(name, placement={"preferredNode": "a"})
+        await report_no_address(cluster, name)
+        await cluster.report(RUNS, name)
+        cluster.now_s += pause
+
+    assert cluster.state.fleet.by_name("a").health.is_failing == is_failing
+
+
+def test_node_is_blamed_if_only_init_containers_start_there():
+    cluster, init = Cluster("ab"), {"initContainerStatuses": exits("Completed", 0)["containerStatuses"]}
+
+    for name, node, outcome in (("x", "a", exits("StartError")), ("y", "a", exits("StartError")), ("z", "b", RUNS)):
+        spec = {"nodeName": node, "containers": [{"name": "sandbox", "image": "busybox"}]}
+        for status in (CREATING, CREATING | init, outcome | init):
+            metadata = {"name": name, "namespace": "team", "uid": name, "resourceVersion": cluster.api.next_version()}
+            cluster.deliver_pod_event({"metadata": metadata, "spec": spec, "status": status})
+
+    assert cluster.state.fleet.by_name("a").health.is_failing
+
+
+async def test_image_without_a_variant_for_its_node_is_tried_on_another_architecture():
+    cluster = Cluster()
+    for name in "abcde":
+        architecture, cpu = ("amd64", 2_000) if name == "e" else ("arm64", 8_000)
+        cluster.state.fleet.observe_node(
+            a_node(name, labels={"kubernetes.io/arch": architecture}, allocatable=an_allocatable(cpu))
+        )
+    await cluster.start()
+
+    await cluster.report(waits("ErrImagePull", "no match for platform in manifest: not found"))
+
+    assert cluster.nodes_tried()[1:] == ["e"]
+
+
+async def test_sandbox_fails_if_it_may_not_pull_an_image_that_its_nodes_lack():
+    cluster = Cluster("a")
+    await cluster.start()
+    await cluster.report(waits("ErrImageNeverPull"))
+
+    cluster.now_s += 20
+    await cluster.settle()
+
+    assert "imagePullPolicy" in cluster.message("Finished")

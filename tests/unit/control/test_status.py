@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.messages import exit_message, loss_message
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
 from sandberth.core.constraints import Rejection
@@ -326,7 +327,7 @@ def test_sandbox_that_finishes_without_a_pod_gets_the_current_time_as_its_finish
     ],
 )
 def test_exit_message_describes_how_the_program_ended(pod: PodFacts, words: str) -> None:
-    assert statuses.exit_message(pod) == words
+    assert exit_message(pod) == words
 
 
 @pytest.mark.parametrize(
@@ -345,4 +346,4 @@ def test_exit_message_describes_how_the_program_ended(pod: PodFacts, words: str)
     ],
 )
 def test_message_for_a_lost_pod_names_the_cause_instead_of_the_exit_code(pod: PodFacts, words: str) -> None:
-    assert statuses.loss_message(pod) == words
+    assert loss_message(pod) == words

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from sandberth.core.health import Start
 from sandberth.core.images import ImageUse, Presence
 from sandberth.core.ledger import PodAllocation
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
@@ -92,3 +93,7 @@ def _amount(parse: Callable[[str], int], field: str, text: str) -> int:
     if not 0 <= amount <= MAX_AMOUNT:
         raise ValueError(f"status.report.{field}: {text!r} is {'below zero' if amount < 0 else 'more than 2^63 - 1'}")
     return amount
+
+
+def start_of(pod: PodFacts) -> Start:
+    return Start(pod.uid, pod.workload, pod.namespace, pod.created_at)

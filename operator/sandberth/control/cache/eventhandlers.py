@@ -8,18 +8,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol, TypeGuard
 
-from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of
+from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of, start_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.stores import CachedSandbox
 from sandberth.core.fleet import Node as FleetNode
-from sandberth.core.health import Start
 from sandberth.core.node import NodeSettings
 from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
-from sandberth.kube.resources.pods import PodFacts, decode_pod
+from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts, decode_pod
 
 LOG = logging.getLogger(__name__)
-_LONGEST_CAUSE = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,12 +252,13 @@ class EventHandlers:
         self._apply_images(old, new)
         # Only a change counts, because the first list also shows what happened long ago. A Pod on the host's network
         # proves little, because it starts without the network plugin.
-        if old is None or new is None or node is None or old.ran or new.deleting or not new.start_hash:
+        if old is None or new is None or node is None or old.main_ran or new.deleting or not new.start_hash:
             return
-        starts, start = self._state.fleet.starts, Start(new.uid, new.workload, new.namespace, new.created_at)
-        if new.start_failure and not old.start_failure:
-            starts.count_failure(node.health, start, new.start_failure[:_LONGEST_CAUSE], self._state.now_s())
-        elif new.surely_ran and not new.start_failure:
+        starts, start = self._state.fleet.starts, start_of(new)
+        # nodes/stuckpods.py counts missing addresses, and no node is to blame for its architecture.
+        if new.start_failure and not (old.start_failure or new.lacks_network or NO_PLATFORM.search(new.start_failure)):
+            starts.count_failure(node.health, start, new.start_failure, self._state.now_s())
+        elif new.main_ran and not new.start_failure:
             starts.count_start(node.health, start, self._state.now_s())
 
     def _apply_images(self, old: PodFacts | None, new: PodFacts | None) -> None:

@@ -13,6 +13,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from sandberth.control.api import PodEvents
+from sandberth.control.cache.accounting import start_of
 from sandberth.control.cache.cluster import State
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.resources.pods import PodFacts
@@ -28,6 +30,7 @@ _PAUSE_FACTOR = 9  # The pause after a round of lists, as a multiple of its dura
 class _Wait(NamedTuple):
     since_s: float
     check_at_s: float
+    is_counted: bool = False  # Against the node.
 
 
 class StuckPods:
@@ -69,11 +72,35 @@ class StuckPods:
         pulling = await self._state.api.list_pod_events(namespace, "Pulling") if failed else {}
         for pod in failed:
             if pod.uid not in pulling:
-                self._state.stores.pods.revise(replace(pod, start_failure=f"{_FAILED}: {failures[pod.uid]}"))
+                self._record(pod, failures[pod.uid])
+            elif pod.start_failure:
+                self._state.stores.pods.revise(replace(pod, start_failure=""))
+
+    def _record(self, pod: PodFacts, events: PodEvents) -> None:
+        state, cause = self._state, f"{_FAILED}: {events.message}"
+        if not pod.start_failure:
+            state.stores.pods.revise(replace(pod, start_failure=cause))
+        node, wait = state.fleet.by_name(pod.node_name), self._waits.get(pod.uid)
+        if (
+            node is None
+            or wait is None
+            or wait.is_counted
+            or not pod.start_hash
+            or pod.node_uid not in {"", node.facts.uid}
+        ):
+            return
+        if state.fleet.starts.count_missing_address(
+            node.health, start_of(pod), cause, state.now_s(), times=events.times
+        ):
+            self._waits[pod.uid] = wait._replace(is_counted=True)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
-        if new is not None and new.lacks_network and not new.start_failure:
-            if new.uid not in self._waits or (old is not None and old.deleting != new.deleting):
+        if new is not None and new.lacks_network:
+            # A new version of the Pod lacks the failure, so it is looked up again soon.
+            is_changed = old is not None and (
+                old.deleting != new.deleting or (old.start_failure and not new.start_failure)
+            )
+            if new.uid not in self._waits or is_changed:
                 now_s = self._state.now_s()
                 self._waits[new.uid] = _Wait(now_s, now_s + _FIRST_CHECK_SECONDS)
         elif old is not None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from math import inf
 from random import Random
 
+from sandberth.core.constraints import ARCHITECTURE_LABEL
 from sandberth.core.fleet import Node
 from sandberth.kube.api.retries import Failure, pause_of, pause_seconds
 from sandberth.kube.names import PlacedReason
@@ -109,6 +110,8 @@ class ExcludedNodes:
     _counted_pod: str | None = None
     _kubelet_rejections: int = 0
     _failed_bindings: int = 0
+    _has_lacked_address: bool = False
+    _architectures: tuple[tuple[str, int], ...] = ()  # Those that its image lacks, each with the spec's fingerprint.
 
     @property
     def has_unbindable(self) -> bool:
@@ -130,16 +133,29 @@ class ExcludedNodes:
             blind_pause = pause_seconds(count, rng, first=_FIRST_BLIND_RETRY_SECONDS, longest=longest)
             self._by_uid[node.facts.uid] = _Exclusion(now_s + pause, now_s + blind_pause, node.changes)
 
-    def count_failed_start(self, pod_uid: str, node: Node | None, now_s: float) -> None:
+    def count_failed_start(self, pod_uid: str, node: Node | None, now_s: float, *, lacks_address: bool) -> None:
         """Exclude the node that could not start a Pod, and renew the exclusion of the earlier ones."""
         if self._counted_pod == pod_uid:
             return
         self._counted_pod = pod_uid
-        self.failed_starts += 1
+        if lacks_address and not self._has_lacked_address:
+            self._has_lacked_address = True  # That is common on new nodes, so the first time is free.
+        else:
+            self.failed_starts += 1
         if node is not None:
             self.failed_nodes += (node.facts.uid,)
         until_s = now_s + _FAILED_START_SECONDS
         self._by_uid |= {uid: _Exclusion(until_s, until_s) for uid in self.failed_nodes}
+
+    def avoid_architecture_of(self, node: Node, spec: SandboxSpec) -> None:
+        if architecture := node.facts.labels.get(ARCHITECTURE_LABEL):
+            self._architectures = tuple({*self._architectures, (architecture, spec.fingerprint)})
+
+    def of_wrong_architecture(self, nodes: Mapping[str, Node], spec: SandboxSpec) -> list[str]:
+        wrong = {name for name, fingerprint in self._architectures if fingerprint == spec.fingerprint}
+        return (
+            [uid for uid, node in nodes.items() if node.facts.labels.get(ARCHITECTURE_LABEL) in wrong] if wrong else []
+        )
 
     def count_failed_binding(
         self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, fingerprint: int, first_pause: float
@@ -158,7 +174,7 @@ class ExcludedNodes:
 
     def forget_counts(self) -> None:
         """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""
-        self.failed_nodes = ()
+        self.failed_nodes, self._architectures, self._has_lacked_address = (), (), False
         self.failed_starts = self._kubelet_rejections = self._failed_bindings = 0
 
     def refresh(self, nodes: Mapping[str, Node], now_s: float, spec: SandboxSpec) -> frozenset[str]:
@@ -169,7 +185,7 @@ class ExcludedNodes:
                 each.changes = node.changes
             if node is None or each.is_over(now_s, node.changes, spec.fingerprint):
                 del self._by_uid[uid]
-        return frozenset(self._by_uid)
+        return frozenset(self._by_uid).union(self.of_wrong_architecture(nodes, spec))
 
     def next_end_s(self, now_s: float) -> float:
         """Return the next time at which the Sandbox may be allowed on an excluded node again, or infinity."""

@@ -28,8 +28,9 @@ from sandberth.control.queue.limiter import Limiter
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
-from sandberth.control.sandboxes.endedpods import EndedPods
+from sandberth.control.sandboxes.endings import Ending
 from sandberth.control.sandboxes.evictions import Evictions
+from sandberth.control.sandboxes.history import History
 from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.placing.claims import Claims
@@ -41,7 +42,6 @@ from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Result
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import Retry
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.attempt import Attempt, Attempts
@@ -71,12 +71,12 @@ class SandboxController:
         self._writer = writer = StatusWriter(state, reader)
         self._remover = remover = Remover(state, self.memories, reader)
         self._binder = Binder(state, waits.retry_without_node)
-        self._claims = Claims(state, reader, writer, waits)
+        self._lifetime = Lifetime(state, reader, writer, remover, waits)
+        self._claims = Claims(state, reader, writer, waits, self._lifetime)
         creates = Creates(state, reader, self._binder, writer, waits)
         self._placer = Placer(state, reader, writer, remover, waits, self._claims, creates)
-        self._lifetime = Lifetime(state, reader, writer, remover, waits)
         self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
-        self._ended = EndedPods(state)
+        self._history = History(state)
         state.stores.sandboxes.subscribe(self._handle_sandbox)
         state.stores.pods.subscribe(self._handle_pod)
         state.networks.subscribe(self._handle_network_change)
@@ -187,12 +187,10 @@ class SandboxController:
             pod, result = await self._settle_create(uid, work.memory.attempts, pod)
             return min(result, await self._lifetime.clean_up(work, pod))
 
-        # 6. If the program has been seen to end, that counts, whatever has become of its Pod. Otherwise a request
-        #    without a response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
-        if (ended := self._ended.recall(work, pod)) is not None:
-            self._binder.adopt(work.memory.attempts, ended)
-            pod = ended
-        elif pod is None and work.memory.attempts.attempt is not None:
+        # 6. A run or an end that was once seen counts, whatever has become of the Pod. Otherwise a request without a
+        #    response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
+        pod = self._recall(work, pod)
+        if pod is None and work.memory.attempts.attempt is not None:
             return await self._repeat_create(work, work.memory.attempts.attempt)
 
         # 7. A suspended Sandbox has its Pod deleted, and still expires. A resumed one waits until its old Pod is gone.
@@ -208,18 +206,16 @@ class SandboxController:
         if self._lifetime.has_expired(work, pod):
             return await self._lifetime.expire(work, pod)
 
-        # 10. The Sandbox has a Pod, so its status follows that Pod. An evicted Pod is treated like a missing one
-        #     (step 11), and one that its node cannot start is given up. An unbound Pod goes on to step 12.
+        # 10. The Sandbox has a Pod, so its status follows that Pod. If it has ended or cannot start, the table in
+        #     endings.py says what comes next. An unbound Pod goes on to step 12.
         if pod is not None and not transitions.awaits_binding(work, pod):
             return min(await self._follow(work, pod), await self._claims.remind_kubelet(work, pod))
 
-        # 11. The Sandbox's Pod is missing. Once the API server confirms that, a Sandbox that had a node and has
-        #     `recovery: Never` fails. Any other Sandbox becomes Pending and is placed again (step 12).
+        # 11. The Sandbox's Pod is missing. Once the API server confirms that, the same table applies.
         if pod is None and transitions.expects_pod(work):
             if not await self._reader.confirm_pod_gone(work):
                 return DONE
-            outcome = transitions.after_missing_pod(sandbox, work.memory.pod.taken_by)
-            return await self._pods.end_attempt(work, outcome, None)
+            return await self._lifetime.end_attempt(work, transitions.ending_of_missing(work), None)
 
         # 12. The Sandbox needs a node. placing/decision.py says whether it takes a warm Pod, gets a node, or waits.
         #     A binding without a response is repeated first.
@@ -228,11 +224,22 @@ class SandboxController:
         placed = await self._placer.place(work, pod)
         return placed if isinstance(placed, Result) else await self._pods.follow(work, placed)
 
+    def _recall(self, work: Work, pod: PodFacts | None) -> PodFacts | None:
+        """Return the Pod with its history. If its end was seen, it is returned even after its deletion."""
+        last = work.last_pod = self._history.recall(work, pod)
+        if last is None:
+            return pod
+        if pod is None:
+            work.memory.attempts.count(work.number_of(last))
+        if last.terminal or (pod is None and last.bound and work.sandbox.spec.recovery == "Never"):
+            self._binder.adopt(work.memory.attempts, last)  # Repeating its create would start the program again.
+        return last if pod is not None or (last.terminal and not transitions.is_outdated(work, last)) else None
+
     async def _follow(self, work: Work, pod: PodFacts) -> Result:
         """Follow a Pod, unless it is unschedulable and a pool now offers a better start."""
         outcome = await self._claims.reconsider(work, pod)
-        if isinstance(outcome, Retry):
-            return await self._writer.write_attempt_ended(work, work.number_of(pod), outcome)
+        if isinstance(outcome, Ending):
+            return await self._lifetime.end_attempt(work, outcome, pod)
         return min(outcome, await self._pods.follow(work, pod))
 
     def _begin_work(self, seen: CachedSandbox) -> Work:
@@ -241,7 +248,7 @@ class SandboxController:
         memory.first_version = memory.first_version or stored or seen.resource_version
         if sandbox.status.started_at is not None:
             # An earlier leader may have counted this Sandbox's start in the metrics, so do not count it again.
-            memory.pod.has_run = True
+            memory.pod.start_is_counted = True
         return Work(seen.uid, seen, sandbox, memory, self._state.now_s(), utc(self._state.wall_s()))
 
     async def _report_unreadable(self, seen: CachedSandbox, problem: str) -> Result:

@@ -16,8 +16,8 @@ from math import inf
 from msgspec.structs import replace
 
 from sandberth.control.cache.cluster import State
+from sandberth.control.sandboxes.endings import Cause, cause_of
 from sandberth.control.sandboxes.result import Result
-from sandberth.control.sandboxes.transitions import Ending, ending_of
 from sandberth.control.sandboxes.work import Work
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.defaults import IDLE_COMMANDS
@@ -50,7 +50,7 @@ class Evictions:
 
     async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | Result:
         """Return a terminal Pod with the cause that its status hides, if any, or when to ask again."""
-        if ending_of(pod) is not Ending.COMPLETED:
+        if cause_of(pod) is not Cause.COMPLETED:
             return pod
         if pod.limits_disk or _limits_a_volume(work.sandbox.spec):
             messages = await self._list_since(work, pod.namespace, work.memory.pod.ended.start(pod.uid, work.now_s))
@@ -81,7 +81,8 @@ class Evictions:
     async def _refresh(self, namespace: str, listing: _Listing) -> None:
         began_s, pause, listing.next_s = self._state.now_s(), 0.0, inf
         try:
-            listing.messages, listing.began_s = await self._state.api.list_pod_events(namespace, "Evicted"), began_s
+            events = await self._state.api.list_pod_events(namespace, "Evicted")
+            listing.messages, listing.began_s = {uid: each.message for uid, each in events.items()}, began_s
             self._has_warned = False
         except (ApiError, Unreachable) as error:
             if not self._has_warned:

@@ -1,4 +1,4 @@
-"""Stops Sandboxes: shutdown time, final status, removal after the TTL, and suspension."""
+"""Stops Sandboxes and their attempts: shutdown time, final status, removal after the TTL, and suspension."""
 
 from dataclasses import dataclass
 
@@ -6,13 +6,14 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
-from sandberth.control.sandboxes.endedpods import without_sidecars
+from sandberth.control.sandboxes.endings import Cause, Ending, Finish, outcome_of
+from sandberth.control.sandboxes.history import without_sidecars
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Proceed, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.kube.names import SandboxCondition
+from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 
 _MOST_CLOCK_SKEW_SECONDS = 86_400.0
@@ -31,9 +32,23 @@ class Lifetime:
     _remover: Remover
     _waits: Waits
 
-    async def finish(self, work: Work, finish: transitions.Finish, pod: PodFacts | None) -> Result:
+    async def finish(self, work: Work, finish: Finish, pod: PodFacts | None) -> Result:
         self._waits.stop_waiting(work)
         return await self._writer.write_finished(work, finish, pod)
+
+    async def end_attempt(self, work: Work, ending: Ending, pod: PodFacts | None) -> Result:
+        """Write what follows from an ending: the final status, or that the Sandbox is placed again."""
+        outcome = outcome_of(ending, work.sandbox.spec.recovery)
+        if outcome is None:
+            return DONE
+        if isinstance(outcome, Finish):
+            return await self.finish(work, outcome, pod)
+        number = work.next_attempt - 1 if pod is None else work.number_of(pod)
+        if outcome.reason is not PlacedReason.POD_LOST:
+            work.memory.excluded.last_message = outcome.message
+        elif ending.cause is not Cause.WITHDRAWN:
+            work.memory.backoff.count_loss(number, work.now_s, self._state.rng)
+        return await self._writer.write_attempt_ended(work, number, outcome, ending.cause)
 
     def has_expired(self, work: Work, pod: PodFacts | None) -> bool:
         """Return whether the shutdown time ends a Sandbox now. It does not if its Pod has ended by itself."""

@@ -17,8 +17,6 @@ from sandberth.kube.resources.pods import PodFacts
 class PlacingMemory:
     requirements: Requirements | None = None
     checked_generation: int = 0
-    # The Sandbox's generation and spec hash at the time when its last Pod was built.
-    made_from: tuple[int, int] | None = None
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
     has_adapted: bool = False  # True once its Pod was built again at once, after a rejection that may be avoidable.
     waits_since_s: float | None = None
@@ -54,13 +52,14 @@ class ClaimMemory:
 
 @dataclass(slots=True)
 class PodMemory:
-    has_run: bool = False
+    start_is_counted: bool = False
     # Why the cluster is removing the Sandbox's Pod, such as an eviction or a deleted node, if known.
     taken_by: str | None = None
     unschedulable: PodTimer = field(default_factory=PodTimer)
     ended: PodTimer = field(default_factory=PodTimer)
-    no_such_image: PodTimer = field(default_factory=PodTimer)
-    registry_answer: str = ""
+    no_address: PodTimer = field(default_factory=PodTimer)
+    no_image: PodTimer = field(default_factory=PodTimer)
+    no_image_message: str = ""
 
 
 @dataclass(slots=True)

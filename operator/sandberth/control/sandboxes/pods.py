@@ -9,13 +9,22 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
+from sandberth.control.sandboxes.endings import (
+    MAX_EVICTIONS,
+    MAX_FAILED_STARTS,
+    Cause,
+    Ending,
+    Finish,
+    cause_of,
+    outcome_of,
+)
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.lifetime import Lifetime
+from sandberth.control.sandboxes.messages import terminal_ending
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.result import REQUEUE, Result
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import Ending, Finish, Retry
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
@@ -40,44 +49,42 @@ class Pods:
         """Update the status from an existing Pod."""
         self._waits.stop_waiting(work)
         work.memory.attempts.count(work.number_of(pod))
-        if not pod.ran and work.has_stored_start_of(pod):
-            pod = replace(pod, ran=True)  # A kubelet can lose a container's history, as when its node restarts.
-        if _may_be_gone(work, pod) and await self._reader.reread_pod(work.uid, pod) is not pod:
-            return REQUEUE
-        if transitions.is_outdated(work, pod) or (pod.terminal and _is_over(work, pod)):
+        if _may_be_gone(work, pod):
+            newest = await self._reader.reread_pod(work.uid, pod)
+            if newest is None or newest.resource_version != pod.resource_version:
+                return REQUEUE
+        if transitions.is_outdated(work, pod):
+            outcome = outcome_of(transitions.ending_of_outdated(pod), work.sandbox.spec.recovery)
+            if isinstance(outcome, Finish):
+                return await self._lifetime.finish(work, outcome, pod)
+            return await self._remover.remove(work, pod)
+        if pod.terminal and work.has_stored_end_of(pod) and work.last_pod is None:
             return await self._remover.remove(work, pod)
         if pod.terminal:
             revealed = await self._evictions.reveal(work, pod)
             return revealed if isinstance(revealed, Result) else await self._follow_terminal(work, revealed)
         return await self._follow_bound(work, pod) if pod.bound else await self._follow_unbound(work, pod)
 
-    async def end_attempt(self, work: Work, outcome: Finish | Retry, pod: PodFacts | None) -> Result:
-        """Write to the status that the Sandbox has finished or will be placed again. `pod` is None if it is gone."""
-        if isinstance(outcome, Finish):
-            return await self._lifetime.finish(work, outcome, pod)
-        number = work.next_attempt - 1 if pod is None else work.number_of(pod)
-        if outcome.reason is PlacedReason.POD_LOST:
-            work.memory.backoff.count_loss(number, work.now_s, self._state.rng)
-        else:
-            work.memory.excluded.last_message = outcome.message
-        return await self._writer.write_attempt_ended(work, number, outcome)
-
     async def _follow_terminal(self, work: Work, pod: PodFacts) -> Result:
-        excluded, ending = work.memory.excluded, transitions.ending_of(pod)
-        if ending in {Ending.NODE_REFUSED, Ending.NEVER_RAN}:
-            node = self._state.fleet.by_name(pod.node_name)
-            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=ending is Ending.NEVER_RAN)
-        outcome = await self._failed_starts.judge(work, pod) if ending is Ending.START_FAILED else DONE
-        if isinstance(outcome, Result):
-            outcome = transitions.after_terminal_pod(work.sandbox, pod, excluded.failed_starts)
-        return await self.end_attempt(work, outcome, pod)
+        excluded, cause, fleet = work.memory.excluded, cause_of(pod), self._state.fleet
+        is_last_try = cause is Cause.NODE_RAN_SHORT and work.evictions + 1 >= MAX_EVICTIONS
+        if cause is Cause.START_FAILED and pod.start_failure:
+            is_last_try = not await self._failed_starts.count_and_look_elsewhere(work, pod)
+        elif cause in {Cause.START_FAILED, Cause.REJECTED}:
+            failed, node = cause is Cause.START_FAILED, fleet.by_name(pod.node_name)
+            excluded.count_rejection(pod.uid, node, work.now_s, self._state.rng, pod_failed=failed)
+            is_last_try = failed and excluded.failed_starts >= MAX_FAILED_STARTS
+        ending = terminal_ending(
+            pod, work.sandbox.spec, fleet, failed_starts=excluded.failed_starts, is_last_try=is_last_try
+        )
+        return await self._lifetime.end_attempt(work, ending, pod)
 
     async def _follow_bound(self, work: Work, pod: PodFacts) -> Result:
-        if transitions.is_given_up(work, pod) and not pod.surely_ran:
+        if transitions.is_given_up(work, pod) and not pod.ran:
             return await self._remover.remove_unstarted(work, pod)
         outcome = await self._failed_starts.judge(work, pod)
-        if not isinstance(outcome, Result):
-            return await self.end_attempt(work, outcome, pod)
+        if isinstance(outcome, Ending):
+            return await self._lifetime.end_attempt(work, outcome, pod)
         delay = transitions.first_status_delay_seconds(work, pod)
         if delay is not None and (seconds_left := delay - _age_seconds(work, pod)) > 0:
             return min(outcome, Result(seconds_left))
@@ -118,8 +125,8 @@ class Pods:
         memory.excluded.forget_counts()
         if memory.attempts.pod_age.pod_uid == pod.uid:
             metrics.pod_start_seconds.observe(now_s - memory.attempts.pod_age.began_s)
-        if not memory.pod.has_run:
-            memory.pod.has_run = True
+        if not memory.pod.start_is_counted:
+            memory.pod.start_is_counted = True
             metrics.count_start(now_s - memory.attempts.first_seen_s, warm=False)
 
     async def _follow_unbound(self, work: Work, pod: PodFacts) -> Result:
@@ -183,8 +190,8 @@ class Pods:
             pod.uid, node, work.now_s, state.rng, fingerprint=fingerprint, first_pause=first
         ):
             work.memory.backoff.pause_until(excluded.retry_unbindable_at_s, PlacedReason.UNSCHEDULABLE, fingerprint)
-        retry = Retry(PlacedReason.UNSCHEDULABLE, f"not bound to {pod.node_name}: {why}")
-        return await self.end_attempt(work, retry, pod)
+        ending = Ending(Cause.NOT_BOUND, pod.ran, f"not bound to {pod.node_name}", why)
+        return await self._lifetime.end_attempt(work, ending, pod)
 
 
 def _age_seconds(work: Work, pod: PodFacts) -> float:
@@ -192,13 +199,9 @@ def _age_seconds(work: Work, pod: PodFacts) -> float:
 
 
 def _seconds_to_start_deadline(work: Work, pod: PodFacts) -> float:
-    if pod.phase != "Pending" or pod.deleting or not pod.created_at:
+    if pod.phase != "Pending" or pod.main_ran or pod.deleting or not pod.created_at:
         return inf
     return work.sandbox.spec.lifetime.start_deadline_seconds - _age_seconds(work, pod)
-
-
-def _is_over(work: Work, pod: PodFacts) -> bool:
-    return work.has_stored_end_of(pod) and not transitions.has_run_after_all(work, pod)
 
 
 def _may_be_gone(work: Work, pod: PodFacts) -> bool:

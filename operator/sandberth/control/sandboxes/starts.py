@@ -1,4 +1,4 @@
-"""Decides what follows when a node fails to start a Sandbox's Pod.
+"""Finds out whether a Sandbox whose Pod cannot start would be better off on another node.
 
 The node may be broken, so a program that has never run gets another one. But a mistyped image or command fails on every
 node, so the third Pod is the last. If that one still waits, its kubelet keeps trying until the start deadline.
@@ -8,61 +8,92 @@ import re
 from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.sandboxes import transitions
+from sandberth.control.sandboxes.endings import MAX_FAILED_STARTS, Cause, Ending, outcome_of
 from sandberth.control.sandboxes.result import DONE, Result
-from sandberth.control.sandboxes.transitions import MAX_FAILED_STARTS, Finish, Retry
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.requirements import Validator
-from sandberth.core.eligibility import can_ever_fit
-from sandberth.kube.names import PlacedReason
-from sandberth.kube.resources.pods import PodFacts
+from sandberth.core.eligibility import can_ever_fit, rejection
+from sandberth.core.health import HICCUP_SECONDS
+from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts
 
-# Registries and runtimes word it differently that an image does not exist.
-_NO_SUCH_IMAGE = re.compile("not ?found|manifest unknown|does not exist|no such (image|manifest)", re.IGNORECASE)
+# Registries and runtimes word it differently that an image does not exist. Each wording has a space, so that the
+# name of an image cannot match.
+_NO_SUCH_IMAGE = re.compile(
+    "not found|code = NotFound|manifest unknown|does not exist|no such (image|manifest)", re.IGNORECASE
+)
 _PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff")
 # That leaves time for the kubelet's second pull, in case the image or its pull secret was about to be created.
 _NO_SUCH_IMAGE_SECONDS = 20.0
+_ROOM_POLL_SECONDS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class FailedStarts:
     _state: State
 
-    async def judge(self, work: Work, pod: PodFacts) -> Finish | Retry | Result:
-        """Return how a bound Pod's attempt ends because it cannot start, or else when to look again."""
-        if pod.ran or pod.deleting:
+    async def judge(self, work: Work, pod: PodFacts) -> Ending | Result:
+        """Return how a waiting Pod's attempt ends because it cannot start, or else when to look again."""
+        if pod.main_ran or pod.deleting:
             return DONE
         if pod.waiting_reason == "InvalidImageName":
-            return transitions.failure(f"cannot pull its image: {pod.waiting_reason}: {pod.waiting_message}")
-        excluded = work.memory.excluded
-        if pod.start_failure:
-            excluded.count_failed_start(pod.uid, self._state.fleet.by_name(pod.node_name), work.now_s)
-            if excluded.failed_starts < MAX_FAILED_STARTS and await self._has_another_node(work):
-                return Retry(PlacedReason.NODES_REFUSED, f"unable to start on {pod.node_name}: {pod.start_failure}")
-        if pod.terminal:
-            return transitions.after_last_failed_start(pod, excluded.failed_starts)
-        return self._judge_missing_image(work, pod)
+            return Ending(Cause.OWN_FAULT, pod.ran, "cannot pull its image", f"InvalidImageName: {pod.waiting_message}")
+        if not pod.start_failure:
+            return DONE
+        # A new node often has no address for its first seconds. Waiting for one then beats waiting for room elsewhere.
+        if (
+            pod.lacks_network
+            and work.now_s < work.memory.pod.no_address.start(pod.uid, work.now_s) + HICCUP_SECONDS
+            and not await self._has_another_node(work, pod, with_room=True)
+        ):
+            return Result(_ROOM_POLL_SECONDS)
+        is_last_try = not await self.count_and_look_elsewhere(work, pod)
+        ending = Ending(Cause.STUCK, pod.ran, f"unable to start on {pod.node_name}", pod.start_failure, is_last_try)
+        return ending if outcome_of(ending, work.sandbox.spec.recovery) else self._judge_missing_image(work, pod)
 
-    async def _has_another_node(self, work: Work) -> bool:
-        """Return whether an untried node could take the Sandbox, if need be after others have ended."""
-        state = self._state
-        requirements = (await Validator(state).validate(work.sandbox)).requirements
-        excluded = frozenset(work.memory.excluded.failed_nodes) | failing_nodes(state, work.sandbox.namespace)
-        return requirements is not None and any(
-            can_ever_fit(node, requirements, excluded, state.flags.parameters) for node in state.fleet.nodes.values()
+    async def count_and_look_elsewhere(self, work: Work, pod: PodFacts) -> bool:
+        """Count a Pod's failed start once, and return whether the Sandbox has a try and a node left."""
+        excluded, node = work.memory.excluded, self._state.fleet.by_name(pod.node_name)
+        excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
+        if node is not None and NO_PLATFORM.search(pod.start_failure):
+            excluded.avoid_architecture_of(node, work.sandbox.spec)
+        return excluded.failed_starts < MAX_FAILED_STARTS and await self._has_another_node(work, pod, with_room=False)
+
+    async def _has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
+        """Return whether an untried node could take the Sandbox: now, or else after others have ended."""
+        state, tried = self._state, work.memory.excluded
+        requirements, parameters = (await Validator(state).validate(work.sandbox)).requirements, state.flags.parameters
+        if requirements is None:
+            return False
+        excluded = failing_nodes(state, work.sandbox.namespace).union(
+            tried.failed_nodes, tried.of_wrong_architecture(state.fleet.nodes, work.sandbox.spec)
         )
+        others = (node for node in state.fleet.nodes.values() if node.facts.name != pod.node_name)
+        if with_room:
+            return any(rejection(node, requirements, excluded, parameters, work.now_s) is None for node in others)
+        return any(can_ever_fit(node, requirements, excluded, parameters) for node in others)
 
-    def _judge_missing_image(self, work: Work, pod: PodFacts) -> Finish | Result:
+    def _judge_missing_image(self, work: Work, pod: PodFacts) -> Ending | Result:
         memory = work.memory.pod
         # The registry's answer must be remembered, because an older kubelet omits it from ImagePullBackOff.
-        if pod.start_failure.startswith(_PULL_FAILURES) and _NO_SUCH_IMAGE.search(pod.start_failure):
-            memory.no_such_image.start(pod.uid, work.now_s)
-            memory.registry_answer = pod.start_failure
-        if not pod.start_failure or memory.no_such_image.pod_uid != pod.uid:
+        if problem := _image_problem(pod.start_failure):
+            memory.no_image.start(pod.uid, work.now_s)
+            memory.no_image_message = f"{problem}: {pod.start_failure}"
+        if memory.no_image.pod_uid != pod.uid:
             return DONE
-        if (seconds_left := memory.no_such_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
+        if (seconds_left := memory.no_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
             return Result(seconds_left)
-        return transitions.failure(f"its image does not exist: {memory.registry_answer}")
+        return Ending(Cause.OWN_FAULT, pod.ran, memory.no_image_message)
+
+
+def _image_problem(failure: str) -> str:
+    """Return why further pulls would be in vain, or "" if they may succeed."""
+    if failure.startswith("ErrImageNeverPull"):
+        return "its node lacks its image, so load it there or change imagePullPolicy"
+    if not failure.startswith(_PULL_FAILURES):
+        return ""
+    if NO_PLATFORM.search(failure):
+        return "its image is not built for the architecture of any node that it may use"
+    return "its image does not exist" if _NO_SUCH_IMAGE.search(failure) else ""
 
 
 def failing_nodes(state: State, namespace: str) -> frozenset[str]:

@@ -6,12 +6,12 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from sandberth.core.fit import Requirements
-from sandberth.core.quantity import bytes_text, format_bytes, format_cpu
+from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import ENDING_PHASES, Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, moment, next_condition
-from sandberth.kube.resources.pods import ORDINARY_WAITS, UNSEEN_EXITS, PodFacts
-from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxSpec, SandboxStatus
+from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
+from sandberth.kube.resources.sandbox import Decision, NominalSize, SandboxStatus
 
 _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of the condition Ready.
     "CrashLoopBackOff": ReadyReason.CRASH_LOOP,
@@ -21,7 +21,6 @@ _WAITING_REASONS = {  # Maps the reason why a container waits to the reason of t
     ),
 }
 _MESSAGE_LIMIT = 1024
-_LOW_ON_MEMORY = "The node was low on resource: memory."  # How a kubelet begins the message of such an eviction.
 _RUNS_ON = re.compile("^runs on ")
 _SUSPENDED = "it is placed once spec.suspended is false and no earlier Pod is left"
 _WITHOUT_POD: Mapping[str, Any] = {"phase": Phase.PENDING, "node_name": None, "pod_name": None, "pod_ip": None}
@@ -112,6 +111,8 @@ def suspended_status(status: SandboxStatus, pod: PodFacts | None, *, attempt: in
         placement = Decision(attempt=attempt)
     if placement is not None and status.pod_name:
         placement = placement.model_copy(update={"suspended_pod": status.pod_name})
+    if placement is not None and status.placement is not None and status.placement.evictions:
+        placement = placement.model_copy(update={"evictions": 0})
     update = {**_WITHOUT_POD, "observed_generation": stamp.generation, "placement": placement}
     if status.started_at is None and pod is not None and pod.ran:
         update["started_at"] = moment(pod.started_at)
@@ -143,9 +144,11 @@ def pod_status(
     if pod.deleting:
         phase = Phase.TERMINATING
     placement, old_node = _placement_of(status, pod, attempt, record), status.node_name
-    started_at = moment(pod.started_at) if phase is not Phase.STARTING else None
+    started_at = moment(pod.started_at) if phase is not Phase.STARTING and pod.ran else None
     if status.started_at is not None and status.placement is not None and status.placement.attempt == attempt:
         started_at = status.started_at  # A container's restart does not change when the Sandbox started.
+    if pod.ran and started_at is None:
+        placement = placement.model_copy(update={"ran": True})
     status = status.model_copy(
         update={
             "phase": phase,
@@ -263,57 +266,10 @@ def _why_containers_are_not_ready(pod: PodFacts) -> tuple[ReadyReason, str]:
     return ReadyReason.STARTING, "the program runs and is not ready yet" if pod.phase == "Running" else ""
 
 
-def exit_message(pod: PodFacts) -> str:
-    """Return how the program of a terminal Pod ended, in words."""
-    if pod.phase == "Succeeded":
-        return "the program ended with exit code 0"
-    parts = [f"{pod.reason}: {pod.message}".strip(": ")]
-    if pod.exit_code is not None:
-        container = f"container {pod.exit_container} ended with " if pod.exit_container else ""
-        parts.append(f"{container}exit code {pod.exit_code}")
-        parts += [part for part in (pod.exit_reason, pod.exit_message) if part]
-    return "; ".join(part for part in parts if part) or "the Pod failed"
-
-
 def never_started_message(status: SandboxStatus) -> str:
     """Return the message for a Sandbox that expired before it started, including what it was waiting for."""
     waits = [_past_state(each) for each in status.conditions if each.status == "False"]
     return "; ".join(["the shutdown time came before the program started", *waits[:1]])
-
-
-def loss_message(pod: PodFacts) -> str:
-    """Return why a terminal Pod was lost. The exit code says little, so it is used only if no other cause is known."""
-    if pod.reason:
-        return f"{pod.reason}: {pod.message}".rstrip(": ") if pod.phase == "Succeeded" else exit_message(pod)
-    if pod.disruption:
-        return f"{pod.disruption}: {pod.disruption_message}".rstrip(": ")
-    if pod.deleting:
-        return "it was deleted"
-    return (
-        "its program ended unseen, as when its node restarts" if pod.exit_reason in UNSEEN_EXITS else exit_message(pod)
-    )
-
-
-def with_memory_advice(message: str, spec: SandboxSpec, pod: PodFacts) -> str:
-    """Add to the message about a terminal Pod which field to raise, if the Pod ended for lack of memory."""
-    advice = _memory_advice(spec, pod)
-    return f"{message.rstrip('. ')}; {advice}" if advice else message
-
-
-def _memory_advice(spec: SandboxSpec, pod: PodFacts) -> str:
-    size = spec.resources
-    if pod.message.startswith(_LOW_ON_MEMORY) or pod.disruption_message.startswith(_LOW_ON_MEMORY):
-        reserved = f"{bytes_text(pod.requests.memory_bytes)} of" if pod.requests.memory_bytes else "no"
-        field = "the memory requests in podTemplate" if spec.pod_template else "resources.memory"
-        return f"it had reserved {reserved} memory, so raise {field}"
-    if pod.exit_reason != "OOMKilled":
-        return ""
-    if spec.pod_template:
-        return "raise the container's memory limit in podTemplate"
-    field = "resources.memory" if size.memory_limit is None else "resources.memoryLimit"
-    advice = f"its memory limit was {size.memory_limit or size.memory}, so raise {field}"
-    # A container is also OOMKilled if its node runs out of memory faster than the kubelet can evict.
-    return f"{advice}, or resources.memory if the node itself ran out" if size.may_exceed_memory else advice
 
 
 # --- patches ---

@@ -11,10 +11,10 @@ from pydantic import ValidationError
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.endings import Cause, Finish, Retry
 from sandberth.control.sandboxes.events import reference_to
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
-from sandberth.control.sandboxes.transitions import Finish, Retry
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.fit import Requirements
 from sandberth.kube.api.errors import ApiError
@@ -35,6 +35,9 @@ class StatusWriter:
 
     async def write(self, work: Work, status: SandboxStatus) -> None:
         """Write a changed status to the version that was read, so a newer spec is never marked as placed."""
+        if work.evictions and status.placement is not None and status.placement.evictions is None:
+            placement = status.placement.model_copy(update={"evictions": work.evictions})  # It outlives each decision.
+            status = status.model_copy(update={"placement": placement})
         changes = statuses.merge_patch(work.status.to_api(), status.to_api())
         if not changes:
             return
@@ -76,14 +79,18 @@ class StatusWriter:
         work.memory.pending_written_s = work.now_s
         return DONE
 
-    async def write_attempt_ended(self, work: Work, number: int, retry: Retry, *, has_run: bool = True) -> Result:
+    async def write_attempt_ended(self, work: Work, number: int, retry: Retry, cause: Cause) -> Result:
         """Record in the Sandbox's status that an attempt ended, so that even a restarted operator starts the next."""
         reason, message = retry
         placement = work.status.placement
         if placement is None or placement.attempt < number:
             placement = Decision(attempt=number)
+        if cause is Cause.NODE_RAN_SHORT:
+            placement = placement.model_copy(update={"evictions": work.evictions + 1})
         status = statuses.waiting_status(work.status, reason, message, stamp=work.stamp, record=placement)
-        await self.write(work, status if has_run else status.model_copy(update={"started_at": None}))
+        if cause is Cause.WITHDRAWN and work.seen.claimed_pod:
+            status = status.model_copy(update={"started_at": None})  # The claim had set it in advance.
+        await self.write(work, status)
         self._state.metrics.attempts_ended.labels(reason.value).inc()
         text = f"{message}; it is placed again"
         self._state.events.record(self._state.metrics, self._state.now_s(), reference_to(work.seen), reason.value, text)

@@ -25,6 +25,7 @@ class Work:
     memory: SandboxMemory
     now_s: float
     now: datetime
+    last_pod: PodFacts | None = None  # What `history.py` recalls.
 
     @property
     def status(self) -> SandboxStatus:
@@ -52,10 +53,9 @@ class Work:
     def next_attempt(self) -> int:
         return 1 + max(self.memory.attempts.last_number, self.stored_attempt)
 
-    def has_stored_start_of(self, pod: PodFacts) -> bool:
-        """Return whether the status says that this Pod has run."""
-        is_current = self.status.node_name is not None and self.stored_attempt == self.number_of(pod)
-        return is_current and self.status.started_at is not None
+    @property
+    def evictions(self) -> int:
+        return self.status.placement.evictions or 0 if self.status.placement is not None else 0
 
     def has_stored_end_of(self, pod: PodFacts) -> bool:
         """Return whether the status says that this Pod's attempt has ended."""

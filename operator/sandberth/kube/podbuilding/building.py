@@ -120,11 +120,6 @@ def _pod(
     if requirements.divides_cpu:
         request = requirements.cpu_request_at(overcommit_percent) - requirements.overhead_cpu
         pod_spec["containers"][0]["resources"]["requests"]["cpu"] = format_cpu(request)
-    # Changing the shutdown time raises the Sandbox's generation, but must not cause its Pod to be replaced. So store a
-    # digest of the spec without `lifetime` on the Pod, from which any operator replica can see that nothing else has
-    # changed.
-    if sandbox.spec.lifetime.shutdown_time is not None:
-        annotations = {**annotations, names.SPEC_ANNOTATION: sandbox.spec.digest}
     given = pod_metadata(sandbox)
     network = network.at_least(Network(sandbox.spec.network or Network.OPEN))
     if network is not Network.OPEN:
@@ -143,6 +138,8 @@ def _pod(
                 **_nominal_annotations(sandbox.spec, requirements),
                 **annotations,
                 names.GENERATION_ANNOTATION: str(sandbox.generation),
+                # A new lifetime also raises the generation. This shows any replica that nothing else has changed.
+                names.SPEC_ANNOTATION: sandbox.spec.digest,
             },
             "ownerReferences": [controlled_by(names.SANDBOX_KIND, sandbox)],
         },

@@ -94,6 +94,7 @@ class Terminated(Slim):
     message: str = ""
     started_at: str | None = None
     finished_at: str | None = None
+    container_id: str = msgspec.field(default="", name="containerID")
 
 
 class ContainerState(Slim):
@@ -118,6 +119,7 @@ class Condition(Slim):
     status: str = ""
     reason: str | None = None
     message: str | None = None
+    last_transition_time: str | None = None
 
 
 class PodAddress(Slim):

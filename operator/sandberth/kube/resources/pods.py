@@ -4,6 +4,7 @@ The cache keeps `PodFacts`, without labels, annotations or containers. Pods prod
 `sandberth.kube.resources.podmodel` stay slim.
 """
 
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
@@ -50,7 +51,12 @@ _EARLIER_ROOT_CAPABILITIES: Final[dict[str, Any]] = {
 ORDINARY_WAITS: Final = frozenset({"ContainerCreating", "PodInitializing", ""})
 # A container has one of these exit reasons if containerd found it dead after a node restart, or the kubelet did not
 # find it. Its exit code is then a placeholder.
-UNSEEN_EXITS: Final = frozenset({"ContainerStatusUnknown", "Unknown"})
+UNSEEN_EXITS: Final = frozenset({names.MADE_UP_EXIT, "Unknown"})
+REJECTED: Final = "Pod was rejected: "  # How a kubelet begins the message of a Pod that it does not admit.
+HIDDEN_REJECTION: Final = ("Rejected", f"{REJECTED}its kubelet restarted, and did not admit it again")
+NO_PLATFORM: Final = re.compile(
+    "no match for platform|no matching manifest|no image found in (manifest list|image index)"
+)
 # A container waits for one of these reasons after a failure that another node may not have.
 _FAILED_WAITS: Final = frozenset(
     {
@@ -101,8 +107,9 @@ class Unbound(msgspec.Struct, frozen=True):
 class PodFacts(msgspec.Struct, frozen=True):
     """The cached fields of one version of a Pod. A missing string is "", or None where its absence matters.
 
-    `owner_uid` is None unless a Sandbox controls the pod, `attempt_id` unless a Sandbox or a pool does. `ran` stays
-    true once any container or init container may have run. Timestamps are strings, as the API server sends them.
+    `owner_uid` is None unless a Sandbox controls the pod, `attempt_id` unless a Sandbox or a pool does. `ran` says that
+    the status shows a run of any container, and `main_ran` of one that is no init container. Timestamps are strings, as
+    the API server sends them.
     """
 
     uid: str
@@ -138,6 +145,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     exit_message: str
     disruption: str | None  # The reason why the Pod is being evicted or was evicted.
     disruption_message: str = ""
+    main_ran: bool = False
     # Whether the Pod has succeeded and a container has an ephemeral-storage limit. Such a Pod may in fact have been
     # evicted for exceeding the limit, which only an Event shows.
     limits_disk: bool = False
@@ -180,15 +188,10 @@ class PodFacts(msgspec.Struct, frozen=True):
         return hash((self.namespace, self.owner_uid, self.start_hash))
 
     @property
-    def surely_ran(self) -> bool:
-        """Like `ran`, but not if the kubelet has only made up an exit, as it does when it stops a waiting Pod."""
-        return self.ran and self.exit_reason not in UNSEEN_EXITS
-
-    @property
     def lacks_network(self) -> bool:
         """Whether the Pod's node has yet to set it up, as far as the status shows. Pulling an image looks the same."""
         is_waiting = self.bound and self.phase == "Pending" and self.waiting_reason in ORDINARY_WAITS
-        return is_waiting and not self.ran and not self.pod_ip
+        return is_waiting and not self.ran and not self.pod_ip and self.exit_code is None
 
     def disowned(self) -> "PodFacts":
         node_name = self.node_name if self.bound else ""
@@ -246,6 +249,8 @@ def pod_facts(pod: Pod) -> PodFacts:
     chosen = status.nominated_node_name if controller_uid is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
     exits = () if status.phase in _TERMINAL else _exits(main)
     is_bound_elsewhere = bool(bound_to and chosen and bound_to != chosen)
+    main_ran = any(map(_shows_run, main)) if main else status.phase in {"Running", "Succeeded"}
+    reason, message = HIDDEN_REJECTION if hides_rejection(status) else (status.reason, status.message)
     return PodFacts(
         uid=metadata.uid,
         name=metadata.name,
@@ -267,14 +272,15 @@ def pod_facts(pod: Pod) -> PodFacts:
         created_at=metadata.creation_timestamp or "",
         pod_ip=status.pod_ip,
         ready=ready is not None and ready.status == "True",
-        reason=status.reason,
-        message=status.message,
+        reason=reason,
+        message=message,
         started_at=_started_at(main) or (status.start_time if status.phase != "Pending" else None),
         finished_at=_finished_at(main) if status.phase in _TERMINAL else None,
         restarts=sum(container.restart_count for container in every),
         waiting_reason=waiting.reason if waiting else "",
         waiting_message=waiting.message if waiting else "",
-        ran=any(_has_run(container) for container in every),
+        ran=main_ran or any(map(_shows_run, status.init_container_statuses or ())),
+        main_ran=main_ran,
         exit_code=failed.exit_code if failed else None,
         exit_reason=failed.reason if failed else "",
         exit_message=failed.message if failed else "",
@@ -492,11 +498,32 @@ def _last_exit(container: ContainerStatus) -> Terminated | None:
     return None if last is None else last.terminated
 
 
-def _has_run(container: ContainerStatus) -> bool:
+def _shows_run(container: ContainerStatus) -> bool:
     """Return whether a container's program may have run. The status does not say how all earlier restarts went."""
     if container.restart_count > 0 or (container.state is not None and container.state.running is not None):
         return True
-    return (ended := _last_exit(container)) is not None and ended.reason not in names.START_ERRORS
+    ended = _last_exit(container)
+    if ended is not None and ended.reason == names.MADE_UP_EXIT:
+        return bool(
+            ended.container_id or ended.started_at or (container.last_state and container.last_state.terminated)
+        )
+    return ended is not None and ended.reason not in names.START_ERRORS
+
+
+def hides_rejection(status: PodStatus) -> bool:
+    """Return whether a Pod that seems to have succeeded was in fact rejected and stopped by a restarted kubelet.
+
+    After exit code 0 the kubelet drops the reason. But the rejection has erased the conditions, so that the Pod now
+    seems to have been initialized after its program began. Otherwise only a sidecar can cause that order.
+    """
+    if status.phase != "Succeeded" or status.reason:
+        return False
+    began = _started_at(status.container_statuses or ())
+    if began is None or (_finished_at(status.init_container_statuses or ()) or "") > began:
+        return False
+    return any(
+        each.type == "Initialized" and (each.last_transition_time or "") > began for each in status.conditions or ()
+    )
 
 
 def _start_failure(container: ContainerStatus) -> str:

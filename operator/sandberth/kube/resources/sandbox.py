@@ -283,6 +283,8 @@ class Decision(ApiModel):
     suspended_pod: str | None = None  # The name of the Pod that must be gone before the Sandbox can resume.
     # The resourceVersion at which the operator first saw a waiting Sandbox. creationTimestamp has only whole seconds.
     first_version: int | None = Field(None, ge=1)
+    ran: bool | None = None  # Set if the attempt's Pod has run something, although the Sandbox has no `startedAt`.
+    evictions: int | None = Field(None, ge=0)  # How many of its Pods were evicted because their node ran short.
 
 
 def _readable(value: object, read: ValidatorFunctionWrapHandler) -> Decision | None:

@@ -12,10 +12,12 @@ from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
+from sandberth.control.sandboxes.endings import Cause, Ending
+from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Proceed, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import Retry, seconds_until_shutdown
+from sandberth.control.sandboxes.transitions import seconds_until_shutdown
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import check_admission, is_admitted
@@ -27,7 +29,7 @@ from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod, has
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.fit import Requirements
 from sandberth.kube.api.errors import ApiError, Unreachable
-from sandberth.kube.names import MissReason, PlacedReason
+from sandberth.kube.names import MissReason
 from sandberth.kube.podbuilding.building import pod_metadata
 from sandberth.kube.podbuilding.launcher import ProgramError
 from sandberth.kube.podbuilding.warmpod import claim_patch, resync_patch
@@ -51,6 +53,7 @@ class Claims:
     _reader: Reader
     _writer: StatusWriter
     _waits: Waits
+    _lifetime: Lifetime
 
     async def find(self, work: Work, requirements: Requirements, excluded: frozenset[str]) -> Hit | Miss | None:
         """Return the warm Pod that a Sandbox may take, or why there is none. Return None if it looks for none."""
@@ -85,7 +88,7 @@ class Claims:
         cleared = self._state.warm.cleared.get(work.uid)
         return None if cleared is None else cleared.name
 
-    async def reconsider(self, work: Work, pod: PodFacts) -> Retry | Result:
+    async def reconsider(self, work: Work, pod: PodFacts) -> Ending | Result:
         """Give up an unschedulable Pod if a warm Pod or a cleared node is ready. Otherwise say when to look again."""
         warm = self._state.warm
         if pod.unschedulable is None or pod.deleting or work.has_stored_end_of(pod) or not warm.pools:
@@ -97,8 +100,8 @@ class Claims:
             change = "a warm Pod became ready"
         else:
             return Result(_WARM_POD_POLL_SECONDS)
-        message = f"{change} while kube-scheduler could not bind the new Pod: {pod.unschedulable}"
-        return Retry(PlacedReason.UNSCHEDULABLE, message)
+        what = f"{change} while kube-scheduler could not bind the new Pod"
+        return Ending(Cause.NOT_BOUND, pod.ran, what, pod.unschedulable)
 
     async def _could_claim(self, work: Work) -> bool:
         state, sandbox = self._state, work.sandbox
@@ -155,7 +158,7 @@ class Claims:
         LOG.info(text, sandbox.namespace, sandbox.name, number, hit.pod.name, extra=EVERY_ONE)
         state.metrics.count_decision(parameters.mode, hit.decision)
         state.decisions.add(sandbox.namespace, sandbox.name, record, message)
-        if not work.memory.pod.has_run:
+        if not work.memory.pod.start_is_counted:
             state.metrics.count_start(state.now_s() - work.memory.attempts.first_seen_s, warm=True)
 
     def _count_miss(self, work: Work, miss: Miss) -> None:
@@ -222,9 +225,7 @@ class Claims:
         return await self._give_up(work, message)
 
     async def _give_up(self, work: Work, message: str) -> Result:
-        """End an attempt whose program never started. A new attempt follows, whatever `spec.recovery` says."""
-        retry = Retry(PlacedReason.POD_LOST, message)
-        return await self._writer.write_attempt_ended(work, work.stored_attempt, retry, has_run=False)
+        return await self._lifetime.end_attempt(work, Ending(Cause.WITHDRAWN, may_have_run=False, what=message), None)
 
     async def remind_kubelet(self, work: Work, pod: PodFacts) -> Result:
         """Patch a claimed Pod again, so that a kubelet which missed the claim does not wait for its next sync."""

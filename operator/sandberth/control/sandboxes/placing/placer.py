@@ -153,7 +153,7 @@ class Placer:
         if not await self._reader.confirm_current(work) or not self._reader.is_unchanged(work):
             return None
         inputs.excluded = memory.excluded.refresh(state.fleet.nodes, work.now_s, sandbox.spec)
-        if memory.excluded.failed_starts:
+        if memory.excluded.failed_starts or memory.excluded.failed_nodes:
             # A Sandbox has only a few Pods, so it must not spend another on the try of a failing node.
             inputs.excluded |= failing_nodes(state, sandbox.namespace)
         if unbound is None:
@@ -326,5 +326,3 @@ def _open_attempt(
     binds_pod_uid = "" if inputs.pod is None else inputs.pod.uid
     attempts.attempt = Attempt(number, sandbox.attempt_id(number), node_name, body, inputs.requirements, binds_pod_uid)
     attempts.record = record
-    if inputs.pod is None:
-        work.memory.placing.made_from = (sandbox.generation, sandbox.spec.fingerprint)

@@ -40,7 +40,7 @@ async def test_result_counts_although_the_pod_is_deleted_before_the_status_is_wr
     await harness.step("uid-box", times=3)
 
     assert (harness.status()["phase"], harness.api.verbs().count("create")) == (phase, 1)
-    assert not harness.reconciler._ended._by_sandbox
+    assert not harness.reconciler._history._by_sandbox
 
 
 async def test_create_without_a_response_is_not_repeated_once_its_pod_was_seen_to_succeed():

@@ -1,0 +1,114 @@
+"""Words how a Pod has ended, and which field of its Sandbox would prevent that."""
+
+from sandberth.control.sandboxes.endings import (
+    LOW_ON,
+    MAX_EVICTIONS,
+    OWN_DISK_LIMIT,
+    Cause,
+    Ending,
+    cause_of,
+    may_have_run,
+)
+from sandberth.core.constraints import ARCHITECTURE_LABEL
+from sandberth.core.fleet import Fleet
+from sandberth.core.quantity import bytes_text
+from sandberth.kube.resources.objects import moment
+from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts
+from sandberth.kube.resources.sandbox import SandboxSpec
+
+_NEARLY_FULL = 0.8
+_WRONG_FORMAT_CODES = frozenset({1, 126, 255})  # What runtimes and shells exit with after "exec format error".
+
+
+def terminal_ending(pod: PodFacts, spec: SandboxSpec, fleet: Fleet, *, failed_starts: int, is_last_try: bool) -> Ending:
+    cause, ran, node = cause_of(pod), may_have_run(pod), pod.node_name
+    why = loss_message(pod) if pod.reason or cause in {Cause.LOST, Cause.NODE_RAN_SHORT} else exit_message(pod)
+    if advice := _eviction_advice(pod, spec) or _oom_advice(pod, spec, fleet) or _architecture_advice(pod, spec, fleet):
+        why = f"{why.rstrip('. ')}; {advice}"
+    if cause is Cause.NODE_RAN_SHORT and is_last_try:
+        what = f"{MAX_EVICTIONS} Pods were evicted; the last on {node}"
+    elif is_last_try and failed_starts > 1:
+        what = f"{failed_starts} Pods failed before they ran; the last on {node}"
+    elif is_last_try or cause in {Cause.COMPLETED, Cause.OWN_FAULT}:
+        what, why = why, ""
+    elif cause is Cause.START_FAILED and pod.start_failure:
+        what, why = f"unable to start on {node}", pod.start_failure
+    elif cause in {Cause.START_FAILED, Cause.REJECTED} and not ran:
+        what = f"rejected by {node}"
+    else:
+        what = f"the Pod was lost on {node}"
+    return Ending(cause, ran, what, why, is_last_try)
+
+
+def exit_message(pod: PodFacts) -> str:
+    """Return how the program of a terminal Pod ended, in words."""
+    if pod.phase == "Succeeded":
+        return "the program ended with exit code 0"
+    parts = [f"{pod.reason}: {pod.message}".strip(": ")]
+    if pod.exit_code is not None:
+        container = f"container {pod.exit_container} ended with " if pod.exit_container else ""
+        parts.append(f"{container}exit code {pod.exit_code}")
+        parts += [part for part in (pod.exit_reason, pod.exit_message) if part]
+    return "; ".join(part for part in parts if part) or "the Pod failed"
+
+
+def loss_message(pod: PodFacts) -> str:
+    """Return why a terminal Pod was lost. The exit code says little, so it is used only if no other cause is known."""
+    if pod.reason:
+        return f"{pod.reason}: {pod.message}".rstrip(": ") if pod.phase == "Succeeded" else exit_message(pod)
+    if pod.disruption:
+        return f"{pod.disruption}: {pod.disruption_message}".rstrip(": ")
+    if pod.deleting:
+        return "it was deleted"
+    return (
+        "its program ended unseen, as when its node restarts" if pod.exit_reason in UNSEEN_EXITS else exit_message(pod)
+    )
+
+
+def _eviction_advice(pod: PodFacts, spec: SandboxSpec) -> str:
+    said = pod.message or pod.disruption_message
+    disk = "the ephemeral-storage limits in podTemplate" if spec.pod_template else "resources.ephemeralStorage"
+    if said.startswith(f"{LOW_ON}memory"):
+        reserved = f"{bytes_text(pod.requests.memory_bytes)} of" if pod.requests.memory_bytes else "no"
+        field = "the memory requests in podTemplate" if spec.pod_template else "resources.memory"
+        return f"it had reserved {reserved} memory, so raise {field}"
+    if said.startswith(f"{LOW_ON}ephemeral-storage"):
+        return f"reserve the disk that it needs with {disk}"
+    if OWN_DISK_LIMIT.match(said):
+        return "raise the volume's sizeLimit in podTemplate" if "EmptyDir" in said else f"raise {disk}"
+    return ""
+
+
+def _oom_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
+    """A container is also OOMKilled if its node runs out of memory faster than the kubelet can evict."""
+    if pod.exit_reason != "OOMKilled":
+        return ""
+    size, is_full = spec.resources, _is_nearly_full(fleet, pod.node_name)
+    if spec.pod_template and is_full and pod.requests.memory_burst_bytes:
+        return "its node was nearly full, so raise the container's memory request in podTemplate, or else its limit"
+    if spec.pod_template:
+        return "raise the container's memory limit in podTemplate"
+    if size.may_exceed_memory and is_full:
+        return "its node was nearly full, so raise resources.memory, or resources.memoryLimit if it reached that"
+    field = "resources.memory" if size.memory_limit is None else "resources.memoryLimit"
+    advice = f"its memory limit was {size.memory_limit or size.memory}, so raise {field}"
+    return f"{advice}, or resources.memory if the node itself ran out" if size.may_exceed_memory else advice
+
+
+def _is_nearly_full(fleet: Fleet, node_name: str) -> bool:
+    node = fleet.by_name(node_name)
+    if node is None or node.account.report is None or node.account.report.used is None:
+        return False
+    return node.account.report.used.memory_bytes >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
+
+
+def _architecture_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
+    node, began, ended = fleet.by_name(pod.node_name), moment(pod.started_at), moment(pod.finished_at)
+    if node is None or spec.placement.architecture or pod.exit_code not in _WRONG_FORMAT_CODES:
+        return ""
+    if cause_of(pod) is not Cause.OWN_FAULT or (began and ended and (ended - began).total_seconds() > 1):
+        return ""
+    own = node.facts.labels.get(ARCHITECTURE_LABEL)
+    if own is None or all(each.facts.labels.get(ARCHITECTURE_LABEL, own) == own for each in fleet.nodes.values()):
+        return ""
+    return f"it ended at once on {own}, so if its image is for another architecture, set placement.architecture"

@@ -1,0 +1,44 @@
+"""The statuses that a kubelet gives a Pod, after `pkg/kubelet` of Kubernetes. Comments name the source's functions."""
+
+BEGAN, LATER = "2030-01-01T00:00:00Z", "2030-01-01T01:00:00Z"
+LOW_ON_MEMORY = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 90Mi. "
+OWN_DISK = "Pod ephemeral local storage usage exceeds the total limit of containers 1Gi. "
+RUNNING = {"running": {"startedAt": BEGAN}}
+# TerminatePod gives this to each container that has not ended, even if it was never created.
+MADE_UP = {"terminated": {"exitCode": 137, "reason": "ContainerStatusUnknown", "startedAt": None}}
+# rejectPod replaces the whole status.
+REJECTED = {"phase": "Failed", "reason": "NodeAffinity", "message": "Pod was rejected: Predicate NodeAffinity failed"}
+
+
+def waiting(reason):
+    return {"waiting": {"reason": reason}}
+
+
+def exited(code, reason=""):
+    times = {"startedAt": BEGAN, "finishedAt": LATER}
+    reason = reason or ("Error" if code else "Completed")
+    return {"terminated": {"exitCode": code, "reason": reason, "containerID": "containerd://1", **times}}
+
+
+def status(phase, main, init=None, **fields):
+    found = {"phase": phase, "startTime": BEGAN, "containerStatuses": [{"name": "sandbox", "state": main}], **fields}
+    return found if init is None else found | {"initContainerStatuses": [{"name": "init", "state": init}]}
+
+
+def stopped(old, code, **fields):
+    """Return the status of a Pod whose running containers have exited with `code`. getPhase looks only at that."""
+    main = old.get("containerStatuses", [{"state": {}}])[0]["state"]
+    init = exited(0) if "initContainerStatuses" in old else None
+    if "running" not in main:
+        return status("Failed", MADE_UP, init, **fields)
+    return status("Failed" if code else "Succeeded", exited(code), init, **fields)
+
+
+def disrupted(reason, message=""):
+    return [{"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message}]
+
+
+def rejected_then_exited_with_0():
+    """generateAPIPodStatus drops the reason when the phase changes, and sets the erased conditions anew."""
+    initialized = {"type": "Initialized", "status": "True", "reason": "PodCompleted", "lastTransitionTime": LATER}
+    return status("Succeeded", exited(0), conditions=[initialized])

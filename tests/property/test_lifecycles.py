@@ -1,0 +1,297 @@
+"""Drives the real reconciler through any order of events in one Sandbox's life. `make lifecycles` tries many more.
+
+Two replicas watch one fake API server. The model keeps its own record of what has really run, and judges each Pod that
+the Sandbox gets, and its final status.
+"""
+
+import asyncio
+import copy
+import os
+from dataclasses import dataclass
+
+import pytest
+from hypothesis import seed, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
+
+from sandberth.kube.api.errors import ApiError
+from tests.builders import a_fleet, a_node
+from tests.property import kubelet
+from tests.unit.control.test_claims import SPEC, PoolHarness
+from tests.unit.fake_api import LOST_RESPONSE, Harness
+
+SEQUENCES = int(os.environ.get("SANDBERTH_SEQUENCES", "400"))
+UID = "uid-box"
+BUSY = ApiError(429, "TooManyRequests", "try again")
+NODES = [a_node(f"node-{letter}", labels={"kubernetes.io/arch": "amd64"}) for letter in "abcd"]
+CONTAINERS = {"containers": [{"name": "sandbox", "image": "a"}], "initContainers": [{"name": "init", "image": "a"}]}
+SPECS = {
+    "cold": {},
+    "warm": SPEC,
+    "init": {"image": None, "podTemplate": {"spec": CONTAINERS | {"restartPolicy": "Always"}}},
+}
+CODES = st.sampled_from([0, 143])
+
+
+@dataclass
+class Life:
+    """What has really happened to one Pod."""
+
+    uid: str = ""
+    ran: bool = False
+    main_ran: bool = False
+    result: str = ""  # The phase that its program has earned by itself.
+    is_cleared: bool = False  # Its kubelet has confirmed that it was stopped before anything ran.
+    was_evicted: bool = False
+    is_excused: bool = False  # The Sandbox was suspended, or all who knew of it died before they could write.
+
+
+class Lifecycle(RuleBasedStateMachine):
+    def __init__(self):
+        super().__init__()
+        self.loop = asyncio.new_event_loop()
+        self.life, self.evictions, self.failed_starts = Life(), 0, 0
+        self.write_error, self.has_ended, self.unrecorded_changes = None, False, 0
+
+    def teardown(self):
+        self.loop.close()
+
+    @initialize(
+        kind=st.sampled_from(list(SPECS)),
+        recovery=st.sampled_from(["Never", "Recreate"]),
+        error=st.sampled_from([None, BUSY]),
+        loses_create=st.booleans(),
+    )
+    def apply(self, kind, recovery, error, loses_create):
+        self.kind, self.recovery, self.write_error = kind, recovery, error
+        self.leader = PoolHarness("OnClaim") if kind == "warm" else Harness(a_fleet(*NODES))
+        self.leader.state.rng.seed(0)
+        self.api = self.leader.api
+        self.api.refusals = [LOST_RESPONSE] * loses_create
+        self.intercept_writes()
+        self.leader.apply(recovery=recovery, **SPECS[kind])
+        self.start_standby()
+        self.reconcile(1, 0)
+
+    def intercept_writes(self):
+        put, delete = self.api.put_sandbox_status, self.api.delete_pod
+
+        async def put_status(metadata, status):
+            stored = None if self.write_error is BUSY else await put(metadata, status)
+            if self.write_error:
+                raise self.write_error
+            return stored
+
+        async def delete_pod(namespace, name, *arguments, **options):
+            if is_deleted := await delete(namespace, name, *arguments, **options):
+                self.leader.pod(name)["metadata"] |= {
+                    "deletionTimestamp": kubelet.LATER,
+                    "resourceVersion": self.api.next_version(),
+                }
+            return is_deleted
+
+        self.api.put_sandbox_status, self.api.delete_pod = put_status, delete_pod
+        self.api.admit = lambda pod: pod["metadata"].update(creationTimestamp=kubelet.BEGAN)
+
+    def start_standby(self):
+        self.standby = Harness(a_fleet(*NODES))
+        self.standby.api = self.standby.state.api = self.api
+        self.standby.state.rng.seed(0)
+        self.deliver()
+
+    def deliver(self):
+        for replica in (self.leader, self.standby):
+            replica.state.stores.observe_sandbox(copy.deepcopy(self.leader.sandbox()))
+            for pod in self.pods():
+                replica.deliver_pod_event(pod)
+
+    def pods(self):
+        return [
+            each
+            for each in self.api.objects.values()
+            if each["metadata"].get("ownerReferences", [{}])[0].get("uid") == UID
+        ]
+
+    def phase(self):
+        return next((pod["status"]["phase"] for pod in self.pods()), None)
+
+    def is_live(self):
+        return self.phase() in {"Pending", "Running"}
+
+    def is_deleting(self):
+        return any("deletionTimestamp" in pod["metadata"] for pod in self.pods())
+
+    def report(self, status):
+        (pod,) = self.pods()
+        pod["status"], pod["metadata"]["resourceVersion"] = status, self.api.next_version()
+        self.deliver()
+
+    def stop(self, code, **fields):
+        self.report(kubelet.stopped(self.pods()[0]["status"], code, **fields))
+
+    # --- the operator and the user ---
+
+    @rule(times=st.integers(1, 4), seconds=st.sampled_from([1, 700]))
+    def reconcile(self, times, seconds):
+        self.leader.now_s += seconds
+        for _ in range(times):
+            self.loop.run_until_complete(self.leader.step(UID))
+            self.deliver()
+            self.judge()
+        if times > 1 and self.write_error is None:
+            self.unrecorded_changes = 0
+
+    @rule()
+    def settle(self):
+        self.write_error = None
+        self.reconcile(3, 1)
+        if self.is_deleting():
+            self.delete_gracefully(143)
+            self.remove_pod()
+        self.reconcile(3, 400)
+
+    @rule(error=st.sampled_from([None, BUSY, LOST_RESPONSE]))
+    def set_write_error(self, error):
+        self.write_error = error
+
+    @rule()
+    def change_leader(self):
+        self.leader, self.failed_starts = self.standby, 0
+        self.start_standby()
+        self.unrecorded_changes += 1
+        self.life.is_excused |= self.unrecorded_changes > 1
+
+    @rule()
+    def suspend_or_resume(self):
+        self.leader.edit(suspended=not self.leader.sandbox()["spec"].get("suspended"))
+        self.deliver()
+
+    # --- the node ---
+
+    @precondition(lambda self: self.phase() == "Pending")
+    @rule(only_init=st.booleans())
+    def start(self, only_init):
+        self.life.ran = True
+        if self.kind == "init" and only_init:
+            self.report(kubelet.status("Pending", kubelet.waiting("PodInitializing"), kubelet.RUNNING))
+        else:
+            self.life.main_ran, self.failed_starts = True, 0
+            self.report(kubelet.status("Running", kubelet.RUNNING, kubelet.exited(0) if self.kind == "init" else None))
+
+    @precondition(lambda self: self.phase() == "Pending" and not self.life.ran and not self.is_deleting())
+    @rule(is_final=st.booleans())
+    def fail_to_start(self, is_final):
+        if is_final:
+            self.failed_starts += 1
+            self.report(kubelet.status("Failed", kubelet.exited(128, "StartError")))
+        else:
+            self.report(kubelet.status("Pending", kubelet.waiting("ErrImagePull")))
+
+    @precondition(lambda self: self.phase() == "Running" and not self.is_deleting())
+    @rule(how=st.sampled_from(["success", "failure", "disk"]))
+    def end_by_itself(self, how):
+        self.life.result = "Succeeded" if how == "success" else "Failed"
+        self.stop(
+            int(how != "success"), **({"reason": "Evicted", "message": kubelet.OWN_DISK} if how == "disk" else {})
+        )
+
+    @precondition(is_live)
+    @rule(code=CODES)
+    def reject(self, code):
+        self.life.is_cleared = not self.life.ran
+        is_hidden = self.phase() == "Running" and code == 0
+        self.report(kubelet.rejected_then_exited_with_0() if is_hidden else kubelet.REJECTED)
+
+    @precondition(is_live)
+    @rule(code=CODES)
+    def evict(self, code):
+        self.life.was_evicted = self.life.ran
+        reason = {"reason": "Evicted", "message": kubelet.LOW_ON_MEMORY} if code else {}
+        self.stop(code, conditions=kubelet.disrupted("TerminationByKubelet", kubelet.LOW_ON_MEMORY), **reason)
+
+    @precondition(is_live)
+    @rule(fails_to_start=st.booleans(), changes_leader=st.booleans())
+    def fail_on_every_node(self, fails_to_start, changes_leader):
+        for _ in range(7):
+            if self.phase() == "Pending" and fails_to_start and not self.life.ran and not self.is_deleting():
+                self.fail_to_start(is_final=True)
+            elif self.is_live():
+                self.start(only_init=False)
+                self.evict(143)
+            self.settle()
+            if self.has_ended:
+                return
+            if changes_leader:
+                self.change_leader()
+
+    @precondition(lambda self: self.phase() == "Running")
+    @rule()
+    def reboot(self):
+        if self.kind == "init":
+            self.report(kubelet.status("Pending", kubelet.waiting("PodInitializing"), kubelet.RUNNING))
+        else:
+            self.report(kubelet.status("Failed", kubelet.exited(255, "Unknown")))
+
+    @precondition(pods)
+    @rule(code=CODES)
+    def delete_gracefully(self, code):
+        self.pods()[0]["metadata"]["deletionTimestamp"] = kubelet.LATER
+        self.report(self.pods()[0]["status"])
+        if self.is_live():
+            self.life.is_cleared = not self.life.ran
+            self.stop(code)
+
+    @precondition(pods)
+    @rule()
+    def remove_pod(self):
+        (pod,) = self.pods()
+        self.leader.remove_pod(pod["metadata"]["name"])
+        self.standby.deliver_pod_event(pod, deleted=True)
+
+    # --- the promises ---
+
+    @invariant()
+    def has_at_most_one_pod(self):
+        assert len(self.pods()) <= 1
+
+    def judge(self):
+        status = self.leader.status()
+        reasons = {each["reason"] for each in status.get("conditions", ())}
+        if "Suspended" in reasons:
+            self.life.is_excused, self.evictions, self.failed_starts = True, 0, 0
+        for pod in self.pods():
+            if pod["metadata"]["uid"] != self.life.uid:
+                self.judge_new_pod(pod)
+        if status.get("phase") in {"Succeeded", "Failed"} and not self.has_ended:
+            self.has_ended, life = True, self.life
+            if not life.is_excused:
+                assert status["phase"] == (life.result or "Failed")
+                assert not life.is_cleared, "it was given up although it has not run"
+                assert not (life.main_ran and "StartDeadlineExceeded" in reasons), "the deadline outlived the start"
+
+    def judge_new_pod(self, pod):
+        assert not self.has_ended
+        if not self.life.is_excused:
+            self.evictions += self.life.was_evicted
+            assert not (self.life.ran and self.recovery == "Never"), "it runs twice"
+            assert not self.life.result, "its own end was not final"
+            assert self.evictions < 5
+            assert self.failed_starts < 3
+        is_warm = pod["status"]["phase"] == "Running"
+        self.life = Life(pod["metadata"]["uid"], ran=is_warm, main_ran=is_warm)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(120 + SEQUENCES)
+@pytest.mark.parametrize("half", [0, 1])
+def test_promises_hold_in_any_order_of_events(half):
+    machine = seed(2 * int(os.environ.get("SANDBERTH_SEED", "1")) + half)(Lifecycle)
+
+    run_state_machine_as_test(machine, settings=settings(max_examples=SEQUENCES // 2, stateful_step_count=12))
