@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping
 
-from sandberth.core.constraints import Constraints
-from sandberth.core.fit import UNCONSTRAINED, Requirements
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.ledger import Ledger, PodAllocation
-from sandberth.core.node import Allocatable, NodeFacts, NodeSettings, Taint
-from sandberth.core.report import Report
+from sandberth.core.accounting.ledger import Ledger, PodAllocation
+from sandberth.core.nodes.constraints import Constraints
+from sandberth.core.nodes.facts import Allocatable, NodeFacts, NodeSettings, Taint
+from sandberth.core.nodes.report import Report
+from sandberth.core.placement.fit import UNCONSTRAINED, Requirements
+from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.resources import Requests, Resources
 
 GIB = 1024**3

@@ -1,6 +1,6 @@
 """Generates the documentation's list of reasons why placement can reject a node."""
 
-from sandberth.core.constraints import Rejection
+from sandberth.core.nodes.constraints import Rejection
 
 
 def reasons() -> str:

@@ -16,9 +16,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.sampling import Sampler
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import Sampler
 
 # The flag values chosen at installation are stored in an annotation, as lines of KEY=VALUE.
 INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"

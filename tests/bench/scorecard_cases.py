@@ -10,8 +10,8 @@ from random import Random
 from typing import NamedTuple
 
 from sandberth.core.evenness import coefficient_of_variation
-from sandberth.core.fit import divided_cpu
-from sandberth.core.parameters import Parameters
+from sandberth.core.placement.fit import divided_cpu
+from sandberth.core.placement.parameters import Parameters
 from sandberth.lab.burst.background import background_millicores
 
 GIB = 2**30

@@ -11,7 +11,7 @@ from sandberth.control.dashboard.history import shares_of, spread_of
 from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
 from sandberth.control.dashboard.rows import Rows
 from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
-from sandberth.core.fleet import Fleet
+from sandberth.core.placement.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
 from sandberth.kube.resources.sandbox import Candidate, Decision

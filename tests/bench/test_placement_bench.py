@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from sandberth.core.constraints import Constraints
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import place
-from sandberth.core.sampling import Sampler
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Constraints
+from sandberth.core.placement.bestofk import place
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import Sampler
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
 
 pytestmark = pytest.mark.bench

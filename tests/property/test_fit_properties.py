@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandberth.core.fit import divided_cpu, shortage
-from sandberth.core.ledger import PodAllocation
-from sandberth.core.node import Allocatable
+from sandberth.core.accounting.ledger import PodAllocation
+from sandberth.core.nodes.facts import Allocatable
+from sandberth.core.placement.fit import divided_cpu, shortage
 from sandberth.core.resources import Requests, Resources
 from tests.builders import a_fleet, a_node, some_requirements
 

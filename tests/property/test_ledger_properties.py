@@ -12,8 +12,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
 
-from sandberth.core.ledger import Ledger, PodAllocation
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.ledger import Ledger, PodAllocation
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import Requests, Resources
 from tests.builders import NOW_S, a_report
 from tests.prove.sums import verify_sums

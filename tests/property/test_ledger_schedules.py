@@ -14,7 +14,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from sandberth.core.report import Report
+from sandberth.core.nodes.report import Report
 from tests.prove import cases
 from tests.prove.checks import ledger_state
 from tests.prove.mutants import MUTANTS, Mutant

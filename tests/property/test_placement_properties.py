@@ -8,17 +8,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from sandberth.core.eligibility import rejection
-from sandberth.core.fit import Requirements, shortage
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.ledger import Ledger, PodAllocation
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import Allocatable
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose, place, score
+from sandberth.core.accounting.ledger import Ledger, PodAllocation
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.facts import Allocatable
+from sandberth.core.placement.bestofk import choose, place, score
+from sandberth.core.placement.eligibility import rejection
+from sandberth.core.placement.fit import Requirements, shortage
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import MAX_CARDS_PER_NODE, Sampler
+from sandberth.core.placement.spare import divide
 from sandberth.core.resources import Requests, Resources
-from sandberth.core.sampling import MAX_CARDS_PER_NODE, Sampler
-from sandberth.core.spare import divide
 from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
 from tests.prove.sums import verify_sums
 

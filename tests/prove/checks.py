@@ -18,9 +18,9 @@ from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any
 
-from sandberth.core.account import Account
-from sandberth.core.ledger import PLACEHOLDER_KEY_PREFIX, Ledger
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.ledger import PLACEHOLDER_KEY_PREFIX, Ledger
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import Resources
 from tests.prove.knowledge import ZOMBIE_AT, Knowledge
 from tests.prove.simulated_cluster import Pod, SimulatedCluster, total

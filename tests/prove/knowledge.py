@@ -6,7 +6,7 @@ node's last complete report, and how often reports have listed or omitted each a
 
 from collections.abc import Mapping
 
-from sandberth.core.report import Report
+from sandberth.core.nodes.report import Report
 from sandberth.core.resources import Resources
 from sandberth.kube.resources.pods import PodFacts
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from sandberth.core.ledger import Ledger, PodAllocation
-from sandberth.core.report import Report
+from sandberth.core.accounting.ledger import Ledger, PodAllocation
+from sandberth.core.nodes.report import Report
 from sandberth.kube.resources.pods import PodFacts
 from tests.prove import cases
 from tests.prove.prove import first_fault

@@ -14,7 +14,7 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from random import Random
 from typing import Any
 
-from sandberth.core.ledger import Ledger
+from sandberth.core.accounting.ledger import Ledger
 from tests.prove.checks import InvariantError, ledger_state
 from tests.prove.rules import WEIGHTS, Schedule
 from tests.prove.simulated_operator import SimulatedOperator, facts_as_answers

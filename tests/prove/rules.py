@@ -6,7 +6,7 @@ at the moment does nothing.
 
 from dataclasses import replace
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from tests.prove.checks import InvariantError, check, check_settled, check_sums, ledger_state
 from tests.prove.creating import Creating
 from tests.prove.simulated_cluster import REQUESTS, SIZES, Pod, Request

@@ -6,7 +6,7 @@ This module does not use the ledger. The operator learns the state only from res
 from dataclasses import dataclass, field
 
 from sandberth.core.errors import SandberthError
-from sandberth.core.report import Report
+from sandberth.core.nodes.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.resources.pods import PodFacts

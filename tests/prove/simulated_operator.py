@@ -20,9 +20,9 @@ from sandberth.control.queue.limiter import Limiter
 from sandberth.control.scheduling import binder
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
+from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import SandberthError
-from sandberth.core.images import Images
-from sandberth.core.ledger import Ledger
+from sandberth.core.nodes.images import Images
 from sandberth.core.resources import Resources
 from sandberth.kube.api.store import Store
 from sandberth.kube.resources.pods import PodFacts

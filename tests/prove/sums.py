@@ -2,8 +2,8 @@
 
 from operator import attrgetter
 
-from sandberth.core.account import Account
-from sandberth.core.ledger import Ledger
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
 
 RUNNING_SUMS = (

@@ -34,7 +34,7 @@ from sandberth.control.nodes.metrics import NODE_METRICS
 from sandberth.control.scores.process import Extender
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.constraints import Rejection
+from sandberth.core.nodes.constraints import Rejection
 from sandberth.flags import INSTALLED_ANNOTATION, Flags, read
 from sandberth.kube import names
 from sandberth.kube.api.client import Client

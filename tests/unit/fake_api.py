@@ -13,7 +13,7 @@ from sandberth.control.queue.limiter import Limiter
 from sandberth.control.sandboxes.controller import SandboxController
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.fleet import Fleet
+from sandberth.core.placement.fleet import Fleet
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.resources.pods import convert_pod

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.sampling import Sampler
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import Sampler
 from sandberth.flags import KEYS, Flags, read, read_configmap
 from tests.wrongflags import WRONG
 

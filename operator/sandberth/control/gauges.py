@@ -16,9 +16,9 @@ from sandberth.control.dashboard.history import shares_of
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.sandboxes.controller import SandboxController
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.evenness import evenness
-from sandberth.core.modes import AccountingMode
-from sandberth.core.report import Freshness
+from sandberth.core.nodes.report import Freshness
 from sandberth.kube.api.informer import Informer
 from sandberth.kube.names import Phase, PlacedReason
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from sandberth.core.errors import SandberthError
-from sandberth.core.node import NodeFacts
+from sandberth.core.nodes.facts import NodeFacts
 from sandberth.core.resources import Resources
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError, Unreachable

@@ -11,9 +11,9 @@ from sandberth.control.dashboard.history import History, Spread, shares_of, spre
 from sandberth.control.dashboard.pagedata import Process, Queues, snapshot
 from sandberth.control.dashboard.rows import Row, Rows
 from sandberth.control.telemetry.decisions import DecisionLog
-from sandberth.core.account import Account
-from sandberth.core.constraints import Rejection
-from sandberth.core.fleet import Fleet
+from sandberth.core.accounting.account import Account
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.fleet import Fleet
 from sandberth.core.resources import Resources
 from sandberth.flags import Flags
 from sandberth.kube.resources.sandbox import Candidate, Decision

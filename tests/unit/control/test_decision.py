@@ -27,9 +27,9 @@ from sandberth.control.sandboxes.status import Stamp, waiting_status
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.control.settings import Settings
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import NodeSettings, Taint
-from sandberth.core.parameters import Parameters
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.facts import NodeSettings, Taint
+from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.names import MissReason, Network, PlacedReason
 from sandberth.kube.resources.pods import convert_pod
 from sandberth.kube.resources.sandbox import Sandbox

@@ -8,7 +8,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.images import Presence, full_name
+from sandberth.core.nodes.images import Presence, full_name
 from tests.unit.control.pool_harness import POOL_UID, PoolHarness
 from tests.unit.fake_api import Harness
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod

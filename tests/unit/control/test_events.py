@@ -10,7 +10,7 @@ from sandberth.control.nodes.events import report_zombies
 from sandberth.control.sandboxes.events import REPORT_AFTER_SECONDS, report_long_waits
 from sandberth.control.telemetry.events import AGAIN_SECONDS, BURST, SECONDS_EACH, About, Events
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.fleet import Node
+from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.errors import ApiError
 from tests.builders import a_fleet, a_node, a_report, a_size
 from tests.unit.fake_api import Harness

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.core.node import Taint
+from sandberth.core.nodes.facts import Taint
 from tests.builders import a_fleet, a_node
 from tests.unit.fake_api import Harness
 

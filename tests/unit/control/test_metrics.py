@@ -12,9 +12,9 @@ from sandberth.control.cache.stores import NEW, OTHER, CachedSandbox, cached_san
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
-from sandberth.core.constraints import Rejection
-from sandberth.core.modes import AccountingMode
-from sandberth.core.placement import NodeChoice
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.paths import resource_of
 from tests.builders import a_node, a_pod, a_report, a_size

@@ -7,7 +7,7 @@ import pytest
 
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.pools.controller import PoolController
-from sandberth.core.constraints import ARCHITECTURE_LABEL
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from sandberth.kube.podbuilding import launcher

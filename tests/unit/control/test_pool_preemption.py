@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.control.pools.conflicts import Conflicts
 from sandberth.control.pools.preemption import Preemption
-from sandberth.core.preemption import Demand
+from sandberth.core.placement.preemption import Demand
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
 from tests.builders import GIB, some_requirements

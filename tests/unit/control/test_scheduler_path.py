@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.core.constraints import Rejection
+from sandberth.core.nodes.constraints import Rejection
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import claim_path, volume_path
 from sandberth.kube.names import NODE_NAME_ANNOTATION, PlacedReason

@@ -6,8 +6,8 @@ from random import Random
 from sandberth.control.scores import history as history_module
 from sandberth.control.scores.history import History, Scored
 from sandberth.control.telemetry.decisions import DecisionLog
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose
+from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.parameters import Parameters
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
 
 

@@ -16,7 +16,7 @@ from sandberth.control.scores.scorer import Scorer
 from sandberth.control.scores.server import ExtenderServer
 from sandberth.control.settings import ScoreSettings, Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.node import Taint
+from sandberth.core.nodes.facts import Taint
 from sandberth.flags import Flags
 from sandberth.kube import names
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size

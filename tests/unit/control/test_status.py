@@ -10,10 +10,10 @@ from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.messages import exit_message, loss_message
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
-from sandberth.core.constraints import Rejection
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice, choose
-from sandberth.core.sampling import Sampler
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice, choose
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import Sampler
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, SandboxStatus

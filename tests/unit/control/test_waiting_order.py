@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from sandberth.core.node import NodeSettings
+from sandberth.core.nodes.facts import NodeSettings
 from sandberth.kube.api.errors import ApiError
 from tests.builders import GIB, a_fleet, a_node, an_allocatable
 from tests.unit.control.test_priorities import PriorityClasses

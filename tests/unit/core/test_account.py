@@ -2,10 +2,10 @@
 
 import pytest
 
-from sandberth.core.account import MAX_TOMBSTONES, Account, Allocation, AllocationState
-from sandberth.core.ledger import Ledger
-from sandberth.core.modes import AccountingMode
-from sandberth.core.report import Freshness
+from sandberth.core.accounting.account import MAX_TOMBSTONES, Account, Allocation, AllocationState
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.report import Freshness
 from sandberth.core.resources import ZERO, Requests, Resources
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size, some_requests
 

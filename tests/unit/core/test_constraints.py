@@ -4,8 +4,8 @@ from dataclasses import fields
 
 import pytest
 
-from sandberth.core.constraints import Constraints, Rejection, Requirement, Term, Toleration
-from sandberth.core.node import Taint
+from sandberth.core.nodes.constraints import Constraints, Rejection, Requirement, Term, Toleration
+from sandberth.core.nodes.facts import Taint
 from tests.builders import a_node
 
 GPU = Taint("vendor/gpu", "yes", "NoSchedule")

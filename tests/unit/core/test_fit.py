@@ -2,10 +2,10 @@
 
 import pytest
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements, divided_cpu, shortage
-from sandberth.core.fleet import Node
-from sandberth.core.node import Allocatable
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.facts import Allocatable
+from sandberth.core.placement.fit import Requirements, divided_cpu, shortage
+from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests, Resources
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold, some_requirements
 

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.ledger import Ledger
-from sandberth.core.node import NodeFacts
-from sandberth.core.sampling import NodeSet
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.facts import NodeFacts
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.sampling import NodeSet
 from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, hold, settings_of
 
 NODE = "uid-of-node-a"

@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.health import Start
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import place
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.health import Start
+from sandberth.core.placement.bestofk import place
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import ZERO, Requests
 from tests.builders import NOW_S, a_fleet, a_node
 

@@ -4,8 +4,8 @@ import pickle
 
 import pytest
 
-from sandberth.core import images as module
-from sandberth.core.images import Images, ImageUse, Presence, full_name, full_names
+from sandberth.core.nodes import images as module
+from sandberth.core.nodes.images import Images, ImageUse, Presence, full_name, full_names
 
 ABSENT, PULLING, PRESENT = Presence
 DIGEST = "sha256:" + "a" * 64

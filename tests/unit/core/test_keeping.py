@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from sandberth.core.constraints import Constraints, Rejection
-from sandberth.core.keeping import KeptRoom, Waiter
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import place
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Constraints, Rejection
+from sandberth.core.placement.bestofk import place
+from sandberth.core.placement.keeping import KeptRoom, Waiter
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_size, an_allocatable, hold, some_requirements
 

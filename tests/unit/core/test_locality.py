@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.evenness import coefficient_of_variation
-from sandberth.core.images import ImageUse, Presence
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import Taint
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose, choose_among, place
+from sandberth.core.nodes.facts import Taint
+from sandberth.core.nodes.images import ImageUse, Presence
+from sandberth.core.placement.bestofk import choose, choose_among, place
+from sandberth.core.placement.parameters import Parameters
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold, some_requirements
 
 GB = 10**9

@@ -6,15 +6,15 @@ from random import Random
 
 import pytest
 
-from sandberth.core.constraints import Constraints, Rejection, Requirement, Term, Toleration
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import NodeFacts, Taint
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice, choose, place, score
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Constraints, Rejection, Requirement, Term, Toleration
+from sandberth.core.nodes.facts import NodeFacts, Taint
+from sandberth.core.placement.bestofk import NodeChoice, choose, place, score
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import Sampler
 from sandberth.core.resources import Requests
-from sandberth.core.sampling import Sampler
 from tests.builders import (
     GIB,
     NOW_S,

@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.eligibility import admits_claim, can_ever_fit, rejection
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose_among, place
-from sandberth.core.preemption import Demand, Plan
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import choose_among, place
+from sandberth.core.placement.eligibility import admits_claim, can_ever_fit, rejection
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.core.requests import Container, PodShape, effective_requests
 from sandberth.core.resources import Requests
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements

@@ -2,8 +2,8 @@
 
 import pytest
 
-from sandberth.core.account import Account
-from sandberth.core.report import Freshness
+from sandberth.core.accounting.account import Account
+from sandberth.core.nodes.report import Freshness
 from tests.builders import NOW_S, a_report
 
 

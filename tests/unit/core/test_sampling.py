@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.sampling import MAX_CARDS_PER_NODE, NodeSet, Sampler
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.sampling import MAX_CARDS_PER_NODE, NodeSet, Sampler
 from tests.builders import a_fleet, a_node, an_allocatable
 
 

@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from sandberth.core.constraints import Constraints, Rejection
-from sandberth.core.images import ImageUse, Presence
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import Taint
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose, choose_among, evaluate_all, place
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Constraints, Rejection
+from sandberth.core.nodes.facts import Taint
+from sandberth.core.nodes.images import ImageUse, Presence
+from sandberth.core.placement.bestofk import choose, choose_among, evaluate_all, place
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.spare import divide
 from sandberth.core.resources import Requests
-from sandberth.core.spare import divide
 from tests.builders import (
     GIB,
     NOW_S,

@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
-from sandberth.core.account import Account
-from sandberth.core.ledger import Ledger
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose
-from sandberth.core.report import Report
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.usage import UsageFraction
+from sandberth.core.nodes.report import Report
+from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
-from sandberth.core.usage import UsageFraction
 from tests.builders import (
     NOW_S,
     a_fleet,

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from sandberth.core.node import Allocatable, NodeFacts, Taint
+from sandberth.core.nodes.facts import Allocatable, NodeFacts, Taint
 from sandberth.kube.api.store import Key
 from sandberth.kube.resources.nodes import convert_node, decode_node, node_facts, node_key
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from sandberth.control.scheduling.requirements import requirements_of
-from sandberth.core.constraints import Constraints
+from sandberth.core.nodes.constraints import Constraints
 from sandberth.kube import names
 from sandberth.kube.podbuilding.building import build_pod
 from sandberth.kube.podbuilding.pinning import pin

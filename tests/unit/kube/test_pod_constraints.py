@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from sandberth.core.constraints import Rejection, Requirement, Term, Toleration
+from sandberth.core.nodes.constraints import Rejection, Requirement, Term, Toleration
 from sandberth.kube.resources.constraints import (
     RuntimeClass,
     _Scheduling,

@@ -17,7 +17,9 @@ def run_python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("module", ["sandberth", "sandberth.core", "sandberth.core.placement", "sandberth.flags"])
+@pytest.mark.parametrize(
+    "module", ["sandberth", "sandberth.core", "sandberth.core.placement.bestofk", "sandberth.flags"]
+)
 def test_core_modules_do_not_import_kopf_kubernetes_or_aiohttp(module: str) -> None:
     done = run_python(f"import {module}; {LIST_HEAVY}")
 

@@ -13,7 +13,7 @@ from sandberth.cli.dashboard.command import cluster_of
 from sandberth.cli.inspection.querying import query_snapshot
 from sandberth.cli.inspection.what_if import example, obstacle_entry, print_starts, starts_entry
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of
-from sandberth.core.constraints import Rejection
+from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.quantity import format_cpu
 from sandberth.core.wording import counted
 from sandberth.kube import names

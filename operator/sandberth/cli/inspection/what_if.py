@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sandberth.cli.inspection.analysis.estimate import Estimate
     from sandberth.cli.inspection.analysis.obstacles import Obstacle
     from sandberth.cli.inspection.analysis.warmstarts import Starts
-    from sandberth.core.parameters import Parameters
+    from sandberth.core.placement.parameters import Parameters
     from sandberth.kube.resources.sandbox import Sandbox
 
 _COLUMNS = (Column("NODE"), Column("NOW", is_number=True), Column("MORE", is_number=True), Column(""))

@@ -13,7 +13,7 @@ import typer
 from sandberth.cli.common.outcome import interruptible
 from sandberth.cli.common.output import TableOrJson
 from sandberth.core.errors import SandberthError
-from sandberth.core.sampling import Sampler
+from sandberth.core.placement.sampling import Sampler
 from sandberth.core.wording import counted
 from sandberth.lab.bench.parameters import Arrivals
 from sandberth.lab.sim import options

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from sandberth.core.health import Start
-from sandberth.core.images import ImageUse, Presence
-from sandberth.core.ledger import PodAllocation
+from sandberth.core.accounting.ledger import PodAllocation
+from sandberth.core.nodes.health import Start
+from sandberth.core.nodes.images import ImageUse, Presence
+from sandberth.core.nodes.report import Report
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
-from sandberth.core.report import Report
 from sandberth.core.resources import Resources
 from sandberth.kube.resources.nodecapacity import Amounts, StoredReport
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts

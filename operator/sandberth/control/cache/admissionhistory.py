@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from math import ceil, inf
 from typing import Any
 
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores
 from sandberth.kube.podbuilding.admitted import changes_placement
 from sandberth.kube.resources.pods import PodFacts

@@ -18,8 +18,8 @@ from sandberth.control.settings import Settings
 from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.control.telemetry.events import Events
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.fleet import Fleet
-from sandberth.core.ledger import Ledger
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.placement.fleet import Fleet
 from sandberth.flags import Flags
 from sandberth.kube.api.paths import namespace_path
 from sandberth.kube.resources.network import decode_namespace

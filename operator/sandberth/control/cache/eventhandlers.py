@@ -11,8 +11,8 @@ from typing import Protocol, TypeGuard
 from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of, start_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.stores import CachedSandbox
-from sandberth.core.fleet import Node as FleetNode
-from sandberth.core.node import NodeSettings
+from sandberth.core.nodes.facts import NodeSettings
+from sandberth.core.placement.fleet import Node as FleetNode
 from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
 from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts, decode_pod

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from sandberth.control.cache.claimbursts import ClaimBursts
 from sandberth.control.cache.stores import CachedSandbox
-from sandberth.core.ledger import Ledger
+from sandberth.core.accounting.ledger import Ledger
 from sandberth.kube.names import Network, Phase
 from sandberth.kube.podbuilding.matching import Shape
 from sandberth.kube.podbuilding.warmpod import slot_of

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from sandberth.core.evenness import evenness
-from sandberth.core.fleet import Fleet
+from sandberth.core.placement.fleet import Fleet
 
 INTERVAL_SECONDS = 5.0
 LENGTH = 361  # The dashboard's history keeps half an hour of samples, including the first and the last.

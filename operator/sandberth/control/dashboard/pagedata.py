@@ -13,8 +13,8 @@ from sandberth.control.dashboard.history import Spread
 from sandberth.control.dashboard.pools import PoolRow
 from sandberth.control.dashboard.rows import FIELDS, Row
 from sandberth.control.telemetry.decisions import Entry
-from sandberth.core.fleet import Fleet
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.fleet import Fleet
 from sandberth.flags import Flags
 from sandberth.kube.names import FreshReason
 

@@ -4,8 +4,8 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from sandberth.control.nodes.capacities import fresh_reason, schedulable_reason
-from sandberth.core.account import Account
-from sandberth.core.fleet import Fleet, Node
+from sandberth.core.accounting.account import Account
+from sandberth.core.placement.fleet import Fleet, Node
 
 
 class Row(NamedTuple):

@@ -6,14 +6,14 @@ from typing import Any
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.core.account import Account
-from sandberth.core.constraints import Rejection
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.errors import SandberthError
-from sandberth.core.fleet import Node
-from sandberth.core.health import Health
-from sandberth.core.modes import AccountingMode
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.health import Health
+from sandberth.core.nodes.report import Freshness
+from sandberth.core.placement.fleet import Node
 from sandberth.core.quantity import format_bytes, format_cpu
-from sandberth.core.report import Freshness
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import capacity_path, node_path

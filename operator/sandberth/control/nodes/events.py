@@ -3,7 +3,7 @@
 from sandberth.control.cache.cluster import State
 from sandberth.control.nodes.capacities import failing_message
 from sandberth.control.telemetry.events import About
-from sandberth.core.fleet import Node
+from sandberth.core.placement.fleet import Node
 from sandberth.flags import low_overcommit
 from sandberth.kube import names
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from sandberth.control.nodes.capacities import schedulable_reason
-from sandberth.core.account import Account
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.parameters import Parameters
+from sandberth.core.accounting.account import Account
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Resources
 
 

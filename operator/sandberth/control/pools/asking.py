@@ -8,8 +8,8 @@ from sandberth.control.pools.memory import PoolMemory
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.autoscalers import ask_for_node
-from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
-from sandberth.core.node import Allocatable, NodeFacts
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
+from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.kube.podbuilding import launcher
 from sandberth.kube.podbuilding.template import scheduler_features
 from sandberth.kube.podbuilding.unbound import as_unbound

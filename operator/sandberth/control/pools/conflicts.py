@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, ClearedNode
 from sandberth.control.scheduling.neighbours import repelling_nodes
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.preemption import fits_by_requests
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.preemption import fits_by_requests
 from sandberth.core.resources import ZERO
 from sandberth.kube import names
 from sandberth.kube.api.paths import pod_path

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.memory import PoolMemory
-from sandberth.core.eligibility import admits
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.eligibility import admits
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts

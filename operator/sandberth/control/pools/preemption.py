@@ -17,9 +17,9 @@ from sandberth.control.pools.conflicts import Conflicts
 from sandberth.control.scheduling.quota import counts_warm_pod, quota_name, quota_victims
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.preemption import Demand, Plan
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.core.resources import ZERO
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, quota_path

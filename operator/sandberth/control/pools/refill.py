@@ -18,12 +18,12 @@ from sandberth.control.scheduling.admission import RECHECK_SECONDS
 from sandberth.control.scheduling.attempt import Attempt, Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.control.scheduling.explanation import no_node_message
-from sandberth.core.constraints import ARCHITECTURE_LABEL, Rejection
-from sandberth.core.eligibility import admits
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.placement import NodeChoice, place
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, Rejection
+from sandberth.core.placement.bestofk import NodeChoice, place
+from sandberth.core.placement.eligibility import admits
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import Outcome, outcome_of, pause_after
 from sandberth.kube.names import PlacedReason, PoolReason

@@ -7,9 +7,9 @@ the replacements counted, and a needed node has room.
 from sandberth.control.cache.cluster import State
 from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory
-from sandberth.core.fit import Requirements
-from sandberth.core.placement import choose
-from sandberth.core.spare import divide
+from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.spare import divide
 from sandberth.kube.resources.pods import PodFacts
 
 # The newest needed node becomes spare and needed again as the load wavers. Its Pods should not leave each time.

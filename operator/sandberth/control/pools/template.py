@@ -5,8 +5,8 @@ from typing import Any
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.pools.memory import PoolMemory
-from sandberth.core.fit import Requirements
-from sandberth.core.node import NodeFacts
+from sandberth.core.nodes.facts import NodeFacts
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.podbuilding.warmpod import build_warm_pod, slot_name
 from sandberth.kube.resources.sandboxpool import SandboxPool

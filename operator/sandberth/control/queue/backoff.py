@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from math import inf
 from random import Random
 
-from sandberth.core.constraints import ARCHITECTURE_LABEL
-from sandberth.core.fleet import Node
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
+from sandberth.core.placement.fleet import Node
 from sandberth.kube.api.retries import Failure, pause_of, pause_seconds
 from sandberth.kube.names import PlacedReason
 from sandberth.kube.resources.sandbox import SandboxSpec

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from sandberth.control.queue.backoff import Backoff, ExcludedNodes
 from sandberth.control.scheduling.attempt import Attempts, PodTimer
 from sandberth.control.scheduling.warmstart import Hit
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.resources.pods import PodFacts
 
 

@@ -9,8 +9,8 @@ from sandberth.control.sandboxes.endings import (
     cause_of,
     may_have_run,
 )
-from sandberth.core.constraints import ARCHITECTURE_LABEL
-from sandberth.core.fleet import Fleet
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
+from sandberth.core.placement.fleet import Fleet
 from sandberth.core.quantity import bytes_text
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts

@@ -27,7 +27,7 @@ from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 

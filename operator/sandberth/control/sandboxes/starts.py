@@ -12,8 +12,8 @@ from sandberth.control.sandboxes.endings import MAX_FAILED_STARTS, Cause, Ending
 from sandberth.control.sandboxes.result import DONE, Result
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.requirements import Validator
-from sandberth.core.eligibility import can_ever_fit, rejection
-from sandberth.core.health import HICCUP_SECONDS
+from sandberth.core.nodes.health import HICCUP_SECONDS
+from sandberth.core.placement.eligibility import can_ever_fit, rejection
 from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts
 
 # Registries and runtimes word it differently that an image does not exist. Each wording has a space, so that the

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.core.resources import Resources
 from sandberth.kube.names import ENDING_PHASES, Phase, PlacedReason, ReadyReason, SandboxCondition

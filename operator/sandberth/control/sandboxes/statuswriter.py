@@ -16,7 +16,7 @@ from sandberth.control.sandboxes.events import reference_to
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.work import Work
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import QUEUED, Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.objects import Condition, utc

@@ -16,10 +16,10 @@ from sandberth.control.scheduling.priorities import Priorities
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.keeping import KeptRoom, Waiter
-from sandberth.core.preemption import Demand
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.keeping import KeptRoom, Waiter
+from sandberth.core.placement.preemption import Demand
 from sandberth.kube.api.retries import Failure, failure_of, pause_after, retry_after_seconds
 from sandberth.kube.names import PlacedReason, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted

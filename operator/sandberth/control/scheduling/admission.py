@@ -13,7 +13,7 @@ from sandberth.control.cache.warmpods import Admitted
 from sandberth.control.scheduling.quota import is_already_exceeded, is_quota_error
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import Outcome, outcome_of
 from sandberth.kube.names import RunAs

@@ -1,13 +1,13 @@
 """Asks node autoscalers for a node, and says when they will see no need for one."""
 
 from sandberth.control.cache.cluster import State
-from sandberth.core.constraints import Rejection
-from sandberth.core.eligibility import rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice
-from sandberth.core.preemption import fits_by_requests
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.eligibility import rejection
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.preemption import fits_by_requests
 from sandberth.kube.podbuilding.unbound import unschedulable_patch
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.pods import PodFacts, convert_pod

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.quantity import format_cpu
 from sandberth.kube.resources.sandbox import MAX_CANDIDATES, Candidate, Decision, DecisionFlags
 

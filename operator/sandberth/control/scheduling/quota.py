@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from sandberth.control.queue.quota import QuotaDemand
-from sandberth.core.constraints import Requirement
+from sandberth.core.nodes.constraints import Requirement
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec

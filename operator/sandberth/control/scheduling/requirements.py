@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 
 from sandberth.control.cache.cluster import State
-from sandberth.core.constraints import Term
-from sandberth.core.fit import Requirements
+from sandberth.core.nodes.constraints import Term
+from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube import names

@@ -4,11 +4,11 @@ from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
-from sandberth.core.eligibility import Tier, admits_claim, tier_of
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.placement import NodeChoice, choose, choose_among
-from sandberth.core.pressure import exceeds_ceiling
+from sandberth.core.placement.bestofk import NodeChoice, choose, choose_among
+from sandberth.core.placement.eligibility import Tier, admits_claim, tier_of
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.pressure import exceeds_ceiling
 from sandberth.kube.defaults import IDLE_COMMANDS
 from sandberth.kube.names import MissReason, Network
 from sandberth.kube.podbuilding.building import pod_metadata

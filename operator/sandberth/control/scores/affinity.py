@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from sandberth.core.fleet import Fleet
+from sandberth.core.placement.fleet import Fleet
 from sandberth.kube.resources.constraints import constraints_of
 
 # The limit on label comparisons for one Pod's preferred node affinity. A costlier affinity is ignored, so that it

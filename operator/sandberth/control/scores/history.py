@@ -10,9 +10,9 @@ import msgspec
 
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
-from sandberth.core.fit import Requirements
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice
+from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.sandbox import Decision
 

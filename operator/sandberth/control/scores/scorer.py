@@ -12,15 +12,15 @@ from sandberth.control.scores.history import History, Scored
 from sandberth.control.scores.inprogress import InProgress
 from sandberth.control.scores.protocol import MAX_SCORE, InvalidRequestError, Request, encode_scores
 from sandberth.control.settings import ScoreSettings
-from sandberth.core.account import LEAST_SCORED_CPU
-from sandberth.core.constraints import Constraints
+from sandberth.core.accounting.account import LEAST_SCORED_CPU
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.modes import AccountingMode
-from sandberth.core.placement import NodeChoice, choose_among
+from sandberth.core.nodes.constraints import Constraints
+from sandberth.core.placement.bestofk import NodeChoice, choose_among
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.sampling import Sampler
 from sandberth.core.resources import Resources
-from sandberth.core.sampling import Sampler
 from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER, preferences
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.podmodel import Pod

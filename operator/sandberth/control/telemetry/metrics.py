@@ -19,10 +19,10 @@ from prometheus_client import (
 )
 
 from sandberth import __version__
-from sandberth.core.constraints import Rejection
-from sandberth.core.images import Presence
-from sandberth.core.modes import AccountingMode
-from sandberth.core.placement import NodeChoice
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.images import Presence
+from sandberth.core.placement.bestofk import NodeChoice
 from sandberth.kube.api.paths import resource_of
 from sandberth.kube.api.retries import Failure, Outcome
 from sandberth.kube.names import FinishedReason, MissReason, PlacedReason

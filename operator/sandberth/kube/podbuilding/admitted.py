@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from sandberth.core.constraints import OS_LABEL, Toleration
-from sandberth.core.fit import Requirements
+from sandberth.core.nodes.constraints import OS_LABEL, Toleration
+from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores
 from sandberth.kube.resources.constraints import constraints_of
 from sandberth.kube.resources.pods import PodFacts

@@ -6,8 +6,8 @@ A Sandbox with `image` runs as the user in `runAs`. A Pod template gets security
 from collections.abc import Mapping
 from typing import Any
 
-from sandberth.core.constraints import ARCHITECTURE_LABEL, OS_LABEL
-from sandberth.core.fit import Requirements
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL
+from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import format_bytes, format_cpu
 from sandberth.kube import names
 from sandberth.kube.names import Network, RunAs

@@ -8,7 +8,7 @@ domain and satisfy any spread.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from sandberth.core.constraints import NAME_FIELD
+from sandberth.core.nodes.constraints import NAME_FIELD
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"

@@ -5,7 +5,7 @@ import json
 from datetime import datetime
 from typing import Any
 
-from sandberth.core.node import NodeFacts
+from sandberth.core.nodes.facts import NodeFacts
 from sandberth.kube import names
 from sandberth.kube.names import Network
 from sandberth.kube.podbuilding.building import pod_metadata

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from sandberth.core.constraints import ARCHITECTURE_LABEL
-from sandberth.core.fit import Requirements
-from sandberth.core.node import NodeFacts
+from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
+from sandberth.core.nodes.facts import NodeFacts
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube import names
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.podbuilding import launcher

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from sandberth.core.constraints import LINUX, OS_LABEL, Constraints, Requirement, Term, Toleration
+from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Constraints, Requirement, Term, Toleration
 from sandberth.kube.resources.mismatch import describe_mismatch
 from sandberth.kube.resources.pods import PodSpecError
 

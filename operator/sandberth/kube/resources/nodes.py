@@ -1,13 +1,13 @@
-"""Decodes Nodes from JSON or dictionaries, and reduces them to `sandberth.core.node.NodeFacts`."""
+"""Decodes Nodes from JSON or dictionaries, and reduces them to `sandberth.core.nodes.facts.NodeFacts`."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
 
-from sandberth.core.images import full_names
-from sandberth.core.node import Allocatable, NodeFacts
-from sandberth.core.node import Taint as TaintFacts
+from sandberth.core.nodes.facts import Allocatable, NodeFacts
+from sandberth.core.nodes.facts import Taint as TaintFacts
+from sandberth.core.nodes.images import full_names
 from sandberth.core.quantity import QuantityError, count, cpu_millicores, whole_bytes
 from sandberth.kube.api.store import Key
 from sandberth.kube.resources.podmodel import Slim

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from sandberth.core.errors import SandberthError
-from sandberth.core.images import full_names
+from sandberth.core.nodes.images import full_names
 from sandberth.core.quantity import QuantityError, cpu_millicores, whole_bytes
 from sandberth.core.requests import Amounts, Container, PodShape, Port, effective_requests
 from sandberth.core.resources import Requests, Resources

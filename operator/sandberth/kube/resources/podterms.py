@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from sandberth.core.constraints import Requirement
+from sandberth.core.nodes.constraints import Requirement
 from sandberth.kube.resources.podmodel import Slim
 
 

@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from pydantic import Field, ValidationError, field_validator
 
-from sandberth.core.constraints import Requirement
+from sandberth.core.nodes.constraints import Requirement
 from sandberth.kube.names import INSPECT_PREFIX, RESTARTED_ANNOTATION
 from sandberth.kube.resources.objects import ApiModel, ApiObject, Condition, describe
 from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec, TemplateMetadata

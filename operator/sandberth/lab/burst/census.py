@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sandberth.core.constraints import Constraints
+from sandberth.core.nodes.constraints import Constraints
 from sandberth.core.quantity import QuantityError, cpu_millicores
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.evenness import Evenness, evenness
-from sandberth.core.modes import AccountingMode
 from sandberth.lab.sim.autoscaler import SCAN_SECONDS, Autoscaler, Scan
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.lifecycle import Lifecycle

@@ -10,10 +10,10 @@ from collections import Counter, deque
 from collections.abc import Callable, Container
 from dataclasses import replace
 
-from sandberth.core.fit import Requirements
-from sandberth.core.images import Presence
-from sandberth.core.ledger import PodAllocation
-from sandberth.core.preemption import Demand
+from sandberth.core.accounting.ledger import PodAllocation
+from sandberth.core.nodes.images import Presence
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.preemption import Demand
 from sandberth.core.resources import Requests, Resources
 from sandberth.lab.sim.distributions import MICROSECONDS, Distribution
 from sandberth.lab.sim.node import GIB, Attempt, TrueNode

@@ -11,15 +11,15 @@ from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet
-from sandberth.core.ledger import Ledger, PodAllocation
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import Allocatable, NodeFacts
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import place
+from sandberth.core.accounting.ledger import Ledger, PodAllocation
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.facts import Allocatable, NodeFacts
+from sandberth.core.nodes.report import Report
+from sandberth.core.placement.bestofk import place
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.quantity import format_bytes
-from sandberth.core.report import Report
 from sandberth.core.resources import Requests, Resources
 from sandberth.lab.sim.node import GIB, MANY_PODS
 from sandberth.lab.sim.options import MemorySize

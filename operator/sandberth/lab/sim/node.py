@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass, field
 
-from sandberth.core.images import ImageUse
-from sandberth.core.ledger import PodAllocation
-from sandberth.core.node import Allocatable, NodeFacts
-from sandberth.core.report import Report
+from sandberth.core.accounting.ledger import PodAllocation
+from sandberth.core.nodes.facts import Allocatable, NodeFacts
+from sandberth.core.nodes.images import ImageUse
+from sandberth.core.nodes.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
 from sandberth.lab.sim.workload import Request
 

@@ -1,6 +1,6 @@
 """Simulates node reports, the Nodes' lists of images, and node failures and recoveries."""
 
-from sandberth.core.report import Report
+from sandberth.core.nodes.report import Report
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.lifecycle import Lifecycle
 from sandberth.lab.sim.node import Attempt, TrueNode

@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.quantity import QuantityError, format_bytes, size_quantity, whole_bytes
 from sandberth.lab.sim.distributions import Distribution, parse_times
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.wording import counted
 from sandberth.lab.sim.autoscaler import Scan
 from sandberth.lab.sim.engine import Outcome

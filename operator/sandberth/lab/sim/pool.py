@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from itertools import count
 from typing import NamedTuple
 
-from sandberth.core.fit import Requirements
-from sandberth.core.ledger import PodAllocation
-from sandberth.core.preemption import Demand, Plan
+from sandberth.core.accounting.ledger import PodAllocation
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.core.resources import Requests, Resources
 from sandberth.lab.sim.node import GIB, TrueNode
 from sandberth.lab.sim.world import World

@@ -3,15 +3,15 @@
 from collections.abc import Collection
 from random import Random
 
-from sandberth.core.account import Account
-from sandberth.core.eligibility import admits
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet
-from sandberth.core.images import ImageUse, Presence
-from sandberth.core.ledger import Ledger
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose_among, place
+from sandberth.core.accounting.account import Account
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.images import ImageUse, Presence
+from sandberth.core.placement.bestofk import choose_among, place
+from sandberth.core.placement.eligibility import admits
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
 from sandberth.lab.sim.node import Attempt, TrueNode
 
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from multiprocessing import get_context
 from typing import Any
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.autoscaler import SCAN_SECONDS
 from sandberth.lab.sim.distributions import MICROSECONDS
 from sandberth.lab.sim.engine import Outcome, simulate

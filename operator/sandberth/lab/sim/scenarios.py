@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from sandberth.core.modes import AccountingMode
-from sandberth.core.sampling import Sampler
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.sampling import Sampler
 from sandberth.lab.sim.distributions import Distribution, fixed
 from sandberth.lab.sim.settings import Settings
 from sandberth.lab.sim.workload import DAY_SECONDS, FIRST_MIDNIGHT_SECONDS

@@ -6,9 +6,9 @@ The fields are the options of `sandberth simulate`; their defaults are the scena
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.sampling import Sampler
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import Sampler
 from sandberth.lab.sim.distributions import Distribution, fixed
 
 DEFAULT_INTERVAL_SECONDS = 20.0

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from random import Random
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.clock import Clock
 from sandberth.lab.sim.disk import Disk
 from sandberth.lab.sim.distributions import MICROSECONDS

@@ -13,8 +13,8 @@ from sandberth.cli.inspection.analysis.estimate import estimate
 from sandberth.cli.inspection.analysis.nodes import NodeRow, evenness_of, rows_of
 from sandberth.cli.inspection.top import Bars, NodeTable, Sorting
 from sandberth.control.scheduling.requirements import requirements_of
-from sandberth.core.constraints import Rejection
-from sandberth.core.report import Freshness
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.report import Freshness
 from sandberth.flags import Flags, read
 from sandberth.kube.manifest import manifest_of, sandbox_of, sized
 from tests.builders import a_pod, a_size

@@ -9,12 +9,12 @@ from sandberth.cli.inspection.analysis.nodes import natural
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.wording import in_words
 from sandberth.control.scheduling.requirements import requirements_of
-from sandberth.core.constraints import Constraints, Rejection
-from sandberth.core.fleet import Fleet
-from sandberth.core.modes import AccountingMode
-from sandberth.core.node import Taint
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import choose, evaluate_all
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Constraints, Rejection
+from sandberth.core.nodes.facts import Taint
+from sandberth.core.placement.bestofk import choose, evaluate_all
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests, Resources
 from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized
 from sandberth.kube.names import FinishedReason, Phase, PlacedReason, ReadyReason, SandboxCondition

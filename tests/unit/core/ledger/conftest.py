@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandberth.core.ledger import Ledger
+from sandberth.core.accounting.ledger import Ledger
 from tests.unit.core.ledger.helpers import NODE, OTHER
 
 

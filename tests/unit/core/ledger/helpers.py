@@ -1,7 +1,7 @@
 """Provides two nodes, one size and a few shortcuts for the tests of the ledger."""
 
-from sandberth.core.ledger import Ledger
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import Resources
 from tests.builders import NOW_S, a_report, a_size, some_requests
 from tests.prove.sums import verify_sums

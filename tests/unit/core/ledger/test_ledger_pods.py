@@ -5,7 +5,7 @@ from itertools import permutations
 
 import pytest
 
-from sandberth.core.ledger import Ledger
+from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
 from tests.builders import GIB, a_pod, a_size
 from tests.prove.sums import verify_sums

@@ -4,10 +4,10 @@ import inspect
 
 import pytest
 
-from sandberth.core import account as account_module
-from sandberth.core import ledger as ledger_module
-from sandberth.core.ledger import Ledger
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting import account as account_module
+from sandberth.core.accounting import ledger as ledger_module
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.resources import ZERO, Resources
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
 from tests.unit.core.ledger.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve

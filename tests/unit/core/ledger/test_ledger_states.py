@@ -1,8 +1,8 @@
-"""Tests each row of the table of transitions at the top of `core/ledger.py`."""
+"""Tests each row of the table of transitions at the top of `core/accounting/ledger.py`."""
 
 import pytest
 
-from sandberth.core.account import AllocationState
+from sandberth.core.accounting.account import AllocationState
 from sandberth.core.resources import ZERO
 from tests.builders import a_pod
 from tests.unit.core.ledger.helpers import SIZE, X, held, reserve

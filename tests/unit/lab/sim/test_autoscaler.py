@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.distributions import MICROSECONDS, Distribution, fixed
 from sandberth.lab.sim.engine import simulate
 from sandberth.lab.sim.runs import autoscaler_result

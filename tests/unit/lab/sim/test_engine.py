@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.distributions import Distribution, fixed, parse_times
 from sandberth.lab.sim.engine import Outcome, simulate
 from sandberth.lab.sim.scenarios import SCENARIOS

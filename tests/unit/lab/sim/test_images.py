@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from sandberth.core.images import Presence
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.images import Presence
 from sandberth.flags import Flags
 from sandberth.lab.sim.distributions import MICROSECONDS, fixed
 from sandberth.lab.sim.engine import simulate

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from sandberth.control.pools.refill import MAX_STARTING_PER_NODE
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim.distributions import fixed
 from sandberth.lab.sim.settings import Settings
 from tests.unit.lab.sim.test_engine import CHURN, run

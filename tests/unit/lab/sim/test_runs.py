@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.lab.sim import runs
 from sandberth.lab.sim.distributions import parse_times
 from sandberth.lab.sim.runs import as_json, run_all

@@ -6,7 +6,7 @@ from difflib import get_close_matches
 from sandberth.cli.doctor.checks.finding import Finding, error, ok, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
 from sandberth.cli.doctor.checks.objects import skipped
-from sandberth.core.modes import AccountingMode
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, read_configmap, short
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
 from sandberth.kube.podbuilding.template import HOST_FEATURES, parse_host_features

@@ -18,8 +18,8 @@ from sandberth.control.cache.stores import CachedSandbox, decode_sandbox
 from sandberth.control.scheduling.requirements import Validator, Verdict
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
-from sandberth.core.fleet import Fleet
-from sandberth.core.parameters import Parameters
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
 from sandberth.flags import Flags, Reading, read_configmap
 from sandberth.kube import names
 from sandberth.kube.api.client import Client, decoded

@@ -10,8 +10,8 @@ from sandberth.cli.inspection.analysis.forecast import Forecast, forecast
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
-from sandberth.core.placement import evaluate_all
+from sandberth.core.placement.bestofk import evaluate_all
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import namespace_path, path_of
 from sandberth.kube.manifest import in_namespace, is_only_a_size

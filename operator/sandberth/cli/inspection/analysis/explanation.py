@@ -12,9 +12,9 @@ from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unb
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.control.cache.stores import cached_sandbox
 from sandberth.core.errors import SandberthError
-from sandberth.core.fit import Requirements
-from sandberth.core.placement import ImageChoice, ScoredNode, choose, evaluate_all
-from sandberth.core.spare import divide
+from sandberth.core.placement.bestofk import ImageChoice, ScoredNode, choose, evaluate_all
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.spare import divide
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from random import Random
 from sys import maxsize
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet
-from sandberth.core.ledger import PodAllocation
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice, place
+from sandberth.core.accounting.ledger import PodAllocation
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice, place
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.parameters import Parameters
 
 
 @dataclass(frozen=True, slots=True)

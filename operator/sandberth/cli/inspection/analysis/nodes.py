@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.nodes.capacities import schedulable_reason
-from sandberth.core.constraints import Rejection
 from sandberth.core.evenness import Evenness, evenness
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.placement import evaluate_all
-from sandberth.core.report import Freshness
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.report import Freshness
+from sandberth.core.placement.bestofk import evaluate_all
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.spare import divide
 from sandberth.core.resources import Resources
-from sandberth.core.spare import divide
 
 
 @dataclass(frozen=True, slots=True)

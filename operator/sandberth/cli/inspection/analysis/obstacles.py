@@ -6,10 +6,10 @@ from math import inf
 from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
-from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.parameters import Parameters
+from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.parameters import Parameters
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
 from sandberth.core.wording import counted
 

@@ -7,8 +7,8 @@ from itertools import product
 from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.warmstart import Hit, find_warm_pod, template_shape
-from sandberth.core.fit import Requirements
-from sandberth.core.preemption import Demand, Plan
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.kube.names import Network, RunAs
 from sandberth.kube.resources.sandbox import Sandbox
 

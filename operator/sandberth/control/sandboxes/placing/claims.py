@@ -27,7 +27,7 @@ from sandberth.control.scheduling.quota import quota_victims
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import Hit, Miss, find_warm_pod, has_ready_pod
 from sandberth.control.telemetry.logfilter import EVERY_ONE
-from sandberth.core.fit import Requirements
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.names import MissReason
 from sandberth.kube.podbuilding.building import pod_metadata

@@ -20,12 +20,12 @@ from sandberth.control.scheduling.autoscalers import autoscaler_note
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.control.settings import Settings
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.parameters import Parameters
-from sandberth.core.placement import NodeChoice, choose_unless_kept
-from sandberth.core.pressure import overcommits_memory
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice, choose_unless_kept
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.pressure import overcommits_memory
 from sandberth.kube.names import WAITS_FOR_NODE, MissReason, Network, PlacedReason, RunAs, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod

@@ -45,9 +45,9 @@ from sandberth.control.scheduling.explanation import decision_record, placed_mes
 from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.control.telemetry.logfilter import EVERY_ONE
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.placement import NodeChoice, reserve
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.bestofk import NodeChoice, reserve
+from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.podbuilding.template import ignored_preferences, scheduler_features
 from sandberth.kube.podbuilding.unbound import binding, source_of

@@ -6,7 +6,7 @@ The extra load is measured in Sandboxes of the size that is being placed. It gro
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from sandberth.core.images import Images, Presence
+from sandberth.core.nodes.images import Images, Presence
 
 SANDBOXES_IF_PRESENT = 8
 # A node that is still pulling the image is preferred only if its extra load is at most that of this many Sandboxes.

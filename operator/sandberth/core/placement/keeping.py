@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from sandberth.core.account import Allocation
-from sandberth.core.eligibility import can_ever_fit, rejection
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.parameters import Parameters
+from sandberth.core.accounting.account import Allocation
+from sandberth.core.placement.eligibility import can_ever_fit, rejection
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
 
 KEEP_AFTER_SECONDS = 20.0
 FIRST_PATIENCE_SECONDS = 30.0

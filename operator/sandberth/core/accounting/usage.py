@@ -1,6 +1,6 @@
 """Estimates the used share of allocated CPU, to project usage between two reports."""
 
-from sandberth.core.report import Report
+from sandberth.core.nodes.report import Report
 
 WEIGHT_OF_THE_NEWEST = 0.05
 

@@ -28,11 +28,17 @@ The ledger extends E2B's optimistic accounting (e2b-dev/infra #2201) from sums t
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from sandberth.core.account import LISTINGS_THAT_MAKE_A_ZOMBIE, Account, Allocation, AllocationState, Reservation
+from sandberth.core.accounting.account import (
+    LISTINGS_THAT_MAKE_A_ZOMBIE,
+    Account,
+    Allocation,
+    AllocationState,
+    Reservation,
+)
+from sandberth.core.accounting.usage import UsageFraction
 from sandberth.core.errors import LedgerError
-from sandberth.core.report import Report
+from sandberth.core.nodes.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
-from sandberth.core.usage import UsageFraction
 
 ABSENCES_THAT_END_A_TOMBSTONE = 2
 # A node report is taken as faulty if its allocated CPU is over 100 times the node's. It is then left out when

@@ -4,10 +4,10 @@ The fit check knows only what Pods reserve. These rules protect a node whose Pod
 accounting: without it, a burst would overrun whichever node had last reported little use.
 """
 
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Node
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.parameters import Parameters
 
 BUSY_CPU_PERCENT = 90
 

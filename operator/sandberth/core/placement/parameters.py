@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from sandberth.core.modes import AccountingMode
-from sandberth.core.sampling import Sampler
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.placement.sampling import Sampler
 
 
 @dataclass(frozen=True, slots=True)

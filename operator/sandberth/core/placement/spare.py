@@ -12,12 +12,12 @@ from operator import lt
 from random import Random
 from typing import NamedTuple
 
-from sandberth.core.eligibility import admits, lasting_tier
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.lineup import Lineup, Load
-from sandberth.core.parameters import Parameters
-from sandberth.core.sampling import shuffled_range
+from sandberth.core.placement.eligibility import admits, lasting_tier
+from sandberth.core.placement.fillorder import Lineup, Load
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.sampling import shuffled_range
 
 _MOST_LINEUPS = 32
 _NO_ROOM = Load(0, 0, 0, 0)

@@ -3,11 +3,11 @@
 from enum import IntEnum
 from math import inf
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.fit import Requirements, shortage
-from sandberth.core.fleet import Node
-from sandberth.core.parameters import Parameters
-from sandberth.core.pressure import busy_cpu, exceeds_ceiling, lacks_unused_memory
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.fit import Requirements, shortage
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.pressure import busy_cpu, exceeds_ceiling, lacks_unused_memory
 
 
 class Tier(IntEnum):

@@ -13,17 +13,17 @@ from random import Random
 from types import MappingProxyType
 from typing import NamedTuple
 
-from sandberth.core.constraints import Rejection
-from sandberth.core.eligibility import Tier, lasting_tier, rejection, tier_of
-from sandberth.core.fit import Requirements
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.images import Presence
-from sandberth.core.locality import LARGEST_SHARE_OF_A_NODE, Search, searches
-from sandberth.core.modes import AccountingMode
-from sandberth.core.parameters import Parameters
-from sandberth.core.pressure import busy_cpu, lacks_unused_memory
-from sandberth.core.sampling import Sampler, shuffled
-from sandberth.core.spare import Division, divide
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.images import Presence
+from sandberth.core.placement.eligibility import Tier, lasting_tier, rejection, tier_of
+from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.locality import LARGEST_SHARE_OF_A_NODE, Search, searches
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.pressure import busy_cpu, lacks_unused_memory
+from sandberth.core.placement.sampling import Sampler, shuffled
+from sandberth.core.placement.spare import Division, divide
 
 MAX_CANDIDATES = 10
 # A node that has the image is preferred even with more load than the first choice, up to a limit. This factor widens

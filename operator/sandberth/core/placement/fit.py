@@ -7,9 +7,9 @@ the effective requests of all Pods. Neither sum depends on the accounting mode, 
 
 from dataclasses import dataclass, field
 
-from sandberth.core.account import LEAST_SCORED_CPU
-from sandberth.core.constraints import Constraints, Rejection
-from sandberth.core.fleet import Node
+from sandberth.core.accounting.account import LEAST_SCORED_CPU
+from sandberth.core.nodes.constraints import Constraints, Rejection
+from sandberth.core.placement.fleet import Node
 from sandberth.core.resources import Requests, Resources
 
 UNCONSTRAINED = Constraints()

@@ -7,12 +7,12 @@ from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
 from math import inf
 
-from sandberth.core.account import Allocation
-from sandberth.core.constraints import Rejection
-from sandberth.core.eligibility import rejection
-from sandberth.core.fit import Requirements, shortage
-from sandberth.core.fleet import Fleet, Node
-from sandberth.core.parameters import Parameters
+from sandberth.core.accounting.account import Allocation
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.placement.eligibility import rejection
+from sandberth.core.placement.fit import Requirements, shortage
+from sandberth.core.placement.fleet import Fleet, Node
+from sandberth.core.placement.parameters import Parameters
 
 _UNLIMITED_PERCENT = 10**9
 

@@ -12,7 +12,7 @@ from enum import StrEnum
 from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
-from sandberth.core.node import NodeFacts
+from sandberth.core.nodes.facts import NodeFacts
 
 MAX_CARDS_PER_NODE = 16
 # If each placement compares at least this many nodes, the `deck` sampler carries the second-best node over into the

@@ -11,9 +11,9 @@ from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
-from sandberth.core.modes import AccountingMode, corrected_sum
-from sandberth.core.node import Allocatable
-from sandberth.core.report import Freshness, Report
+from sandberth.core.accounting.modes import AccountingMode, corrected_sum
+from sandberth.core.nodes.facts import Allocatable
+from sandberth.core.nodes.report import Freshness, Report
 from sandberth.core.resources import ANY_ADDRESS, ZERO, Requests, Resources
 
 MAX_TOMBSTONES = 4096

@@ -9,16 +9,16 @@ from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, replace
 
-from sandberth.core.account import Account, Allocation
-from sandberth.core.constraints import LINUX, OS_LABEL, Rejection
-from sandberth.core.health import Health, StartHistory
-from sandberth.core.images import Images
-from sandberth.core.ledger import Ledger
-from sandberth.core.lineup import Lineup
-from sandberth.core.node import NodeFacts, NodeSettings
-from sandberth.core.report import Report
+from sandberth.core.accounting.account import Account, Allocation
+from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
+from sandberth.core.nodes.facts import NodeFacts, NodeSettings
+from sandberth.core.nodes.health import Health, StartHistory
+from sandberth.core.nodes.images import Images
+from sandberth.core.nodes.report import Report
+from sandberth.core.placement.fillorder import Lineup
+from sandberth.core.placement.sampling import NodeSet
 from sandberth.core.resources import Requests
-from sandberth.core.sampling import NodeSet
 
 _NO_SETTINGS = NodeSettings()
 

@@ -1,0 +1,1 @@
+"""Counts what each node holds and uses between two reports. Start with `ledger.py`."""

@@ -1,0 +1,1 @@
+"""What accounting and placement both know about a node: its facts, reports, images and health."""

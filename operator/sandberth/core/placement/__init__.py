@@ -1,0 +1,1 @@
+"""Chooses a node for a Sandbox. Start with `bestofk.py`."""
