@@ -215,7 +215,8 @@ test-kind-alone: venv docker frameworks
 count-evaluations: programs ## which of Inspect's public evaluations the provider accepts, with dry runs (OPTIONS=--warnings)
 	$(BIN)/python -m tests.evaluations $(OPTIONS)
 
-GVISOR_TESTS = $(addprefix tests/kind/test_,$(addsuffix .py,frameworks untrusted_code commands client files_and_ports pools))
+GVISOR_TESTS = $(patsubst %,tests/kind/%.py,adapters/test_frameworks security/test_untrusted_code sandboxes/test_pools \
+	client/test_commands client/test_client client/test_files_and_ports)
 test-gvisor: venv docker frameworks ## commands, files, pools and frameworks under gVisor, in the kindtest cluster (Go builds it once)
 	$(BIN)/python -m tests.gvisor.programs --check 2>/dev/null || $(INSTALL) hack/pins/constraints-go.txt
 	$(BIN)/python -m tests.gvisor.programs

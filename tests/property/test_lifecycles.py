@@ -24,7 +24,7 @@ from hypothesis.stateful import (
 from sandberth.kube.api.errors import ApiError
 from tests.builders import a_fleet, a_node
 from tests.property import kubelet
-from tests.unit.control.test_claims import SPEC, PoolHarness
+from tests.unit.control.placing.test_claims import SPEC, PoolHarness
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 SEQUENCES = int(os.environ.get("SANDBERTH_SEQUENCES", "400"))

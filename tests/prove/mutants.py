@@ -15,9 +15,9 @@ from sandberth.kube.resources.pods import PodFacts
 from tests.prove import cases
 from tests.prove.prove import first_fault
 from tests.prove.simulated_operator import SandboxState, SimulatedOperator
-from tests.unit.core.ledger import helpers
-from tests.unit.core.ledger import test_ledger_pods as pods
-from tests.unit.core.ledger import test_ledger_reports as reports
+from tests.unit.core.accounting import helpers
+from tests.unit.core.accounting import test_ledger_pods as pods
+from tests.unit.core.accounting import test_ledger_reports as reports
 
 SCHEDULES = 5_000
 Case = Callable[[type[SimulatedOperator]], None]

@@ -1,6 +1,6 @@
 """Tests the Python client with a real API server and operator.
 
-Running commands in a Sandbox needs a kubelet, so tests/kind/test_client.py covers that.
+Running commands in a Sandbox needs a kubelet, so tests/kind/client/test_client.py covers that.
 """
 
 import asyncio

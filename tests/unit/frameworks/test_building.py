@@ -1,4 +1,4 @@
-"""The Builder with a fake engine. tests/kind/test_inspect_builds.py uses Docker and a registry."""
+"""The Builder with a fake engine. tests/kind/adapters/test_inspect_builds.py uses Docker and a registry."""
 
 import asyncio
 import os

@@ -105,7 +105,7 @@ async def test_api_write_is_blocked_if_leadership_expires_while_the_write_waits_
 def test_watchdog_kills_a_leader_that_stops_renewing_its_lease_but_not_one_that_has_stepped_down(
     how: str, code: int
 ) -> None:
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3] / "operator")}
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4] / "operator")}
 
     done = subprocess.run(
         [sys.executable, "-c", WATCHED, how], capture_output=True, text=True, check=False, timeout=90, env=environment

@@ -6,7 +6,7 @@ from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import LedgerError
 from sandberth.core.resources import ZERO
 from tests.builders import a_pod, a_size
-from tests.unit.core.ledger.helpers import NODE, OTHER, SIZE, X, held, report, reserve
+from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, report, reserve
 
 
 def test_releasing_a_reservation_frees_exactly_the_reserved_capacity(ledger: Ledger) -> None:

@@ -31,8 +31,8 @@ from tests.gvisor.node import RUNTIME_CLASS, UNDER_GVISOR
 from tests.kind.busybox import BUSYBOX, load_busybox_images
 from tests.kind.driver import ClusterDriver
 
-ROOT = Path(__file__).parents[2]
-FOLDER = Path(__file__).with_name("frameworks")
+ROOT = Path(__file__).parents[3]
+FOLDER = Path(__file__).parent.with_name("frameworks")
 IMAGE = "sandberth-bed/frameworks:test"
 SAMPLES = 20
 

@@ -15,7 +15,7 @@ from tests.kind.installation import is_ready, roll_out
 
 pytestmark = pytest.mark.alone
 
-COMPONENT = Path(__file__).parents[2] / "manifests/components/scheduler"
+COMPONENT = Path(__file__).parents[3] / "manifests/components/scheduler"
 SCHEDULER = names.SCHEDULER_SERVICE_ACCOUNT
 
 

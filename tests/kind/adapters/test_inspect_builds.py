@@ -11,9 +11,9 @@ import pytest
 
 from sandberth.frameworks.inspect_ai.building import REGISTRY_VARIABLE
 from tests.kind import test_frameworks
+from tests.kind.adapters.test_frameworks import User
 from tests.kind.busybox import BUSYBOX
 from tests.kind.registry import running_registry
-from tests.kind.test_frameworks import User
 
 python, prepared, user = test_frameworks.python, test_frameworks.prepared, test_frameworks.user
 

@@ -29,7 +29,7 @@ from tests.kind.plainbuild import BUILDKIT, client_with_buildkit, copy_checkout,
 
 pytestmark = pytest.mark.alone
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 OVERLAY = ROOT / "manifests/overlays/kind"
 SECONDS = 360
 SANDBOX_NAMES = [f"box-{number}" for number in range(4)]

@@ -5,7 +5,7 @@ import pytest
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
 from tests.builders import GIB, NOW_S, a_pod, a_report, a_size
-from tests.unit.core.ledger.helpers import NODE, OTHER, SIZE, X, held, reserve
+from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, reserve
 
 
 def test_ledger_counts_the_pods_of_an_unknown_node_once_the_node_appears(ledger: Ledger) -> None:

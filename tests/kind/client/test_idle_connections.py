@@ -12,8 +12,8 @@ import pytest
 
 from sandberth import Client
 from tests.integration.support.relay import relayed
+from tests.kind.client.test_files_and_ports import ECHO
 from tests.kind.driver import IMAGE
-from tests.kind.test_files_and_ports import ECHO
 
 IDLE_SECONDS, SILENT_SECONDS = 20, 90
 SMALL = {"cpu": "50m", "memory": "64Mi"}

@@ -26,7 +26,7 @@ from tests.kind.installation import (
 
 pytestmark = pytest.mark.alone
 
-OVERLAY = Path(__file__).parents[2] / "manifests" / "overlays" / "kind"
+OVERLAY = Path(__file__).parents[3] / "manifests" / "overlays" / "kind"
 SANDBOX_NAMES = [f"box-{number}" for number in range(4)]
 FLAGS = {"sandbox-placement-id-reconciliation": "true", "best-of-k-alpha": "35"}
 

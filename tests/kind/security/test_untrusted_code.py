@@ -14,12 +14,12 @@ from tests import documents
 from tests.gvisor.node import UNDER_GVISOR
 from tests.kind.driver import IMAGE, SLEEPING
 from tests.kind.resources import condition_of
-from tests.kind.test_network import PORT, SERVING, reached, wait_until_all_are_reached, wait_until_listening
-from tests.kind.test_pools import ready_pod
+from tests.kind.sandboxes.test_pools import ready_pod
+from tests.kind.security.test_network import PORT, SERVING, reached, wait_until_all_are_reached, wait_until_listening
 
 pytestmark = pytest.mark.skipif(not UNDER_GVISOR, reason="needs gVisor: run make test-gvisor")
 
-PAGE = Path(__file__).parents[2] / "docs/untrusted-code.md"
+PAGE = Path(__file__).parents[3] / "docs/untrusted-code.md"
 
 
 def recipe(**resources):

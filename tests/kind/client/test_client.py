@@ -28,7 +28,7 @@ from sandberth.kube import names
 from tests.kind.driver import IMAGE, SLEEPING, ClusterDriver
 from tests.kind.resources import a_container
 
-EXAMPLES = Path(__file__).parents[2] / "docs/examples/python"
+EXAMPLES = Path(__file__).parents[3] / "docs/examples/python"
 
 
 class Size(TypedDict):

@@ -9,7 +9,7 @@ from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.resources import ZERO
 from tests.builders import GIB, a_pod, a_size
 from tests.prove.sums import verify_sums
-from tests.unit.core.ledger.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
+from tests.unit.core.accounting.helpers import NODE, OTHER, SIZE, X, held, optimistic, reconciled, report, reserve
 
 
 def test_ledger_counts_a_pod_once_if_the_watch_event_precedes_the_create_response(ledger: Ledger) -> None:

@@ -21,7 +21,7 @@ from tests.builders import a_node, a_pod, a_report, a_size
 from tests.exposition import labels_by_metric, value_of
 from tests.scripted_server import ScriptedServer, scripted_server, status
 
-PAGE = Path(__file__).parents[3] / "docs/reference/metrics.md"
+PAGE = Path(__file__).parents[4] / "docs/reference/metrics.md"
 
 
 @pytest.fixture

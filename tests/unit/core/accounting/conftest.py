@@ -3,7 +3,7 @@
 import pytest
 
 from sandberth.core.accounting.ledger import Ledger
-from tests.unit.core.ledger.helpers import NODE, OTHER
+from tests.unit.core.accounting.helpers import NODE, OTHER
 
 
 @pytest.fixture

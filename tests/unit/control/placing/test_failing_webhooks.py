@@ -4,7 +4,7 @@ import asyncio
 
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.names import PlacedReason
-from tests.unit.control.test_reconciler import placed_reason
+from tests.unit.control.sandboxes.test_reconciler import placed_reason
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 WEBHOOK_FAILS = ApiError(500, "InternalError", 'Internal error occurred: failed calling webhook "a.example": EOF')
