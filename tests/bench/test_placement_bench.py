@@ -13,12 +13,12 @@ import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints
-from sandberth.core.placement.bestofk import place
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
+from tests.placing import place
 
 pytestmark = pytest.mark.bench
 

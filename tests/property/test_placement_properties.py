@@ -11,15 +11,16 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.facts import Allocatable
-from sandberth.core.placement.bestofk import choose, place, score
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import MAX_CARDS_PER_NODE, Sampler
-from sandberth.core.placement.spare import divide
+from sandberth.core.placement.score import cpu_score
+from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Requests, Resources
 from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
+from tests.placing import choose, place
 from tests.prove.sums import verify_sums
 
 UIDS = st.sampled_from([f"uid-{number}" for number in range(6)])
@@ -116,9 +117,9 @@ def test_chosen_node_fits_and_has_the_lowest_score_of_the_sampled_nodes(
             if node.account.report.used.cpu_millicores * 10 < 9 * node.facts.allocatable.cpu_millicores
         ]
         eligible = idle or eligible
-    division = divide(fleet, requirements, parameters, NOW_S)
-    needed = [node for node in eligible if not division.is_spare(node)]
-    eligible = needed or [node for node in division.spare_nodes() if node in eligible][:1]
+    line = needed_nodes(fleet, requirements, parameters, NOW_S)
+    needed = [node for node in eligible if not line.is_spare(node)]
+    eligible = needed or [node for node in line.spare_nodes() if node in eligible][:1]
 
     decision = choose(fleet, requirements, parameters=parameters, rng=Random(seed), now_s=NOW_S)
 
@@ -140,7 +141,7 @@ def naive_score(node: Node, requirements: Requirements, parameters: Parameters) 
     assert report is not None
     assert report.used is not None
     held = 0 if parameters.mode is AccountingMode.RECONCILED else report.allocated.cpu_millicores
-    return score(
+    return cpu_score(
         max(100, requirements.nominal.cpu_millicores),
         held,
         report.used.cpu_millicores,
@@ -158,7 +159,7 @@ def naive_score(node: Node, requirements: Requirements, parameters: Parameters) 
 def test_node_sampling_draws_distinct_nodes_in_proportion_to_their_cpu(cpus: list[int], size: int, seed: int) -> None:
     fleet = a_fleet(*(a_node(f"n{i}", allocatable=an_allocatable(cpu)) for i, cpu in enumerate(cpus)))
     unit = max(min(cpus), max(cpus) / MAX_CARDS_PER_NODE)
-    rng, decks, node_set = Random(seed), 0, fleet.fresh
+    rng, decks, node_set = Random(seed), 0, fleet.schedulable
     seen: Counter[str] = Counter()
 
     for _ in range(60):
@@ -240,30 +241,23 @@ class FleetMachine(RuleBasedStateMachine):
             if decision.fallback is False:
                 assert decision.compared == (len(fresh) if k is None else min(k, len(fresh)))
 
-    @rule()
-    def demote_what_grew_old(self) -> None:
-        for node in [node for node in self.fleet.fresh.draw(self.rng) if node.account.report_expired(self.now_s)]:
-            self.fleet.demote(node)
-
     @rule(number=st.integers(0, 10**9))
     def deal_all(self, number: int) -> None:
-        for node_set in (self.fleet.fresh, self.fleet.fallback):
-            assert Counter(map(id, node_set.deal(Random(number)))) == Counter(map(id, node_set.draw(self.rng)))
+        node_set = self.fleet.schedulable
+        assert Counter(map(id, node_set.deal(Random(number)))) == Counter(map(id, node_set.draw(self.rng)))
 
     @invariant()
     def every_node_is_in_exactly_one_place(self) -> None:
         fleet = self.fleet
         assert {node.facts.name: uid for uid, node in fleet.nodes.items()} == self.present
-        fresh, second = list(fleet.fresh.draw(self.rng)), list(fleet.fallback.draw(self.rng))
+        drawn = list(fleet.schedulable.draw(self.rng))
         unschedulable_reason = [node for node in fleet.nodes.values() if node.unschedulable_reason is not None]
-        assert Counter(map(id, (*fresh, *second, *unschedulable_reason))) == Counter(map(id, fleet.nodes.values()))
+        assert Counter(map(id, (*drawn, *unschedulable_reason))) == Counter(map(id, fleet.nodes.values()))
         assert +fleet.unschedulable == Counter(
             node.unschedulable_reason for node in unschedulable_reason if node.unschedulable_reason is not None
         )
-        assert all(node.account.report is not None for node in fresh)
-        for node_set in (fleet.fresh, fleet.fallback):
-            for position, node in enumerate(node_set._nodes):
-                assert (node.node_set, node.position) == (node_set, position)
+        for position, node in enumerate(fleet.schedulable._nodes):
+            assert (node.node_set, node.position) == (fleet.schedulable, position)
         assert {account.node_uid for account in fleet.ledger.accounts()} == set(fleet.nodes)
 
 

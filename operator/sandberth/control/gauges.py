@@ -101,8 +101,6 @@ class Gauges(Collector):
     def _nodes(self) -> Iterator[Metric]:
         state, now_s = self.state, self.state.now_s()
         accounts = list(state.ledger.accounts())
-        # Check the age of each node's report here instead of using `fleet.fallback`, the set of nodes with old reports.
-        # That set can be incomplete, because a node is added only when placement samples it.
         eligible = [node.account for node in state.fleet.nodes.values() if node.unschedulable_reason is None]
         fresh = sum(now_s <= account.last_report.counts_until_s for account in eligible)
         yield _by(

@@ -1,4 +1,4 @@
-"""Tests the policies, labels and waits of closed Sandboxes. `tests/kind/security/test_network.py` tests their traffic."""
+"""Tests the policies, labels and waits of closed Sandboxes. `tests/kind/security` tests their traffic."""
 
 import json
 import subprocess

@@ -19,7 +19,9 @@ from sandberth.control.telemetry.decisions import DecisionLog
 from sandberth.control.telemetry.events import Events
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.accounting.ledger import Ledger
+from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
+from sandberth.core.placement.request import Offer, Request
 from sandberth.flags import Flags
 from sandberth.kube.api.paths import namespace_path
 from sandberth.kube.resources.network import decode_namespace
@@ -73,6 +75,11 @@ class State:
     def ledger(self) -> Ledger:
         """The in-memory record of the capacity that Pods and reservations hold on each node."""
         return self.fleet.ledger
+
+    def request(
+        self, requirements: Requirements, excluded: frozenset[str] = frozenset(), offer: Offer | None = None
+    ) -> Request:
+        return Request(self.fleet, requirements, self.flags.parameters, self.rng, self.now_s(), excluded, offer=offer)
 
     def pod_of(self, uid: str) -> PodFacts | None:
         pods = (self.stores.pods.get(pod_uid) for pod_uid in self.pods_of.get(uid, ()))

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from functools import partial
 from itertools import chain
 from math import inf
 
@@ -20,7 +19,8 @@ from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Una
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, Rejection
-from sandberth.core.placement.bestofk import NodeChoice, place
+from sandberth.core.placement.bestofk import choose, reserve
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
@@ -150,20 +150,12 @@ class Refill:
             busy = {uid for uid, count in starting.items() if count >= MAX_STARTING_PER_NODE}
             if busy:  # Wait for the busy nodes rather than keep a spare one alive.
                 busy |= sparenodes.uids(state, needs)
-            decision = place(
-                state.fleet,
-                pool.attempt_id(slot),
-                needs,
-                excluded=frozenset(unusable | busy | self._preemption.kept),
-                keep_for_another=partial(self._preemption.keep_from_pool, needs),
-                parameters=state.flags.parameters,
-                rng=state.rng,
-                now_s=state.now_s(),
-            )
+            request = state.request(needs, frozenset(unusable | busy | self._preemption.kept))
+            while (decision := choose(request)).chosen and self._preemption.keep_from_pool(needs, decision.chosen.node):
+                request = replace(request, kept=request.kept | {decision.chosen.node.facts.uid})
             if decision.chosen is None:
                 return None if busy or memory.creates else decision
-            if decision.presence is not None:
-                state.metrics.count_image(decision.presence)
+            state.metrics.count_image(reserve(request, pool.attempt_id(slot), decision.chosen.node))
             memory.last_slot = max(slot, memory.last_slot)
             starting[decision.chosen.node.facts.uid] += 1
             memory.creates.append(self._request(template, memory, decision.chosen.node, pod))

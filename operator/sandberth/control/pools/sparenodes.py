@@ -9,7 +9,7 @@ from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory
 from sandberth.core.placement.bestofk import choose
 from sandberth.core.placement.fit import Requirements
-from sandberth.core.placement.spare import divide
+from sandberth.core.placement.spare import needed_nodes
 from sandberth.kube.resources.pods import PodFacts
 
 # The newest needed node becomes spare and needed again as the load wavers. Its Pods should not leave each time.
@@ -19,8 +19,8 @@ _BETWEEN_BATCHES_SECONDS = 10.0
 
 def uids(state: State, requirements: Requirements) -> set[str]:
     """Return the UIDs of the nodes that are spare for one more warm Pod."""
-    division = divide(state.fleet, requirements, state.flags.parameters, state.now_s())
-    return {node.facts.uid for node in division.spare_nodes()}
+    needed = needed_nodes(state.fleet, requirements, state.flags.parameters, state.now_s())
+    return {node.facts.uid for node in needed.spare_nodes()}
 
 
 def take_pods(
@@ -30,14 +30,14 @@ def take_pods(
     fleet, parameters, now_s = state.fleet, state.flags.parameters, state.now_s()
     if now_s - memory.left_spare_s < _BETWEEN_BATCHES_SECONDS:
         return []
-    division = divide(fleet, requirements, parameters, now_s, inventory.missing + inventory.surge)
-    spare = {node.facts.name for node in division.spare_nodes()}
+    needed = needed_nodes(fleet, requirements, parameters, now_s, inventory.missing + inventory.surge)
+    spare = {node.facts.name for node in needed.spare_nodes()}
     on_spare = [pod for pod in inventory.ready if pod.node_name in spare]
     memory.spare_since_s = {pod.uid: memory.spare_since_s.get(pod.uid, now_s) for pod in on_spare}
     due = [pod for pod in on_spare if now_s - memory.spare_since_s[pod.uid] >= SPARE_FOR_SECONDS][: inventory.surge]
     if not due or memory.backoff.problem is not None or len(inventory.ready) <= inventory.wanted / 2:
         return []
-    choice = choose(fleet, requirements, excluded=unusable, parameters=parameters, rng=state.rng, now_s=now_s)
+    choice = choose(state.request(requirements, unusable))
     if choice.chosen is None or choice.spare or choice.preferred:
         return []
     memory.left_spare_s = now_s

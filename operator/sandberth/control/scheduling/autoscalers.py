@@ -2,7 +2,7 @@
 
 from sandberth.control.cache.cluster import State
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.eligibility import rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet

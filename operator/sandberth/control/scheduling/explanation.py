@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.quantity import format_cpu
@@ -79,10 +79,8 @@ def placed_message(
     avoided = requirements.constraints.avoided_taints(chosen.node.facts)
     if avoided and not decision.preferred:
         parts.append(f"it has the taint {avoided[0].key}:PreferNoSchedule, and no node without one was eligible")
-    if decision.lacks_memory and not decision.preferred:
-        parts.append("its reported memory use leaves no room, and no node with more unused memory was eligible")
-    if decision.is_busy and not decision.preferred:
-        parts.append("nearly all of its CPU is in use, and no node with more idle CPU was eligible")
+    if not decision.preferred:
+        parts += decision.drawbacks
     if ignored:
         parts.append(f"not scored: {', '.join(ignored)}")
     return "; ".join(parts)

@@ -4,11 +4,14 @@ from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
-from sandberth.core.placement.bestofk import NodeChoice, choose, choose_among
-from sandberth.core.placement.eligibility import Tier, admits_claim, tier_of
+from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.choice import NodeChoice
+from sandberth.core.placement.eligibility import admits_claim
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.pressure import exceeds_ceiling
+from sandberth.core.placement.request import Offer
+from sandberth.core.placement.tiers import BEST_TIER, tier_of
 from sandberth.kube.defaults import IDLE_COMMANDS
 from sandberth.kube.names import MissReason, Network
 from sandberth.kube.podbuilding.building import pod_metadata
@@ -118,15 +121,11 @@ def _find_in(
     if (unsupported := _unsupported(state, sandbox, cached)) is not None:
         return Miss(cached, MissReason.UNSUPPORTED, unsupported, distance=1)
     preferred, parameters, now_s = requirements.preferred_node, state.flags.parameters, state.now_s()
-    decision = choose_among(
-        state.fleet,
+    offer = Offer(
         ready if preferred is None else ready.keys() & {preferred},
-        requirements,
-        usable=lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s),
-        parameters=parameters,
-        rng=state.rng,
-        now_s=now_s,
+        lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s),
     )
+    decision = choose(request := state.request(requirements, offer=offer))
     if decision.chosen is None:
         where = "" if preferred is None else " on spec.placement.preferredNode"
         nodes = filter(None, map(state.fleet.by_name, ready))
@@ -134,9 +133,9 @@ def _find_in(
             where += " below the memory ceiling"
         return Miss(cached, MissReason.NO_READY_POD, f"no Pod was ready{where}")
     node = decision.chosen.node
-    if preferred is None and (tier := tier_of(node, requirements, parameters, now_s)) is not Tier.FRESH:
-        cold = choose(state.fleet, requirements, excluded=excluded, parameters=parameters, rng=state.rng, now_s=now_s)
-        if cold.chosen is not None and tier_of(cold.chosen.node, requirements, parameters, now_s) < tier:
+    if preferred is None and (tier := tier_of(node, request)) != BEST_TIER:
+        cold = choose(state.request(requirements, excluded))
+        if cold.chosen is not None and tier_of(cold.chosen.node, request) < tier:
             return Miss(cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are used as a last resort")
     network = state.networks.network_for(sandbox)
     return Hit(cached, min(ready[node.facts.name].values(), key=slot_of), decision, node, shape.digest, network)

@@ -10,7 +10,7 @@ import msgspec
 
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.telemetry.decisions import LENGTH, DecisionLog
-from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
 from sandberth.kube.resources.objects import utc

@@ -16,9 +16,12 @@ from sandberth.core.accounting.account import LEAST_SCORED_CPU
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Constraints
-from sandberth.core.placement.bestofk import NodeChoice, choose_among
+from sandberth.core.placement.bestofk import choose, expect_pod
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.request import Offer
+from sandberth.core.placement.request import Request as PlacementRequest
 from sandberth.core.placement.sampling import Sampler
 from sandberth.core.resources import Resources
 from sandberth.kube.podbuilding.template import DEFAULT_SCHEDULER, preferences
@@ -71,17 +74,19 @@ class Scorer:
         except (SandberthError, ValueError, TypeError, RecursionError) as error:
             raise InvalidRequestError(f"Pod cannot be read: {error!s:.300}") from error
         state, parameters = self._state, self.parameters
-        requirements = Requirements(pod.nominal, pod.requests, constraints=constraints, images=pod.images)
+        requirements = Requirements(
+            pod.nominal, pod.requests, constraints=constraints, images=pod.images, namespace=pod.namespace
+        )
+        wanted = PlacementRequest(state.fleet, requirements, parameters, state.rng, state.now_s())
         self.in_progress.remove(pod.uid)
         working = self._working(request.node_names, pod)
         with state.metrics.placement_seconds.time():
-            decision = self._choose([name for name in preferred if name in working], working, requirements)
+            decision = self._choose([name for name in preferred if name in working], working, wanted)
         if decision.chosen is None:
             return "unknown-nodes", encode_scores(request.node_names)
         node = decision.chosen.node.facts
         self.in_progress.add(pod, node.uid)
-        decision.chosen.node.health.count_placement(pod.namespace, state.now_s())
-        state.metrics.count_image(state.fleet.images.expect_pull(node.name, pod.images, state.now_s()))
+        state.metrics.count_image(expect_pod(wanted, decision.chosen.node))
         self.history.add(pod.uid, Scored(pod.namespace, pod.name, decision, requirements, parameters, state.wall_s()))
         if not preferences(request.spec):
             return "scored", encode_scores(request.node_names, {node.name: MAX_SCORE})
@@ -109,26 +114,17 @@ class Scorer:
                 names.pop(node.facts.name, None)
         return names or dict.fromkeys(offered)
 
-    def _choose(self, preferred: list[str], offered: Iterable[str], requirements: Requirements) -> NodeChoice:
+    def _choose(self, preferred: list[str], offered: Iterable[str], request: PlacementRequest) -> NodeChoice:
         """Try preferred nodes first, and those with a PreferNoSchedule taint last, as kube-scheduler does.
 
         A node that kube-scheduler would not choose stays empty, and would be recommended again and again.
         """
-        state = self._state
 
         def is_untainted(node: Node) -> bool:
-            return not requirements.constraints.avoided_taints(node.facts)
+            return not request.requirements.constraints.avoided_taints(node.facts)
 
         for names, usable in ((preferred, is_untainted), (offered, is_untainted), (offered, lambda _: True)):
-            decision = choose_among(
-                state.fleet,
-                dict.fromkeys(names),
-                requirements,
-                usable=usable,
-                parameters=self.parameters,
-                rng=state.rng,
-                now_s=state.now_s(),
-            )
+            decision = choose(replace(request, offer=Offer(dict.fromkeys(names), usable)))
             if decision.chosen is not None:
                 break
         return decision

@@ -22,7 +22,7 @@ from sandberth import __version__
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.images import Presence
-from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.kube.api.paths import resource_of
 from sandberth.kube.api.retries import Failure, Outcome
 from sandberth.kube.names import FinishedReason, MissReason, PlacedReason
@@ -155,8 +155,6 @@ class Metrics:
         self._compared.inc(decision.compared)
         for reason, count in decision.rejected.items():
             self._rejected.labels(reason.value).inc(count)
-        if decision.presence is not None:
-            self.count_image(decision.presence)
 
     def count_image(self, presence: Presence) -> None:
         self.placement_images.labels(presence.name.lower()).inc()

@@ -1,24 +1,12 @@
-"""Decides whether one node can take a Sandbox, and how willingly it is used. `placement` chooses among such nodes."""
+"""The filter of Best-of-K: decides whether one node can take a Sandbox."""
 
-from enum import IntEnum
 from math import inf
 
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.pressure import busy_cpu, exceeds_ceiling, lacks_unused_memory
-
-
-class Tier(IntEnum):
-    """Groups the eligible nodes. A node of a later tier is used only if no node of an earlier one is eligible."""
-
-    FRESH = 0
-    FALLBACK = 1  # The node has no usable report.
-    BUSY = 2  # Nearly all of its CPU is in use.
-    # It has a PreferNoSchedule taint or no unused memory, or is busy with load that no request shows. The score would
-    # prefer such a node to the other busy ones.
-    LAST_RESORT = 3
+from sandberth.core.placement.pressure import exceeds_ceiling
 
 
 def rejection(
@@ -80,20 +68,3 @@ def admits_claim(node: Node, requirements: Requirements, parameters: Parameters,
         and cpu * 100 <= node.overcommit_percent(parameters.overcommit_percent) * account.allocatable.cpu_millicores
         and not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=False)
     )
-
-
-def tier_of(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Tier:
-    """Return how willingly an eligible node is used for a Sandbox."""
-    if lacks_unused_memory(node, requirements, parameters, now_s):
-        return Tier.LAST_RESORT
-    tier = lasting_tier(node, requirements, now_s)
-    if used_cpu := busy_cpu(node, parameters, now_s):
-        return max(tier, Tier.LAST_RESORT if used_cpu > 2 * node.account.held_cpu else Tier.BUSY)
-    return tier
-
-
-def lasting_tier(node: Node, requirements: Requirements, now_s: float) -> Tier:
-    """Return a node's tier without regard to its usage, which can change with every placement."""
-    if node.restricted and requirements.constraints.avoided_taints(node.facts):
-        return Tier.LAST_RESORT
-    return Tier.FALLBACK if node.account.report_expired(now_s) else Tier.FRESH

@@ -1,6 +1,6 @@
-"""A lineup holds nodes in the order in which they are filled, and tells how many of them a load needs.
+"""A fill order holds nodes in the sequence in which they are filled, and tells how many of them a load needs.
 
-`spare` builds lineups, and the fleet keeps them for reuse. A load has four amounts, and one node may run out of memory
+`spare` builds them, and the fleet keeps them for reuse. A load has four amounts, and one node may run out of memory
 first and another out of CPU. So each node's room is expressed as the share of the whole load that it can hold.
 """
 
@@ -12,7 +12,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 N = TypeVar("N")
 
-# Building a lineup takes time in proportion to its nodes, so a large cluster uses each one for longer.
+# Building an order takes time in proportion to its nodes, so a large cluster uses each one for longer.
 _NODES_FOR_EACH_REUSE = 16
 _SECONDS_FOR_EACH_NODE = 0.001
 _ROUNDING = 1e-9
@@ -35,7 +35,7 @@ class Load(NamedTuple):
         )
 
 
-class Lineup(Generic[N]):
+class FillOrder(Generic[N]):
     """Holds nodes, each with its room below the target load, and the load that they must carry together.
 
     `unit` has the proportions in which the load is expected to fill a node.
@@ -58,7 +58,7 @@ class Lineup(Generic[N]):
         return self._reuses <= 0 or now_s >= self._expires_s
 
     def count_placement(self, size: Load) -> None:
-        """Add a Sandbox to the load, so that a burst gets more nodes while the lineup is reused."""
+        """Add a Sandbox to the load, so that a burst gets more nodes while the order is reused."""
         self._load = self._load.plus(size)
         self._reuses -= 1
 
@@ -70,5 +70,5 @@ class Lineup(Generic[N]):
         return min(bisect_left(sums, units), len(self.nodes))
 
     def position(self, node: N) -> int:
-        """Return a node's index in `nodes`, or -1 if it is not in the lineup."""
+        """Return a node's index in `nodes`, or -1 if it is not in the order."""
         return self._positions.get(node, -1)

@@ -1,13 +1,12 @@
-"""The fleet holds every node with its facts, settings and account, and sorts the nodes into two sets for sampling.
+"""The fleet holds every node with its facts, settings and account.
 
-`fresh` holds the schedulable nodes with a usable report, and `fallback` those without one. Nodes that are not ready,
-cordoned, disabled or without CPU are only counted. An expired report is noticed when its node is drawn, so no timer is
-needed.
+Nodes are sampled from `schedulable`. Those that are not ready, cordoned, disabled or without CPU are only counted.
 """
 
 from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, replace
+from math import inf
 
 from sandberth.core.accounting.account import Account, Allocation
 from sandberth.core.accounting.ledger import Ledger
@@ -16,7 +15,7 @@ from sandberth.core.nodes.facts import NodeFacts, NodeSettings
 from sandberth.core.nodes.health import Health, StartHistory
 from sandberth.core.nodes.images import Images
 from sandberth.core.nodes.report import Report
-from sandberth.core.placement.fillorder import Lineup
+from sandberth.core.placement.fillorder import FillOrder
 from sandberth.core.placement.sampling import NodeSet
 from sandberth.core.resources import Requests
 
@@ -60,10 +59,10 @@ class Fleet:
         self.images = Images()
         self.starts = StartHistory()
         self.nodes: dict[str, Node] = {}  # The cluster's nodes, by Node UID.
-        self.fresh: NodeSet[Node] = NodeSet()
-        self.fallback: NodeSet[Node] = NodeSet()
+        self.schedulable: NodeSet[Node] = NodeSet()
+        self.reports_count_until_s = -inf  # After this time no node has a usable report.
         self.unschedulable: Counter[Rejection] = Counter()
-        self.lineups: dict[Hashable, Lineup[Node]] = {}  # The cache of `spare.divide`, least recently used first.
+        self.fill_orders: dict[Hashable, FillOrder[Node]] = {}  # A cache, least recently used first.
         self._by_name: dict[str, Node] = {}
 
     def by_name(self, name: str) -> Node | None:
@@ -119,23 +118,16 @@ class Fleet:
         """Apply a report; return False if it is outdated or belongs to another Node."""
         if not self.ledger.accept_report(report, now_s):
             return False
-        self._classify(self.nodes[report.node_uid])
+        self.reports_count_until_s = max(self.reports_count_until_s, now_s + report.expires_after_seconds)
         return True
-
-    def demote(self, node: Node) -> None:
-        """Make a node with an expired report a fallback node, which is used only if no other node fits."""
-        self._unclassify(node)
-        self.fallback.add(node)
 
     def _classify(self, node: Node) -> None:
         self._unclassify(node)
         node.unschedulable_reason = _unschedulable_reason(node)
         if node.unschedulable_reason is not None:
             self.unschedulable[node.unschedulable_reason] += 1
-        elif node.account.report is not None:
-            self.fresh.add(node)
         else:
-            self.fallback.add(node)
+            self.schedulable.add(node)
 
     def _unclassify(self, node: Node) -> None:
         if node.node_set is not None:

@@ -4,9 +4,16 @@ The extra load is measured in Sandboxes of the size that is being placed. It gro
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import NamedTuple
 
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.images import Images, Presence
+from sandberth.core.placement.candidates import Candidates
+from sandberth.core.placement.choice import ImageChoice
+from sandberth.core.placement.request import Request
+from sandberth.core.placement.score import ScoredNode, best_first, score_without
+from sandberth.core.placement.tiers import tier_of
 
 SANDBOXES_IF_PRESENT = 8
 # A node that is still pulling the image is preferred only if its extra load is at most that of this many Sandboxes.
@@ -18,6 +25,7 @@ LARGEST_SHARE_OF_A_NODE = 1 / 8
 SMALL_IMAGE_BYTES = 50 * 10**6
 # The larger an image, the more extra load is accepted on a node that has it. The increase stops at this image size.
 LARGE_IMAGE_BYTES = 800 * 10**6
+_ROUNDING = 1.001  # Widens the margin, so that a rounding error cannot reject a node that is exactly at it.
 
 
 class Search(NamedTuple):
@@ -27,6 +35,40 @@ class Search(NamedTuple):
     images: tuple[str, ...]
     presence: Presence
     extra_sandboxes: float
+
+
+def prefer_image(
+    scored: list[ScoredNode], candidates: Candidates, request: Request
+) -> tuple[list[ScoredNode], ImageChoice | None]:
+    """Put the best of K nodes that have or pull the image first, unless it has much more load than the best so far."""
+    parameters, images, now_s, is_spare = (
+        request.parameters,
+        request.fleet.images,
+        request.now_s,
+        candidates.needed.is_spare,
+    )
+    # Without accounting a placement adds no load, so one node with the image would get every Sandbox.
+    is_on = parameters.image_locality and parameters.mode is not AccountingMode.METRICS
+    if not is_on or not scored or candidates.has_preferred or is_spare(scored[0].node):
+        return scored, None
+    first = scored[0]
+    for search in searches(images, request.requirements.images, first.node.facts.name, now_s):
+        tier = tier_of(first.node, request)
+        suitable = (
+            node
+            for node in request.in_random_order(images.possible_nodes(search.image))
+            if images.presence_of_all(node.facts.name, search.images, now_s) >= search.presence
+            and not is_spare(node)
+            and request.rejection(node) is None
+            and tier_of(node, request) <= tier
+        )
+        second = best_first(islice(suitable, parameters.sample_size), request)
+        margin = _ROUNDING * search.extra_sandboxes, _ROUNDING * LARGEST_SHARE_OF_A_NODE
+        if second and score_without(second[0], *margin, request) < first.score:
+            presence = images.presence(second[0].node.facts.name, search.image, now_s)
+            both = {each.node: each for each in (*second, *scored)}
+            return list(both.values()), ImageChoice(search.image, presence, first)
+    return scored, None
 
 
 def searches(index: Images, images: tuple[str, ...], node_name: str, now_s: float) -> Iterator[Search]:

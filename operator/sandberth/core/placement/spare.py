@@ -7,106 +7,127 @@ The load is what Sandberth has placed on any of these nodes. Other Pods, such as
 with it. So they only take room from their own node, and a spare node's Pods do not make another node needed.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from operator import lt
 from random import Random
 from typing import NamedTuple
 
-from sandberth.core.placement.eligibility import admits, lasting_tier
-from sandberth.core.placement.fillorder import Lineup, Load
+from sandberth.core.placement.eligibility import admits
+from sandberth.core.placement.fillorder import FillOrder, Load
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import shuffled_range
 
-_MOST_LINEUPS = 32
+_MOST_ORDERS = 32
 _NO_ROOM = Load(0, 0, 0, 0)
 
 
-class Division(NamedTuple):
-    """Says which nodes are spare for one Sandbox: those of the lineup after the first `needed`."""
+class NeededNodes(NamedTuple):
+    """Says which nodes are spare for one Sandbox: those of the fill order after the first `needed`."""
 
-    lineup: Lineup[Node]
+    order: FillOrder[Node]
     needed: int
-    size: Load
 
     @property
     def has_spare(self) -> bool:
-        return self.needed < len(self.lineup.nodes)
+        return self.needed < len(self.order.nodes)
 
     def is_spare(self, node: Node) -> bool:
-        return self.lineup.position(node) >= self.needed
+        return self.order.position(node) >= self.needed
 
-    def needed_nodes(self, rng: Random) -> Iterator[Node]:
-        """Yield the needed nodes in random order."""
+    def spare_rank(self, node: Node) -> int:
+        """Return 0 for a needed node, 1 for the one that would be needed next, and so on."""
+        return max(0, self.order.position(node) - self.needed + 1)
+
+    def in_random_order(self, rng: Random) -> Iterator[Node]:
         return self._schedulable(shuffled_range(self.needed, rng))
 
     def spare_nodes(self) -> Iterator[Node]:
         """Yield the spare nodes, first the one that would be needed next."""
-        return self._schedulable(range(self.needed, len(self.lineup.nodes)))
+        return self._schedulable(range(self.needed, len(self.order.nodes)))
 
     def spare_among(self, nodes: Iterable[Node]) -> Iterator[Node]:
         """Like `spare_nodes`, but only those of `nodes`."""
         if self.has_spare:
-            yield from sorted(filter(self.is_spare, nodes), key=self.lineup.position)
+            yield from sorted(filter(self.is_spare, nodes), key=self.order.position)
 
-    def relief_for(self, drawn: list[Node], parameters: Parameters) -> Node | None:
+    def newest_if_emptier(self, drawn: list[Node], parameters: Parameters) -> Node | None:
         """Return the newest needed node if it is below the target and none of the drawn nodes is.
 
         A growing load needs one empty node after the other. Chance alone would draw each too rarely, so the oldest
         nodes would fill up completely.
         """
-        if not drawn or not self.needed or any(_is_below_target(node, parameters) for node in drawn):
+        if (
+            not drawn
+            or not self.needed
+            or not self.has_spare
+            or any(_is_below_target(node, parameters) for node in drawn)
+        ):
             return None
         newest = next(self._schedulable([self.needed - 1]), None)
         return newest if newest is not None and _is_below_target(newest, parameters) else None
 
-    def count_placement(self) -> None:
-        self.lineup.count_placement(self.size)
-
     def _schedulable(self, positions: Iterable[int]) -> Iterator[Node]:
-        """Skip the nodes that were deleted or closed since the lineup was built."""
-        return (node for node in map(self.lineup.nodes.__getitem__, positions) if node.node_set is not None)
+        """Skip the nodes that were deleted or closed since the fill order was built."""
+        return (node for node in map(self.order.nodes.__getitem__, positions) if node.node_set is not None)
 
 
-NO_TARGET = Division(Lineup((), (), _NO_ROOM, _NO_ROOM, fleet_size=0, now_s=0.0), 0, _NO_ROOM)
+NO_TARGET = NeededNodes(FillOrder((), (), _NO_ROOM, _NO_ROOM, fleet_size=0, now_s=0.0), 0)
 
 
-def divide(fleet: Fleet, requirements: Requirements, parameters: Parameters, now_s: float, count: int = 1) -> Division:
+def needed_nodes(
+    fleet: Fleet, requirements: Requirements, parameters: Parameters, now_s: float, count: int = 1
+) -> NeededNodes:
     """Return which nodes are spare if `count` more such Sandboxes come. Without a target load, none is."""
     if not parameters.target_load_percent:
         return NO_TARGET
+    key, size = _key(requirements, parameters), _size(requirements, parameters)
+    order = fleet.fill_orders.pop(key, None)
+    if order is None or order.is_outdated(now_s):
+        order = _sort_nodes(fleet, requirements, size, parameters, now_s)
+    fleet.fill_orders[key] = order
+    if len(fleet.fill_orders) > _MOST_ORDERS:
+        del fleet.fill_orders[next(iter(fleet.fill_orders))]
+    return NeededNodes(order, order.needed(size, count))
+
+
+def count_towards_target(fleet: Fleet, requirements: Requirements, parameters: Parameters) -> None:
+    if parameters.target_load_percent and (order := fleet.fill_orders.get(_key(requirements, parameters))):
+        order.count_placement(_size(requirements, parameters))
+
+
+def _key(requirements: Requirements, parameters: Parameters) -> Hashable:
+    percents = parameters.target_load_percent, parameters.overcommit_percent
+    return requirements.constraints, _devices(requirements), percents
+
+
+def _devices(requirements: Requirements) -> tuple[str, ...]:
+    return tuple(name for name, amount in requirements.requests.extended if amount)
+
+
+def _size(requirements: Requirements, parameters: Parameters) -> Load:
     nominal, requests = requirements.nominal, requirements.requests_at(parameters.overcommit_percent)
-    size = Load(nominal.cpu_millicores, requests.cpu_millicores, max(nominal.memory_bytes, requests.memory_bytes), 1)
-    devices = tuple(name for name, amount in requirements.requests.extended if amount)
-    key = requirements.constraints, devices, parameters.target_load_percent, parameters.overcommit_percent
-    lineup = fleet.lineups.pop(key, None)
-    if lineup is None or lineup.is_outdated(now_s):
-        lineup = _line_up(fleet, requirements, devices, size, parameters=parameters, now_s=now_s)
-    fleet.lineups[key] = lineup
-    if len(fleet.lineups) > _MOST_LINEUPS:
-        del fleet.lineups[next(iter(fleet.lineups))]
-    return Division(lineup, lineup.needed(size, count), size)
+    return Load(nominal.cpu_millicores, requests.cpu_millicores, max(nominal.memory_bytes, requests.memory_bytes), 1)
 
 
-def _line_up(
-    fleet: Fleet,
-    requirements: Requirements,
-    devices: tuple[str, ...],
-    size: Load,
-    *,
-    parameters: Parameters,
-    now_s: float,
-) -> Lineup[Node]:
+def _sort_nodes(
+    fleet: Fleet, requirements: Requirements, size: Load, parameters: Parameters, now_s: float
+) -> FillOrder[Node]:
     is_selective = requirements.constraints.selective
     nodes = [
         node
         for node in fleet.nodes.values()
         if (admits(node, requirements) if is_selective or node.restricted else node.unschedulable_reason is None)
     ]
-    for name in devices:
+    for name in _devices(requirements):
         nodes = [node for node in nodes if node.facts.allocatable.extended.get(name)]
-    nodes.sort(key=lambda node: (lasting_tier(node, requirements, now_s), node.facts.created_at, node.facts.name))
+
+    def place_in_line(node: Node) -> tuple[bool, bool, str, str]:
+        is_avoided = node.restricted and bool(requirements.constraints.avoided_taints(node.facts))
+        return is_avoided, node.account.report_expired(now_s), node.facts.created_at, node.facts.name
+
+    nodes.sort(key=place_in_line)
     placed = [node.account.placed for node in nodes]
     load = Load(
         sum(each.nominal_cpu for each in placed),
@@ -115,7 +136,7 @@ def _line_up(
         sum(each.pods for each in placed),
     )
     rooms = (_room(node, parameters) for node in nodes)
-    return Lineup(nodes, rooms, load, load.plus(size), fleet_size=len(fleet.nodes), now_s=now_s)
+    return FillOrder(nodes, rooms, load, load.plus(size), fleet_size=len(fleet.nodes), now_s=now_s)
 
 
 def _is_below_target(node: Node, parameters: Parameters) -> bool:

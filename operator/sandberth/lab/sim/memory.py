@@ -15,10 +15,11 @@ from sandberth.core.accounting.ledger import Ledger, PodAllocation
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.core.nodes.report import Report
-from sandberth.core.placement.bestofk import place
+from sandberth.core.placement.bestofk import choose, reserve
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.request import Request
 from sandberth.core.quantity import format_bytes
 from sandberth.core.resources import Requests, Resources
 from sandberth.lab.sim.node import GIB, MANY_PODS
@@ -136,9 +137,10 @@ class _Replay:
 
     def _start_next(self, backlog: Iterator[_Task], rng: Random, now_s: int) -> bool:
         attempt_id, requirements = next(self._attempt_ids), self._requirements
-        choice = place(self._fleet, attempt_id, requirements, parameters=self._parameters, rng=rng, now_s=now_s)
+        choice = choose(request := Request(self._fleet, requirements, self._parameters, rng, now_s))
         if choice.chosen is None:
             return False
+        reserve(request, attempt_id, choice.chosen.node)
         node = self._nodes[choice.chosen.node.facts.name]
         requests = requirements.requests_at(self._settings.overcommit)
         pod = PodAllocation(f"pod {attempt_id}", attempt_id, node.name, requirements.nominal, requests)

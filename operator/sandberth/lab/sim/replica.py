@@ -7,11 +7,12 @@ from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.images import ImageUse, Presence
-from sandberth.core.placement.bestofk import choose_among, place
+from sandberth.core.placement.bestofk import choose, reserve
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.request import Offer, Request
 from sandberth.lab.sim.node import Attempt, TrueNode
 
 
@@ -46,28 +47,16 @@ class Replica:
 
     def choose(self, attempt_id: str, requirements: Requirements, excluded: frozenset[str], now_s: float) -> int | None:
         """Choose a node for a Pod and return the node's index, or None if no node fits."""
-        decision = place(
-            self.fleet,
-            attempt_id,
-            requirements,
-            excluded=excluded,
-            parameters=self._parameters,
-            rng=self._rng,
-            now_s=now_s,
-        )
-        return None if decision.chosen is None else self._indices[decision.chosen.node.facts.uid]
+        request = Request(self.fleet, requirements, self._parameters, self._rng, now_s, excluded)
+        if (chosen := choose(request).chosen) is None:
+            return None
+        reserve(request, attempt_id, chosen.node)
+        return self._indices[chosen.node.facts.uid]
 
     def choose_ready(self, node_names: Collection[str], requirements: Requirements, now_s: float) -> str | None:
         """Return the best of the named nodes on which to claim a warm Pod, or None if none is usable."""
-        decision = choose_among(
-            self.fleet,
-            node_names,
-            requirements,
-            usable=lambda node: admits(node, requirements),
-            parameters=self._parameters,
-            rng=self._rng,
-            now_s=now_s,
-        )
+        offer = Offer(node_names, lambda node: admits(node, requirements))
+        decision = choose(Request(self.fleet, requirements, self._parameters, self._rng, now_s, offer=offer))
         return None if decision.chosen is None else decision.chosen.node.facts.name
 
     def pod_ended(self, attempt: Attempt) -> None:

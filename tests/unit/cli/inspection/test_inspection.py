@@ -12,7 +12,6 @@ from sandberth.control.scheduling.requirements import requirements_of
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.nodes.facts import Taint
-from sandberth.core.placement.bestofk import choose, evaluate_all
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests, Resources
@@ -32,6 +31,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
+from tests.placing import choose, evaluate_all
 from tests.prove.sums import verify_sums
 
 PARAMETERS = Parameters(overcommit_percent=100)

@@ -122,7 +122,7 @@ def test_brief_network_obstacle_sets_a_timer_and_writes_no_status():
     [
         (PlacedReason.INVALID_POD, {"backoff_seconds": 3.0, "backoff_reason": "InvalidPod"}, Until.CURRENT_BACKOFF),
         (PlacedReason.QUOTA_EXCEEDED, {"quota_rejection": "exceeded quota: q"}, Until.QUOTA),
-        (PlacedReason.NO_ELIGIBLE_NODE, {"is_behind_its_like": True}, Until.ITS_TURN),
+        (PlacedReason.NO_ELIGIBLE_NODE, {"has_equal_ahead": True}, Until.ITS_TURN),
     ],
 )
 def test_sandbox_that_still_waits_for_the_same_reason_keeps_its_message(reason, inputs, until):
@@ -132,14 +132,14 @@ def test_sandbox_that_still_waits_for_the_same_reason_keeps_its_message(reason, 
 
 
 def test_sandbox_behind_its_like_is_tried_as_long_as_its_status_gives_no_reason():
-    assert action(fleet=a_full_fleet(), is_behind_its_like=True).until is Until.ROOM
+    assert action(fleet=a_full_fleet(), has_equal_ahead=True).until is Until.ROOM
 
 
 def test_node_that_is_kept_for_an_earlier_sandbox_is_passed_over():
     fleet = a_fleet(a_node("kept"), a_node("other", allocatable=an_allocatable(2_000)))
 
-    assert action(fleet=fleet, keep_for_another=lambda node: node.facts.name == "kept").node.facts.name == "other"
-    assert "free room is kept" in action(fleet=fleet, keep_for_another=lambda _: True).message
+    assert action(fleet=fleet, kept={"uid-of-kept"}).node.facts.name == "other"
+    assert "free room is kept" in action(fleet=fleet, kept=set(fleet.nodes)).message
 
 
 @pytest.mark.parametrize(("after", "waited", "retry"), [(None, 1e6, inf), (60.0, 45.0, 15.0)])
@@ -263,7 +263,7 @@ def after_waiting(sandbox=None, fleet=None, **inputs):
     ("sandbox", "inputs", "kind"),
     [
         (a_sandbox(), {}, CreateUnbound),
-        (waiting(PlacedReason.NO_ELIGIBLE_NODE), {"is_behind_its_like": True}, CreateUnbound),
+        (waiting(PlacedReason.NO_ELIGIBLE_NODE), {"has_equal_ahead": True}, CreateUnbound),
         (a_sandbox(), {"waited_seconds": 0.5}, Wait),
         (a_sandbox(), {"has_too_many_unbound": True}, Wait),
         (a_sandbox(), {"may_bind": False}, Delegate),

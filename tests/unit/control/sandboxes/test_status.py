@@ -11,13 +11,14 @@ from sandberth.control.sandboxes.messages import exit_message, loss_message
 from sandberth.control.sandboxes.status import Stamp
 from sandberth.control.scheduling.explanation import decision_record, no_node_message, placed_message
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice, choose
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
 from sandberth.kube.names import Phase, PlacedReason, ReadyReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, SandboxStatus
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
+from tests.placing import choose
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
 
 NOW = datetime(2026, 1, 2, 3, 4, 10, tzinfo=UTC)

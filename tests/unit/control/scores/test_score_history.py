@@ -6,9 +6,9 @@ from random import Random
 from sandberth.control.scores import history as history_module
 from sandberth.control.scores.history import History, Scored
 from sandberth.control.telemetry.decisions import DecisionLog
-from sandberth.core.placement.bestofk import choose
 from sandberth.core.placement.parameters import Parameters
 from tests.builders import NOW_S, a_fleet, a_node, some_requirements
+from tests.placing import choose
 
 
 def a_decision(name="pod", node="node-a"):

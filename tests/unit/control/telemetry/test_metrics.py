@@ -14,7 +14,7 @@ from sandberth.control.manager import Operator
 from sandberth.control.settings import Settings
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.paths import resource_of
 from tests.builders import a_node, a_pod, a_report, a_size

@@ -9,7 +9,6 @@ from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.accounting.usage import UsageFraction
 from sandberth.core.nodes.report import Report
-from sandberth.core.placement.bestofk import choose
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
 from tests.builders import (
@@ -23,6 +22,7 @@ from tests.builders import (
     some_requests,
     some_requirements,
 )
+from tests.placing import choose
 
 NODE = "uid-of-node-a"
 

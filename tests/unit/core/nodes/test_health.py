@@ -7,11 +7,11 @@ import pytest
 
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.health import Start
-from sandberth.core.placement.bestofk import place
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import ZERO, Requests
 from tests.builders import NOW_S, a_fleet, a_node
+from tests.placing import place
 
 
 class Cluster:

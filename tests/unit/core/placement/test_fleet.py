@@ -16,16 +16,17 @@ from tests.builders import NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_a
 NODE = "uid-of-node-a"
 
 
-def where(fleet: Fleet, uid: str = NODE) -> str:
+def where(fleet: Fleet, uid: str = NODE, now_s: float = NOW_S) -> str:
     node = fleet.nodes[uid]
     if node.unschedulable_reason is not None:
         return node.unschedulable_reason.value
-    return "fresh" if node.node_set is fleet.fresh else "fallback"
+    assert node.node_set is fleet.schedulable
+    return "fallback" if node.account.report_expired(now_s) else "fresh"
 
 
 def a_node_set(count: int) -> NodeSet[Node]:
     fleet = a_fleet(*(a_node(f"n{number}") for number in range(count)))
-    return fleet.fresh
+    return fleet.schedulable
 
 
 def names(node_set: NodeSet[Node], seed: int = 0) -> list[str]:
@@ -101,7 +102,6 @@ def test_node_is_used_only_as_a_fallback_until_its_first_report() -> None:
     fleet.accept_report(a_report(), NOW_S)
 
     assert where(fleet) == "fresh"
-    assert (len(fleet.fresh), len(fleet.fallback)) == (1, 0)
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_unschedulable_node_is_not_sampled_until_it_is_schedulable_again(
     assert fleet.observe_node(facts)
     assert where(fleet) == unschedulable_reason
     assert fleet.unschedulable[unschedulable_reason] == 1
-    assert len(fleet.fresh) + len(fleet.fallback) == 0
+    assert len(fleet.schedulable) == 0
 
     assert fleet.observe_node(a_node())
     assert where(fleet) == "fresh"
@@ -159,21 +159,17 @@ def test_node_with_an_expired_report_is_used_only_as_a_fallback_until_its_next_r
     assert not node.account.report_expired(NOW_S + 200)
     assert node.account.report_expired(NOW_S + 201)
 
-    fleet.demote(node)
-    assert where(fleet) == "fallback"
-
     fleet.accept_report(a_report(sequence=2), NOW_S + 300)
-    assert where(fleet) == "fresh"
+    assert where(fleet, now_s=NOW_S + 300) == "fresh"
 
 
 def test_last_resort_node_is_not_promoted_by_a_report_that_is_no_newer_than_its_previous_one() -> None:
     fleet = a_fleet()
-    fleet.demote(fleet.nodes[NODE])
 
-    assert not fleet.accept_report(a_report(sequence=1), NOW_S)
-    assert not fleet.accept_report(a_report("nobody"), NOW_S)
+    assert not fleet.accept_report(a_report(sequence=1), NOW_S + 300)
+    assert not fleet.accept_report(a_report("nobody"), NOW_S + 300)
 
-    assert where(fleet) == "fallback"
+    assert where(fleet, now_s=NOW_S + 300) == "fallback"
 
 
 def test_deleted_node_is_forgotten_but_its_pods_count_again_on_a_new_node_of_the_same_name() -> None:
@@ -185,7 +181,7 @@ def test_deleted_node_is_forgotten_but_its_pods_count_again_on_a_new_node_of_the
 
     assert fleet.by_name("node-a") is None
     assert not fleet.nodes
-    assert len(fleet.fresh) + len(fleet.fallback) == 0
+    assert len(fleet.schedulable) == 0
     fleet.observe_node(a_node(uid="new-uid"))
     assert fleet.nodes["new-uid"].account.held == a_size()
 

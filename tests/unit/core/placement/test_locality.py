@@ -1,6 +1,5 @@
 """Tests how images and memory in real use change the choice of a node."""
 
-from collections import Counter
 from dataclasses import replace
 from random import Random
 
@@ -10,9 +9,9 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.evenness import coefficient_of_variation
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.nodes.images import ImageUse, Presence
-from sandberth.core.placement.bestofk import choose, choose_among, place
 from sandberth.core.placement.parameters import Parameters
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, hold, some_requirements
+from tests.placing import choose, choose_among, place
 
 GB = 10**9
 ON = Parameters(mode=AccountingMode.RECONCILED, image_locality=True)
@@ -54,7 +53,7 @@ def test_sandboxes_go_to_nodes_that_already_have_their_image_and_still_spread_ev
 
     choices = place_all(fleet, [needing(f"i{number % 20}") for number in range(200)])
 
-    assert {choice.presence for choice in choices} == {Presence.PRESENT}
+    assert all((n - int(each.chosen.node.facts.name[1:])) % 20 in {0, 7, 13} for n, each in enumerate(choices))
     assert counts_cv(fleet) <= 0.15
 
 
@@ -63,7 +62,7 @@ def test_sandboxes_with_new_images_prefer_nodes_already_pulling_them_and_still_s
 
     choices = place_all(fleet, [needing(f"i{number // 8}") for number in range(200)])
 
-    assert 25 <= Counter(choice.presence for choice in choices)[Presence.ABSENT] <= 80
+    assert 25 <= len({(each.chosen.node, number // 8) for number, each in enumerate(choices)}) <= 80
     assert counts_cv(fleet) <= 0.2
 
 
@@ -220,4 +219,4 @@ def test_node_with_too_little_measured_free_memory_is_chosen_if_no_other_node_is
 
     choice = choose(with_memory_in_use(64), needing(), excluded=excluded, parameters=ALL, rng=Random(), now_s=NOW_S)
 
-    assert (choice.chosen.node.facts.name, choice.lacks_memory) == ("n1", True)
+    assert (choice.chosen.node.facts.name, "memory use" in choice.drawbacks[0]) == ("n1", True)

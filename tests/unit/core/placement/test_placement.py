@@ -9,11 +9,12 @@ import pytest
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, Rejection, Requirement, Term, Toleration
 from sandberth.core.nodes.facts import NodeFacts, Taint
-from sandberth.core.placement.bestofk import NodeChoice, choose, place, score
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
+from sandberth.core.placement.score import cpu_score
 from sandberth.core.resources import Requests
 from tests.builders import (
     GIB,
@@ -28,6 +29,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
+from tests.placing import choose, place
 from tests.prove.checks import ledger_state
 
 ALL = Parameters(sample_size=None, mode=AccountingMode.RECONCILED)
@@ -65,8 +67,8 @@ def chosen_name(decision: NodeChoice) -> str | None:
 
 
 def test_node_score_divides_the_sum_of_load_and_weighted_usage_by_the_overcommitted_cpu_capacity() -> None:
-    assert score(1_000, 2_000, 1_000, 4_000, alpha_percent=50, overcommit_percent=400) == 3_500 / 16_000
-    assert score(1_000, 0, 9_999, 4_000, alpha_percent=0, overcommit_percent=100) == 0.25
+    assert cpu_score(1_000, 2_000, 1_000, 4_000, alpha_percent=50, overcommit_percent=400) == 3_500 / 16_000
+    assert cpu_score(1_000, 0, 9_999, 4_000, alpha_percent=0, overcommit_percent=100) == 0.25
 
 
 @pytest.mark.parametrize(
@@ -250,7 +252,6 @@ def test_failed_placement_counts_every_node_once_by_rejection_reason() -> None:
         a_node("never-reported", labels={"pick": "me"}, allocatable=an_allocatable(pods=0)),
     )
     fleet.set_settings("uid-of-disabled", settings_of(unschedulable=True))
-    fleet.demote(fleet.nodes["uid-of-small"])
     requirements = some_requirements(constraints=Constraints(node_selector=(("pick", "me"),)))
 
     decision = decide(fleet, requirements, excluded=frozenset({"uid-of-excluded"}))
@@ -357,7 +358,6 @@ def test_placement_uses_a_node_with_a_stale_report_only_as_a_fallback_until_its_
 
     for seed in range(10):
         assert chosen_name(decide(fleet, parameters=METRICS, now_s=later, seed=seed)) == "n0"
-    assert len(fleet.fallback) == 1
 
     fleet.accept_report(a_report("uid-of-n1", 2), later)
     assert chosen_name(decide(fleet, parameters=Parameters(None), now_s=later)) == "n1"

@@ -8,13 +8,13 @@ import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import choose_among, place
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit, rejection
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import Demand, Plan
 from sandberth.core.requests import Container, PodShape, effective_requests
 from sandberth.core.resources import Requests
 from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
+from tests.placing import choose_among, place
 
 ON = Parameters(mode=AccountingMode.OPTIMISTIC, projected_usage=True)
 ONE_SIZE = some_requirements(100, GIB)

@@ -11,9 +11,8 @@ from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.nodes.constraints import Constraints, Rejection
 from sandberth.core.nodes.facts import Taint
 from sandberth.core.nodes.images import ImageUse, Presence
-from sandberth.core.placement.bestofk import choose, choose_among, evaluate_all, place
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.spare import divide
+from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Requests
 from tests.builders import (
     GIB,
@@ -28,6 +27,7 @@ from tests.builders import (
     settings_of,
     some_requirements,
 )
+from tests.placing import choose, choose_among, evaluate_all, place
 
 ON = Parameters(mode=AccountingMode.RECONCILED, overcommit_percent=100, target_load_percent=75)
 ONE = some_requirements()
@@ -58,7 +58,7 @@ def run(fleet, **counts):
 
 
 def spare(fleet, requirements=ONE):
-    return "".join(node.facts.name for node in divide(fleet, requirements, ON, NOW_S).spare_nodes())
+    return "".join(node.facts.name for node in needed_nodes(fleet, requirements, ON, NOW_S).spare_nodes())
 
 
 def choice_in(fleet, requirements=ONE, parameters=ON, **how):
@@ -238,13 +238,13 @@ def test_evaluation_lists_needed_nodes_by_score_and_then_spare_nodes_by_age():
     assert "".join(each.node.facts.name for each in ranked) == "badc"
 
 
-def test_large_cluster_reuses_its_lineup_for_a_short_time():
+def test_large_cluster_reuses_its_fill_order_for_a_short_time():
     fleet = numbered(1_000)
-    lineup = divide(fleet, ONE, ON, NOW_S).lineup
+    lineup = needed_nodes(fleet, ONE, ON, NOW_S).order
     burst(fleet, 50)
 
-    assert divide(fleet, some_requirements(2_000), ON, NOW_S + 0.5).lineup is lineup
-    assert divide(fleet, ONE, ON, NOW_S + 1).lineup is not lineup
+    assert needed_nodes(fleet, some_requirements(2_000), ON, NOW_S + 0.5).order is lineup
+    assert needed_nodes(fleet, ONE, ON, NOW_S + 1).order is not lineup
 
 
 def test_reused_lineup_never_yields_a_deleted_node_or_hides_a_new_one():
@@ -259,10 +259,10 @@ def test_reused_lineup_never_yields_a_deleted_node_or_hides_a_new_one():
     assert choice_in(fleet, excluded=others).chosen.node.facts.name == "new"
 
 
-def test_cache_of_lineups_is_bounded():
+def test_cache_of_fill_orders_is_bounded():
     fleet = numbered(2)
 
     for number in range(100):
         spare(fleet, some_requirements(constraints=Constraints(node_selector=(("pool", str(number)),))))
 
-    assert len(fleet.lineups) == 32
+    assert len(fleet.fill_orders) == 32

@@ -10,7 +10,7 @@ from sandberth.cli.inspection.analysis.forecast import Forecast, forecast
 from sandberth.cli.inspection.analysis.obstacles import Obstacle, obstacles
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims
 from sandberth.core.errors import SandberthError
-from sandberth.core.placement.bestofk import evaluate_all
+from sandberth.core.placement.bestofk import rank_all
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import namespace_path, path_of
@@ -65,7 +65,7 @@ async def estimate(snapshot: ClusterSnapshot, sandbox: Sandbox, count: int) -> E
     if found.stopped is not None:
         # Explain why no node fits as if unclaimed warm Pods were gone, because they would be deleted to make room.
         _end_warm_pods(snapshot, (uid for uid in warm.pods if not warm.is_held(uid)))
-        _, rejected = evaluate_all(snapshot.fleet, requirements, parameters=parameters, now_s=snapshot.now_s)
+        _, rejected = rank_all(snapshot.state.request(requirements))
         stops = obstacles(rejected, requirements, parameters)
     notes = [*_notes(snapshot, sandbox), *await _namespace_notes(snapshot, sandbox.namespace)]
     if unlisted := snapshot.fleet.unlisted(requirements.requests):

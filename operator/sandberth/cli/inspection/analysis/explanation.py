@@ -12,9 +12,11 @@ from sandberth.cli.inspection.analysis.unboundpod import UnboundPod, explain_unb
 from sandberth.cli.inspection.analysis.warmstarts import Starts, claim, victims, why_no_pool
 from sandberth.control.cache.stores import cached_sandbox
 from sandberth.core.errors import SandberthError
-from sandberth.core.placement.bestofk import ImageChoice, ScoredNode, choose, evaluate_all
+from sandberth.core.placement.bestofk import choose, rank_all
+from sandberth.core.placement.choice import ImageChoice
 from sandberth.core.placement.fit import Requirements
-from sandberth.core.placement.spare import divide
+from sandberth.core.placement.score import ScoredNode
+from sandberth.core.placement.spare import needed_nodes
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition
@@ -128,9 +130,7 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     requirements, pod = verdict.requirements, snapshot.state.pod_of(sandbox.uid)
     if pod is not None and pod.unbound is not None:
         requirements = as_admitted(requirements, pod)
-    candidates, rejected = evaluate_all(
-        snapshot.fleet, requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
-    )
+    candidates, rejected = rank_all(snapshot.state.request(requirements))
     found = obstacles(rejected, requirements, snapshot.parameters)
     placement = sandbox.status.placement
     if placement is not None and (placement.cold_attempt or 0) > placement.attempt:
@@ -138,10 +138,10 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     else:
         starts = claim(snapshot, sandbox, requirements, 1)
     giving_way = len(victims(snapshot, requirements, 1 - starts.warm))
-    division = divide(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
-    spare = frozenset(each.node.facts.name for each in candidates if division.is_spare(each.node))
+    needed = needed_nodes(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
+    spare = frozenset(each.node.facts.name for each in candidates if needed.is_spare(each.node))
     all_nodes = replace(snapshot.parameters, sample_size=None)
-    best = choose(snapshot.fleet, requirements, parameters=all_nodes, rng=snapshot.state.rng, now_s=snapshot.now_s)
+    best = choose(replace(snapshot.state.request(requirements), parameters=all_nodes))
     by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
     by_scheduler = tuple(scheduler_features(sandbox.spec))
     return Now(requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare)

@@ -11,10 +11,12 @@ from sys import maxsize
 
 from sandberth.core.accounting.ledger import PodAllocation
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice, place
+from sandberth.core.placement.bestofk import choose, reserve
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.request import Request
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +41,13 @@ def forecast(
     """Place up to `count` Sandboxes on the nodes of `fleet`, and leave them recorded in its ledger."""
     by_node: Counter[str] = Counter()
     at_once: int | None = None
-    number, started = 0, -1
+    number, started, request = 0, -1, Request(fleet, requirements, parameters, rng, now_s)
     while number < count:
         attempt_id = f"what-if.{number}"
-        decision = place(fleet, attempt_id, requirements, parameters=parameters, rng=rng, now_s=now_s)
+        decision = choose(request)
         if decision.chosen is not None:
             node = decision.chosen.node
+            reserve(request, attempt_id, node)
             requests = requirements.requests_at(node.overcommit_percent(parameters.overcommit_percent))
             pod = PodAllocation(attempt_id, attempt_id, node.facts.name, requirements.nominal, requests, starting=True)
             fleet.ledger.create_answered(pod, maxsize)

@@ -8,10 +8,10 @@ from sandberth.control.nodes.capacities import schedulable_reason
 from sandberth.core.evenness import Evenness, evenness
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.nodes.report import Freshness
-from sandberth.core.placement.bestofk import evaluate_all
+from sandberth.core.placement.bestofk import rank_all
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
-from sandberth.core.placement.spare import divide
+from sandberth.core.placement.spare import needed_nodes
 from sandberth.core.resources import Resources
 
 
@@ -55,14 +55,12 @@ class NodeRow:
 
 
 def rows_of(snapshot: ClusterSnapshot, requirements: Requirements) -> list[NodeRow]:
-    candidates, rejected = evaluate_all(
-        snapshot.fleet, requirements, parameters=snapshot.parameters, now_s=snapshot.now_s
-    )
+    candidates, rejected = rank_all(snapshot.state.request(requirements))
     scores = {candidate.node.facts.uid: candidate.score for candidate in candidates}
     reasons = {node.facts.uid: why for why, nodes in rejected.items() for node in nodes}
-    division = divide(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
+    needed = needed_nodes(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
     rows = [
-        _row(snapshot, node, scores.get(uid), reasons.get(uid), is_spare=division.is_spare(node))
+        _row(snapshot, node, scores.get(uid), reasons.get(uid), is_spare=needed.is_spare(node))
         for uid, node in snapshot.fleet.nodes.items()
     ]
     return sorted(rows, key=lambda row: natural(row.name))

@@ -8,7 +8,6 @@ returns. To add a reason to wait, return another `Wait` here, and list the reaso
 docs/reference/conditions.md.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
@@ -21,11 +20,13 @@ from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.control.scheduling.warmstart import Hit, Miss
 from sandberth.control.settings import Settings
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice, choose_unless_kept
+from sandberth.core.placement.bestofk import choose
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.pressure import overcommits_memory
+from sandberth.core.placement.request import Request
 from sandberth.kube.names import WAITS_FOR_NODE, MissReason, Network, PlacedReason, RunAs, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
 from sandberth.kube.podbuilding.building import build_pod, build_unplaced_pod
@@ -88,8 +89,8 @@ class SandboxInputs:
     excluded: frozenset[str] = frozenset()  # The UIDs of the nodes that it must avoid, because they failed it.
     last_node_failure: str = ""
     was_unschedulable: bool = False  # On one of the excluded nodes.
-    is_behind_its_like: bool = False  # A Sandbox with the same requirements waits for a node ahead of it.
-    keep_for_another: Callable[[Node], bool] = lambda _: False  # Offers a node to the Sandboxes that are ahead of it.
+    has_equal_ahead: bool = False  # A Sandbox with the same requirements waits for a node ahead of it.
+    kept: frozenset[str] = frozenset()  # The UIDs of the nodes that it must leave to Sandboxes ahead of it.
     priority_problem: str = ""
     waited_seconds: float = 0.0
     recheck_seconds: float = inf  # When these inputs may change without any event.
@@ -242,7 +243,7 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
 
     # 10. Best-of-K chooses a node, unless a Sandbox just like this one is ahead of it and has found none. One that is
     #     about to ask for a new node looks for itself.
-    keeps_its_place = inputs.is_behind_its_like and inputs.waits_for in WAITS_FOR_NODE and not asks
+    keeps_its_place = inputs.has_equal_ahead and inputs.waits_for in WAITS_FOR_NODE and not asks
     choice = None if keeps_its_place else _choose(requirements, inputs, cluster)
     if choice is not None and choice.chosen is not None:
         node = choice.chosen.node
@@ -399,15 +400,8 @@ def _ceiling_may_apply(requirements: Requirements, cluster: ClusterInputs) -> bo
 
 
 def _choose(requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs) -> NodeChoice:
-    return choose_unless_kept(
-        cluster.fleet,
-        requirements,
-        excluded=inputs.excluded,
-        keep_for_another=inputs.keep_for_another,
-        parameters=cluster.parameters,
-        rng=cluster.rng,
-        now_s=cluster.now_s,
-    )
+    fleet, parameters = cluster.fleet, cluster.parameters
+    return choose(Request(fleet, requirements, parameters, cluster.rng, cluster.now_s, inputs.excluded, inputs.kept))
 
 
 def _pod_on(

@@ -3,7 +3,6 @@
 import logging
 import time
 from dataclasses import dataclass, field, replace
-from functools import partial
 from math import inf
 from typing import Any
 
@@ -12,6 +11,7 @@ from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.placing.claims import Claims
 from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.decision import (
+    Action,
     Bind,
     Claim,
     ClusterInputs,
@@ -46,7 +46,8 @@ from sandberth.control.scheduling.requirements import Validator
 from sandberth.control.scheduling.warmstart import Hit
 from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.placement.bestofk import NodeChoice, reserve
+from sandberth.core.placement.bestofk import reserve
+from sandberth.core.placement.choice import NodeChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import PlacedReason, RunAs
 from sandberth.kube.podbuilding.template import ignored_preferences, scheduler_features
@@ -78,7 +79,7 @@ class Placer:
             return REQUEUE
         # Nothing is awaited from here until the room or the warm Pod is reserved, so no other Sandbox can take it.
         began_s = time.perf_counter()
-        action = decide(work.sandbox, inputs, self._cluster())
+        action = self._decide(work, inputs)
         seconds = time.perf_counter() - began_s
         match action:
             case Claim(hit, requirements):
@@ -112,6 +113,14 @@ class Placer:
                 return await self._wait(work, await self._after_dry_run(work, inputs, action), inputs.excluded)
         self._waits.stop_waiting(work)
         return REQUEUE
+
+    def _decide(self, work: Work, inputs: SandboxInputs) -> Action:
+        """Decide again for as long as a Sandbox that waits ahead of this one needs the chosen node."""
+        while isinstance(action := decide(work.sandbox, inputs, self._cluster()), Create | Bind):
+            if not self._waits.keep_for_another(work.ticket, action.requirements, action.node):
+                break
+            inputs.kept |= {action.node.facts.uid}
+        return action
 
     async def create(self, work: Work) -> PodFacts | Result:
         """Send the request of the open attempt, for the first time or again."""
@@ -193,8 +202,7 @@ class Placer:
         inputs.quota_rejection = None if inputs.pod else waits.quota_rejection_ahead(work)
         inputs.last_node_failure = memory.excluded.last_message
         inputs.was_unschedulable = memory.excluded.has_unbindable
-        inputs.is_behind_its_like = waits.for_node.must_wait(work.uid, waits.group_of(requirements, inputs.excluded))
-        inputs.keep_for_another = partial(waits.keep_for_another, work.ticket, requirements)
+        inputs.has_equal_ahead = waits.for_node.must_wait(work.uid, waits.group_of(requirements, inputs.excluded))
         inputs.priority_problem = waits.priorities.problem
         inputs.waited_seconds = memory.placing.waited_seconds(work.now_s)
         inputs.recheck_seconds = memory.excluded.next_end_s(work.now_s) - work.now_s
@@ -242,10 +250,8 @@ class Placer:
     def _reserve(self, work: Work, inputs: SandboxInputs, create: Create | Bind, seconds: float) -> Record:
         state, sandbox, number = self._state, work.sandbox, inputs.attempt
         parameters, node_name, attempt_id = state.flags.parameters, create.node.facts.name, sandbox.attempt_id(number)
-        choice = reserve(
-            state.fleet, attempt_id, create.requirements, create.choice, parameters=parameters, now_s=state.now_s()
-        )
-        self._count(choice, seconds)
+        state.metrics.count_image(reserve(state.request(create.requirements), attempt_id, create.node))
+        self._count(choice := create.choice, seconds)
         record = decision_record(choice, number, parameters, utc(state.wall_s()))
         text = "Sandbox %s/%s: attempt %d goes to %s, score %.3f."
         LOG.info(text, sandbox.namespace, sandbox.name, number, node_name, record.score, extra=EVERY_ONE)

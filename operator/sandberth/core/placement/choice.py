@@ -1,0 +1,38 @@
+"""Records which node a decision has chosen, and why."""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import NamedTuple
+
+from sandberth.core.nodes.constraints import Rejection
+from sandberth.core.nodes.images import Presence
+from sandberth.core.placement.score import ScoredNode
+
+MAX_CANDIDATES = 10
+
+
+class ImageChoice(NamedTuple):
+    """Records that a node was chosen for having or pulling `image`, although `passed_over` was drawn first."""
+
+    image: str
+    presence: Presence
+    passed_over: ScoredNode
+
+    @property
+    def reason(self) -> str:
+        """Return words that can follow the node's name. They omit the image's name, which the dashboard hides."""
+        return f"{'has' if self.presence is Presence.PRESENT else 'is pulling'} the image"
+
+
+class NodeChoice(NamedTuple):
+    chosen: ScoredNode | None
+    candidates: tuple[ScoredNode, ...] = ()  # Up to ten of the compared nodes, the chosen one first.
+    compared: int = 0
+    # How many of the checked nodes were not eligible, by reason. If none was chosen, all were checked.
+    rejected: Mapping[Rejection, int] = MappingProxyType({})
+    fallback: bool = False
+    preferred: bool | None = None  # Whether the Sandbox got its preferred node, if it has one.
+    preferred_rejection: Rejection | None = None
+    drawbacks: tuple[str, ...] = ()  # Why the chosen node is a bad bet, in words.
+    by_image: ImageChoice | None = None
+    spare: bool = False

@@ -1,0 +1,65 @@
+"""Scores a node by how full it would be with the new Sandbox. The lowest score wins."""
+
+from collections.abc import Iterable
+from operator import attrgetter
+from typing import NamedTuple
+
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.request import Request
+
+
+class ScoredNode(NamedTuple):
+    node: Node
+    score: float
+    accounted_cpu: int
+    in_progress: int
+    report_age_seconds: float | None
+
+
+def cpu_score(
+    asked_cpu: int,
+    accounted_cpu: float,
+    used_cpu: float,
+    allocatable_cpu: float,
+    *,
+    alpha_percent: int,
+    overcommit_percent: int,
+) -> float:
+    """Return (asked + accounted + alpha x used) / (overcommit ratio x allocatable). An emptier node scores lower.
+
+    All amounts are in millicores. A node without CPU is never drawn, and would raise ZeroDivisionError.
+    """
+    load = 100 * (asked_cpu + accounted_cpu) + alpha_percent * used_cpu
+    return load / (overcommit_percent * allocatable_cpu)
+
+
+def score(node: Node, request: Request) -> ScoredNode:
+    account, requirements, parameters, now_s = node.account, request.requirements, request.parameters, request.now_s
+    # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
+    accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
+    used = account.projected_cpu(now_s, _usage_fraction(request))
+    cpu = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
+    return ScoredNode(node, cpu, accounted, account.in_progress, account.report_age_seconds(now_s))
+
+
+def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
+    """The sort is stable, so ties among nodes that were drawn at random are broken at random."""
+    return sorted((score(node, request) for node in nodes), key=attrgetter("score"))
+
+
+def score_without(scored: ScoredNode, sandboxes: float, most_share: float, request: Request) -> float:
+    """Return the score with some Sandboxes of this size taken off the node, but at most that share of its capacity."""
+    node, parameters = scored.node, request.parameters
+    capacity = node.facts.allocatable.cpu_millicores * node.overcommit_percent(parameters.overcommit_percent) / 100
+    cpu = min(sandboxes * request.requirements.scored_cpu, most_share * capacity)
+    return scored.score - _cpu_term(node, cpu, cpu * _usage_fraction(request), parameters)
+
+
+def _cpu_term(node: Node, accounted: float, used: float, parameters: Parameters) -> float:
+    percent, cpu = node.overcommit_percent(parameters.overcommit_percent), node.facts.allocatable.cpu_millicores
+    return cpu_score(0, accounted, used, cpu, alpha_percent=parameters.alpha_percent, overcommit_percent=percent)
+
+
+def _usage_fraction(request: Request) -> float:
+    return request.fleet.ledger.usage_fraction if request.parameters.projected_usage else 0.0

@@ -1,0 +1,52 @@
+"""Ranks the eligible nodes that are a bad bet. Those of a later tier are used only if no earlier one has any.
+
+To add a rule, write a function that says whether a node has the drawback, and list it in `_DRAWBACKS`.
+"""
+
+from sandberth.core.placement.fleet import Node
+from sandberth.core.placement.pressure import busy_cpu, lacks_unused_memory
+from sandberth.core.placement.request import Request
+
+BEST_TIER = 0
+
+
+def _is_silent(node: Node, request: Request) -> bool:
+    return node.account.report_expired(request.now_s) and request.now_s <= request.fleet.reports_count_until_s
+
+
+def _is_busy(node: Node, request: Request) -> bool:
+    return busy_cpu(node, request.parameters, request.now_s) > 0
+
+
+def _hides_load(node: Node, request: Request) -> bool:
+    """The score would prefer such a node to the other busy ones."""
+    return busy_cpu(node, request.parameters, request.now_s) > 2 * node.account.held_cpu
+
+
+def _is_avoided(node: Node, request: Request) -> bool:
+    return node.restricted and bool(request.requirements.constraints.avoided_taints(node.facts))
+
+
+def _lacks_memory(node: Node, request: Request) -> bool:
+    return lacks_unused_memory(node, request.requirements, request.parameters, request.now_s)
+
+
+# The worst comes first, and weighs more than all later ones together. The words are for the Sandbox's status.
+_DRAWBACKS = (
+    (_lacks_memory, "its reported memory use leaves no room, and no node with more unused memory was eligible"),
+    (_is_avoided, ""),
+    (_hides_load, ""),
+    (_is_busy, "nearly all of its CPU is in use, and no node with more idle CPU was eligible"),
+    (_is_silent, ""),
+)
+
+
+def tier_of(node: Node, request: Request) -> int:
+    tier = BEST_TIER
+    for applies, _ in _DRAWBACKS:
+        tier = 2 * tier + applies(node, request)
+    return tier
+
+
+def drawbacks_of(node: Node, request: Request) -> tuple[str, ...]:
+    return tuple(words for applies, words in _DRAWBACKS if words and applies(node, request))
