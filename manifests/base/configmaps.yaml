@@ -9,6 +9,7 @@ metadata:
     sandberth.dev/installed-flags: |
       best-of-k-image-locality=true
       best-of-k-memory-ceiling=80
+      best-of-k-memory-score=true
       best-of-k-projected-usage=true
       sandbox-placement-optimistic-resource-accounting=true
     sandberth.dev/keys: |
@@ -23,6 +24,7 @@ metadata:
       best-of-k-sampler  # how the K nodes are drawn: uniform, or deck (more even)
       best-of-k-projected-usage  # switch: project a node's usage between reports; its installed value is inactive while the first two flags are both off
       best-of-k-image-locality  # switch: prefer nodes that have the image or are pulling it; inactive while the first two flags are both off
+      best-of-k-memory-score  # switch: score memory as well as CPU; inactive while the first two flags are both off
       best-of-k-target-load  # fill the oldest nodes to this percentage, so that an autoscaler can remove the others; 0 is off
       best-of-k-memory-ceiling  # a node whose Sandboxes' limits exceed its memory takes none above this use, in percent; 0 is off; inactive while the first two flags are both off
 ---
@@ -37,6 +39,7 @@ metadata:
 data:
   best-of-k-image-locality: "true"
   best-of-k-memory-ceiling: "80"
+  best-of-k-memory-score: "true"
   best-of-k-projected-usage: "true"
   sandbox-placement-optimistic-resource-accounting: "true"
 ---

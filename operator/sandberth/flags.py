@@ -25,7 +25,8 @@ INSTALLED_ANNOTATION = "sandberth.dev/installed-flags"
 NEEDS_ACCOUNTING = "it applies only while optimistic accounting or ID reconciliation is on"
 _IMAGE_LOCALITY = "best-of-k-image-locality"
 _MEMORY_CEILING = "best-of-k-memory-ceiling"
-_NEED_ACCOUNTING = frozenset({"best-of-k-projected-usage", _MEMORY_CEILING, _IMAGE_LOCALITY})
+_MEMORY_SCORE = "best-of-k-memory-score"
+_NEED_ACCOUNTING = frozenset({"best-of-k-projected-usage", _MEMORY_CEILING, _MEMORY_SCORE, _IMAGE_LOCALITY})
 OVERCOMMIT = "best-of-k-max-overcommit"
 _LOW_PERCENT = 50
 _SHOWN_LIMIT = 200
@@ -107,6 +108,7 @@ class Flags(BaseModel):
     )
     best_of_k_projected_usage: Switch = Field(False, description="project the usage between two reports")
     best_of_k_image_locality: Switch = Field(False, description="prefer nodes that have the image or are pulling it")
+    best_of_k_memory_score: Switch = Field(False, description="score memory as well as CPU")
     best_of_k_target_load: Percent = Field(
         0, ge=0, le=100, description="fill the oldest nodes to this percentage, and let the others run empty; 0 is off"
     )
@@ -135,6 +137,7 @@ class Flags(BaseModel):
             sampler=Sampler(self.best_of_k_sampler),
             projected_usage=self.best_of_k_projected_usage,
             image_locality=self.best_of_k_image_locality and self.mode is not AccountingMode.METRICS,
+            memory_score=self.best_of_k_memory_score and self.mode is not AccountingMode.METRICS,
             target_load_percent=self.best_of_k_target_load,
             memory_ceiling_percent=self.best_of_k_memory_ceiling,
         )
@@ -255,6 +258,8 @@ def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[st
     flags = Flags.model_validate(inherited | values)
     if flags.best_of_k_image_locality and not flags.parameters.image_locality:
         inactive |= {_IMAGE_LOCALITY}
+    if flags.best_of_k_memory_score and not flags.parameters.memory_score:
+        inactive |= {_MEMORY_SCORE}
     if _MEMORY_CEILING in present and flags.mode is AccountingMode.METRICS:
         inactive |= {_MEMORY_CEILING}
     in_force = flags.model_dump(by_alias=True)

@@ -105,6 +105,11 @@ def mixed_memory(prefix: str, rng: Random) -> Workload:
     return Workload([Start(image, rng.choice(sizes)) for _ in range(STARTS)], _on_all_nodes(image))
 
 
+def mixed_cpu(prefix: str, rng: Random) -> Workload:
+    image, sizes = f"{prefix}:1", (500, 1000, 2000, 4000, 8000)
+    return Workload([Start(image, 2 * GIB, rng.choice(sizes)) for _ in range(STARTS)], _on_all_nodes(image))
+
+
 def equal_sizes(prefix: str, _rng: Random) -> Workload:
     start = Start(f"{prefix}:1")
     return Workload([start] * STARTS, _on_all_nodes(start.image))
@@ -123,6 +128,7 @@ CASES = {
     "busy-node": busy_node,
     "big": full_nodes,
     "mixed-memory": mixed_memory,
+    "mixed-cpu": mixed_cpu,
     "equal-sizes": equal_sizes,
 }
 

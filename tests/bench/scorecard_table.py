@@ -37,6 +37,9 @@ ROWS = (
     Row("big", "wait_seconds", "a big one on full nodes: time until it starts", 0, " s"),
     Row("big", "idle_nodes", "a big one on full nodes: nodes with idle room meanwhile", 0),
     Row("mixed-memory", "cv_memory", "mixed memory sizes: CV of memory", 2),
+    Row("mixed-memory", "cv_real", "mixed memory sizes: CV of CPU", 2),
+    Row("mixed-cpu", "cv_real", "mixed CPU sizes: CV of CPU", 2),
+    Row("mixed-cpu", "cv_memory", "mixed CPU sizes: CV of memory", 2),
     Row("equal-sizes", "cv_count", "equal sizes: CV of counts", 2),
 )
 
@@ -77,6 +80,8 @@ def verdicts(results: Results) -> Iterator[Verdict]:
             ratio = new[contender]["pulls"] / new[POD_TARGET]["pulls"]
             yield Verdict(f"new images, {title}: pulls, relative to kube-scheduler", ratio, 0.45)
             yield Verdict(f"new images, {title}: CV of counts", new[contender]["cv_count"], 0.2)
+    if mixed := results.get("mixed-memory"):
+        yield Verdict("mixed memory sizes: CV of the Sandboxes' memory", mixed[SANDBOX_TARGET]["cv_memory"], 0.16)
     if busy := results.get("busy-node"):
         yield Verdict("one busy node: Sandboxes on it", busy[SANDBOX_TARGET]["on_busy_node"], 0)
     if big := results.get("big"):

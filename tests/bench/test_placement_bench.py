@@ -3,9 +3,10 @@
 Compare only runs of one machine. Run with `make bench-decisions`.
 """
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import replace
-from itertools import cycle
+from itertools import count, cycle
 from random import Random
 from typing import Any
 
@@ -19,6 +20,7 @@ from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
 from tests.builders import NOW_S, a_fleet, a_node, a_report, a_size, hold, some_requirements
 from tests.placing import place
+from tests.unit.fake_api import Harness
 
 pytestmark = pytest.mark.bench
 
@@ -44,7 +46,7 @@ def place_and_release(fleet: Fleet, requirements: Requirements, rng: Random, par
 
 
 def parameters_of(sampler: Sampler, sample_size: int | None = 3) -> Parameters:
-    return Parameters(sample_size, mode=AccountingMode.RECONCILED, sampler=sampler)
+    return Parameters(sample_size, mode=AccountingMode.RECONCILED, sampler=sampler, memory_score=True)
 
 
 @pytest.mark.parametrize("sampler", list(Sampler))
@@ -97,3 +99,23 @@ def test_speed_of_placing_one_sandbox_on_1000_nodes_that_have_50_images_each(ben
         next(every)
 
     benchmark(lambda: place_and_release(fleet, next(every), rng, parameters))
+
+
+@pytest.mark.parametrize("used_cpu", [0, 8_000], ids=["idle", "busy"])
+@pytest.mark.parametrize("node_count", [1_000, 10_000])
+def test_speed_of_placing_one_sandbox_on_idle_or_busy_nodes(benchmark, node_count, used_cpu):
+    fleet = a_loaded_fleet(node_count, labelled=0)
+    for uid in fleet.nodes:
+        fleet.accept_report(a_report(uid, 3, used=a_size(used_cpu)), NOW_S)
+
+    benchmark(place_and_release, fleet, some_requirements(divides_cpu=True), Random(0), parameters_of(Sampler.UNIFORM))
+
+
+@pytest.mark.parametrize("waiting", [0, 1_000])
+def test_speed_of_a_reconcile_beside_sandboxes_that_wait_for_other_nodes(benchmark, waiting):
+    with asyncio.Runner() as runner:
+        harness, numbers = Harness(a_loaded_fleet(100, labelled=0)), count()
+        for number in range(waiting):
+            runner.run(harness.step(harness.apply(f"w{number}", placement={"nodeSelector": {"no": str(number)}})))
+
+        benchmark.pedantic(lambda: runner.run(harness.step(harness.apply(f"s{next(numbers)}"))), rounds=500)

@@ -32,6 +32,7 @@ _FLAGS = (
     ("best-of-k-too-many-starting", ("true", "false")),
     ("best-of-k-projected-usage", ("true", "false")),
     ("best-of-k-image-locality", ("true", "false")),
+    ("best-of-k-memory-score", ("true", "false")),
 )
 _READY = "kwok.sandberth.test/ready"
 # The probability that an injected API fault spares Lease requests. It is high so that leader election usually works.

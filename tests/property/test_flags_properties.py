@@ -16,6 +16,7 @@ GOOD = {
     "best-of-k-sampler": ["deck", "Uniform"],
     "best-of-k-projected-usage": ["True", "false"],
     "best-of-k-image-locality": ["on", "off"],
+    "best-of-k-memory-score": ["on", "off"],
     "best-of-k-memory-ceiling": ["0", "70"],
     "best-of-k-target-load": ["0", "75"],
 }

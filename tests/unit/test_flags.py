@@ -39,6 +39,7 @@ DESIGN_DEFAULTS = {
     IMAGES: "false",
     TARGET: "0",
     CEILING: "80",
+    "best-of-k-memory-score": "false",
 }
 UNUSUAL = Flags(
     best_of_k_memory_ceiling=70,
@@ -52,6 +53,7 @@ UNUSUAL = Flags(
     best_of_k_sampler="deck",
     best_of_k_projected_usage=True,
     best_of_k_image_locality=True,
+    best_of_k_memory_score=True,
     best_of_k_target_load=75,
 )
 
@@ -256,6 +258,7 @@ def test_flags_convert_to_placement_parameters(flags: Flags) -> None:
         Sampler.DECK,
         projected_usage=True,
         image_locality=True,
+        memory_score=True,
         target_load_percent=75,
         memory_ceiling_percent=70,
     )

@@ -23,6 +23,7 @@ patches:
         sandberth.dev/installed-flags: |
           best-of-k-image-locality=true
           best-of-k-memory-ceiling=80
+          best-of-k-memory-score=true
           best-of-k-projected-usage=true
           sandbox-placement-optimistic-resource-accounting=true
           best-of-k-target-load=75

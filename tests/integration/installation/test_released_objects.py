@@ -415,7 +415,12 @@ def test_old_and_current_cli_can_both_set_and_show_flags_with_either_operator_re
             invalid = {"data": {alpha: f"not {value}"}}
             shared_cluster.objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, invalid, names.NAMESPACE)
             expected = installed() | {alpha: value}
-            newer = {"best-of-k-image-locality", "best-of-k-target-load", "best-of-k-memory-ceiling"}
+            newer = {
+                "best-of-k-image-locality",
+                "best-of-k-target-load",
+                "best-of-k-memory-ceiling",
+                "best-of-k-memory-score",
+            }
             known_to_old = {key: each for key, each in expected.items() if key not in newer}
             wait_for(lambda: (shown(old), shown({})) == (known_to_old, expected), 60, "the last good value")  # noqa: B023
         finally:

@@ -32,6 +32,7 @@ _CANDIDATES = (
     Column("IN-PROGRESS", is_number=True),
     Column("REPORT-AGE", is_number=True),
 )
+_TERMS = (Column("CPU-TERM", is_number=True), Column("MEMORY-TERM", is_number=True))
 _OBSTACLES = (Column("PASSED OVER"), Column("NODES", is_number=True), Column("SUCH AS", folds=True))
 _HELP = (*_OBSTACLES, Column("WHAT WOULD HELP", folds=True))
 _SHOWN = 5
@@ -213,7 +214,9 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
             _row(label, c.score, format_cpu(c.accounted_cpu), c.in_progress, c.report_age_seconds)
             for label, c in zip(labels, shown, strict=True)
         ]
-        print_table(_CANDIDATES, rows)
+        if snapshot.parameters.memory_score:
+            rows = [(*row, f"{c.cpu_term:.4f}", f"{c.memory_term:.4f}") for row, c in zip(rows, shown, strict=True)]
+        print_table((*_CANDIDATES, *_TERMS)[: len(rows[0])], rows)
     if len(now.candidates) > len(shown):
         typer.echo(f"  ... and {len(now.candidates) - len(shown)} more (--output wide)")
     if now.spare:
@@ -262,6 +265,8 @@ def _now_entry(now: "Now") -> dict[str, Any]:
             {
                 "node": each.node.facts.name,
                 "score": round(each.score, 6),
+                "cpuTerm": round(each.cpu_term, 6),
+                "memoryTerm": round(each.memory_term, 6),
                 "accounted": format_cpu(each.accounted_cpu),
                 "inProgress": each.in_progress,
                 "spare": each.node.facts.name in now.spare,

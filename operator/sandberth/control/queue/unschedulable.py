@@ -10,12 +10,13 @@ import asyncio
 import time
 from bisect import bisect_left, insort
 from collections import Counter
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from itertools import count
 from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
 
 G = TypeVar("G", bound=Hashable)
+Label = tuple[str, str]
 
 _WAKE_DELAY_SECONDS = 0.05
 _RECHECK_SECONDS = 5.0
@@ -37,6 +38,7 @@ class NodeQueue(Generic[G]):
     """Holds the Sandboxes that wait for a node.
 
     `enqueue` retries one, by its UID. `precedence` returns what orders them before turns and age do; lowest first.
+    `labels_of` returns labels that a node must have for a group.
     """
 
     def __init__(
@@ -44,11 +46,16 @@ class NodeQueue(Generic[G]):
         enqueue: Callable[[str], None],
         precedence: Callable[[Ticket, G], Any] = lambda _ticket, _group: 0,
         now_s: Callable[[], float] = time.monotonic,
+        labels_of: Callable[[G], Iterable[Label]] = lambda _: (),
     ) -> None:
         self._enqueue = enqueue
         self._precedence = precedence
         self._now_s = now_s
         self._groups: dict[G, dict[str, list[Ticket]]] = {}  # Each group has a sorted list for each namespace.
+        self._labels_of = labels_of
+        # Each group is filed under the rarest of its labels, or under None, so that other nodes need not look at it.
+        self._by_label: dict[Label | None, set[G]] = {}
+        self._label: dict[G, Label | None] = {}
         self._members: dict[str, tuple[Ticket, G, float]] = {}  # The last item is when the wait began.
         # A namespace goes to the back when it begins to wait, and whenever one of its Sandboxes gets a node.
         self._turns: dict[str, int] = {}
@@ -77,7 +84,15 @@ class NodeQueue(Generic[G]):
 
     def firsts(self) -> list[tuple[Ticket, G]]:
         """Return the first Sandbox of each group, in order."""
-        return sorted(((self._first(group), group) for group in self._groups), key=lambda each: self.position(*each))
+        return self._firsts_of(self._groups)
+
+    def firsts_for(self, node_labels: Iterable[Label], uids: Iterable[str]) -> list[tuple[Ticket, G]]:
+        """Like `firsts`, but only for the groups that could select a node, and for those of the given Sandboxes."""
+        groups = {self._members[uid][1] for uid in uids if uid in self._members}
+        return self._firsts_of(groups.union(*(self._by_label.get(label, ()) for label in (None, *node_labels))))
+
+    def _firsts_of(self, groups: Iterable[G]) -> list[tuple[Ticket, G]]:
+        return sorted(((self._first(group), group) for group in groups), key=lambda each: self.position(*each))
 
     def since_s(self, uid: str) -> float:
         """Return when a Sandbox began to wait, which is now if it does not wait."""
@@ -98,6 +113,10 @@ class NodeQueue(Generic[G]):
             self._sizes[namespace] += 1  # This comes first, so that a change of groups costs the namespace no turn.
             self._turns.setdefault(namespace, next(self._next_turn))
             self.remove(uid)
+            if group not in self._groups:
+                label = min(self._labels_of(group), key=lambda each: len(self._by_label.get(each, ())), default=None)
+                self._label[group] = label
+                self._by_label.setdefault(label, set()).add(group)
             insort(self._groups.setdefault(group, {}).setdefault(namespace, []), ticket)
             self._members[uid] = ticket, group, since_s
         if is_held_back:
@@ -168,6 +187,10 @@ class NodeQueue(Generic[G]):
             del lines[namespace]
         if not lines:
             del self._groups[group]
+            label = self._label.pop(group)
+            self._by_label[label].remove(group)
+            if not self._by_label[label]:
+                del self._by_label[label]
             self._held_back.discard(group)
         self._sizes[namespace] -= 1
         if not self._sizes[namespace]:

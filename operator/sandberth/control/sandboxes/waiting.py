@@ -47,7 +47,9 @@ class Waits:
         self._errors: dict[str, int] = {}  # Counts each Sandbox's failed reconciles in a row.
         self._kept = KeptRoom(state.fleet)
         self.priorities = Priorities(state)
-        self.for_node: NodeQueue[Group] = NodeQueue(queue.add, self._precedence, state.now_s)
+        self.for_node: NodeQueue[Group] = NodeQueue(
+            queue.add, self._precedence, state.now_s, lambda group: group.requirements.constraints.node_selector
+        )
         self.for_quota = QuotaQueues(self._retry_within_quota, self.priorities.value, state.now_s)
 
     def group_of(self, requirements: Requirements, excluded: frozenset[str]) -> Group:
@@ -111,7 +113,8 @@ class Waits:
     def keep_for_another(self, ticket: Ticket, requirements: Requirements, node: Node) -> bool:
         """Keep a node from a Sandbox if one ahead of it needs the room. Return whether so."""
         parameters, now_s = self._state.flags.parameters, self._state.now_s()
-        waiters = [self._waiter(*first) for first in self.for_node.firsts()]
+        firsts = self.for_node.firsts_for(node.facts.labels.items(), self._kept.sandboxes())
+        waiters = [self._waiter(*first) for first in firsts]
         asker = self._waiter(ticket, Group(requirements, frozenset()))
         self._kept.review(waiters, parameters, now_s)
         is_kept = self._kept.keep_from(asker, node, waiters, parameters, now_s)

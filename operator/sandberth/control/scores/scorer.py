@@ -55,6 +55,7 @@ class Scorer:
             # The extender already counts a new Pod by its size. Adding its projected usage (an estimate of what it will
             # use) would count the Pod twice.
             projected_usage=False,
+            memory_score=False,  # It would drown the CPU usage, which is what evens out hidden load.
             sampler=Sampler.UNIFORM,
         )
 

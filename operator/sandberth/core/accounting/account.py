@@ -128,6 +128,7 @@ class ScoreSums:
     """Adds up what the score takes from the accounted CPU (idle warm Pods), and what it adds (padding)."""
 
     warm_cpu: int = 0
+    warm_memory: int = 0
     # What small sandboxes lack to `LEAST_SCORED_CPU`, and the warm Pods' part of that.
     padding_cpu: int = 0
     warm_padding_cpu: int = 0
@@ -137,6 +138,7 @@ class ScoreSums:
         self.padding_cpu += padding
         if allocation.warm:
             self.warm_padding_cpu += padding
+            self.warm_memory += sign * allocation.nominal.memory_bytes
             self.warm_cpu += sign * allocation.nominal.cpu_millicores
 
 

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+_LEAVING_TAINTS = ("karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler")
+
 
 @dataclass(frozen=True, slots=True)
 class Taint:
@@ -34,6 +36,11 @@ class NodeFacts:
     cordoned: bool
     allocatable: Allocatable
     created_at: str = ""  # The API server's timestamp, which sorts as text.
+    deleting: bool = False
+
+    @property
+    def is_leaving(self) -> bool:
+        return self.deleting or any(taint.key in _LEAVING_TAINTS for taint in self.taints)
 
 
 @dataclass(frozen=True, slots=True)

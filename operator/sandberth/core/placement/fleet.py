@@ -140,7 +140,7 @@ class Fleet:
 def _unschedulable_reason(node: Node) -> Rejection | None:
     if not node.facts.ready:
         return Rejection.NODE_NOT_READY
-    if node.facts.cordoned:
+    if node.facts.cordoned or node.facts.is_leaving:
         return Rejection.CORDONED
     if node.settings.unschedulable:
         return Rejection.DISABLED

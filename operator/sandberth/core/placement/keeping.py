@@ -65,6 +65,10 @@ class KeptRoom:
         """Return the UID of the kept node for each Sandbox that has one, by the Sandbox's UID."""
         return {uid: keeping.node_uid for uid, keeping in self._by_uid.items() if keeping.node_uid is not None}
 
+    def sandboxes(self) -> list[str]:
+        """Return the UIDs of the Sandboxes that `review` must be told about if they still wait."""
+        return list(self._by_uid)
+
     def has_node(self, uid: str) -> bool:
         return uid in self._by_uid and self._by_uid[uid].node_uid is not None
 

@@ -18,6 +18,7 @@ class Parameters:
     sampler: Sampler = Sampler.UNIFORM
     projected_usage: bool = False
     image_locality: bool = False
+    memory_score: bool = False
     target_load_percent: int = 0  # With 0, no node is spare.
     memory_ceiling_percent: int = 80  # With 0, there is no ceiling.
 

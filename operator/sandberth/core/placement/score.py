@@ -1,9 +1,15 @@
-"""Scores a node by how full it would be with the new Sandbox. The lowest score wins."""
+"""Scores a node by how full it would be with the new Sandbox. The lowest score wins.
+
+The article's score sees only CPU. With the memory score it is one side of a right triangle, and the share of memory is
+the other. So the scarcer resource weighs more, but unlike with a maximum the other still counts.
+"""
 
 from collections.abc import Iterable
+from math import hypot
 from operator import attrgetter
 from typing import NamedTuple
 
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.request import Request
@@ -15,6 +21,8 @@ class ScoredNode(NamedTuple):
     accounted_cpu: int
     in_progress: int
     report_age_seconds: float | None
+    cpu_term: float
+    memory_term: float
 
 
 def cpu_score(
@@ -40,7 +48,8 @@ def score(node: Node, request: Request) -> ScoredNode:
     accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
     used = account.projected_cpu(now_s, _usage_fraction(request))
     cpu = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
-    return ScoredNode(node, cpu, accounted, account.in_progress, account.report_age_seconds(now_s))
+    memory, age_seconds = _memory_term(node, request), account.report_age_seconds(now_s)
+    return ScoredNode(node, hypot(cpu, memory), accounted, account.in_progress, age_seconds, cpu, memory)
 
 
 def best_first(nodes: Iterable[Node], request: Request) -> list[ScoredNode]:
@@ -53,7 +62,18 @@ def score_without(scored: ScoredNode, sandboxes: float, most_share: float, reque
     node, parameters = scored.node, request.parameters
     capacity = node.facts.allocatable.cpu_millicores * node.overcommit_percent(parameters.overcommit_percent) / 100
     cpu = min(sandboxes * request.requirements.scored_cpu, most_share * capacity)
-    return scored.score - _cpu_term(node, cpu, cpu * _usage_fraction(request), parameters)
+    memory = sandboxes * request.requirements.nominal.memory_bytes / max(1, node.facts.allocatable.memory_bytes)
+    cpu_term = scored.cpu_term - _cpu_term(node, cpu, cpu * _usage_fraction(request), parameters)
+    return hypot(max(0.0, cpu_term), max(0.0, scored.memory_term - min(memory, most_share)))
+
+
+def _memory_term(node: Node, request: Request) -> float:
+    if not request.parameters.memory_score or request.parameters.mode is AccountingMode.METRICS:
+        return 0.0
+    account, requirements = node.account, request.requirements
+    reserved = account.held_memory - (0 if requirements.warm else account.score.warm_memory)
+    load = max(reserved, account.projected_memory(request.now_s) or 0) + requirements.nominal.memory_bytes
+    return load / max(1, account.allocatable.memory_bytes)
 
 
 def _cpu_term(node: Node, accounted: float, used: float, parameters: Parameters) -> float:

@@ -23,6 +23,12 @@ def _hides_load(node: Node, request: Request) -> bool:
     return busy_cpu(node, request.parameters, request.now_s) > 2 * node.account.held_cpu
 
 
+def _is_too_small(node: Node, request: Request) -> bool:
+    has, needs = node.facts.allocatable, request.requirements
+    memory_limit = needs.requests.memory_bytes + needs.requests.memory_burst_bytes
+    return has.cpu_millicores < needs.nominal.cpu_millicores or has.memory_bytes < memory_limit
+
+
 def _is_avoided(node: Node, request: Request) -> bool:
     return node.restricted and bool(request.requirements.constraints.avoided_taints(node.facts))
 
@@ -36,6 +42,7 @@ _DRAWBACKS = (
     (_lacks_memory, "its reported memory use leaves no room, and no node with more unused memory was eligible"),
     (_is_avoided, ""),
     (_hides_load, ""),
+    (_is_too_small, "it has less CPU or memory than the Sandbox may use, and no larger node was eligible"),
     (_is_busy, "nearly all of its CPU is in use, and no node with more idle CPU was eligible"),
     (_is_silent, ""),
 )

@@ -18,6 +18,7 @@ class Metadata(Slim):
     uid: str
     resource_version: str = "0"
     creation_timestamp: str | None = None
+    deletion_timestamp: str | None = None
     labels: dict[str, str] | None = None
 
 
@@ -94,6 +95,7 @@ def node_facts(node: NodeObject) -> NodeFacts:
         cordoned=bool(node.spec.unschedulable),
         allocatable=_allocatable(node.status.allocatable or {}),
         created_at=node.metadata.creation_timestamp or "",
+        deleting=node.metadata.deletion_timestamp is not None,
     )
 
 

@@ -95,7 +95,8 @@ def _run_all(parameters: Parameters, display: Display, show: Show) -> Iterator[O
         start_services(cluster, parameters.seed, _ON_REQUEST_SECONDS, "none")
     for setting in parameters.settings:
         with display.step(f"{setting}: setting the flags and refreshing all reports"):
-            services.set_flags(cluster, SETTINGS[setting])
+            # All modes use the article's score, so that only the accounting differs.
+            services.set_flags(cluster, {**SETTINGS[setting], "best-of-k-memory-score": "false"})
             refresh_reports(cluster, other_pods=parameters.nodes)
         yield run_cancellable(partial(_burst, cluster, parameters, setting, display, show))
 

@@ -175,3 +175,13 @@ async def test_sandbox_blocked_by_room_reserved_for_another_is_retried_on_a_time
         waiting.remove("big")
 
     assert await asyncio.wait_for(retried.get(), 20) == "a-blocked"
+
+
+async def test_node_is_offered_only_to_the_groups_that_could_select_it():
+    queue = NodeQueue(lambda _: None, labels_of=lambda group: group)
+    for number, group in enumerate([(), (("pool", "a"),), (("pool", "b"),), (("pool", "c"),)]):
+        queue.add(Ticket(number, 0, str(number), "team"), group)
+
+    assert [ticket.uid for ticket, _ in queue.firsts_for([("pool", "a")], ["3"])] == ["0", "1", "3"]
+    queue.remove("1")
+    assert [ticket.uid for ticket, _ in queue.firsts_for([("pool", "a")], ["1"])] == ["0"]

@@ -14,8 +14,7 @@ from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format
 from sandberth.core.wording import counted
 
 _EXAMPLES = 3
-# Autoscalers taint a node that they add or remove with one of these keys or prefixes. Nobody should tolerate them.
-_LEAVING_TAINTS = ("karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler")
+# A node that is still starting has a taint with one of these keys or prefixes. Nobody should tolerate them.
 _STARTING_TAINTS = (
     "karpenter.sh/unregistered",
     "node.cloudprovider.kubernetes.io/uninitialized",
@@ -178,14 +177,15 @@ def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) ->
         if taint.effect != "PreferNoSchedule"
         and not any(each.tolerates(taint) for each in requirements.constraints.tolerations)
     ]
-    remedy = ""
-    if any(taint.startswith(_LEAVING_TAINTS) for taint in taints):
-        remedy = "an autoscaler is removing this node: wait for another one, or add one"
-    elif all(taint.startswith(_STARTING_TAINTS) for taint in taints):
-        remedy = "the node is still starting: wait until the taint is removed"
-    else:
-        taints = [taint for taint in taints if not taint.startswith(_STARTING_TAINTS)]
-    return Lack(len(taints), f"has the taint {', '.join(taints)}", remedy=remedy)
+    lasting = [each for each in taints if not each.startswith(_STARTING_TAINTS) and "/agent-not-ready" not in each]
+    remedy = "" if lasting else "the node is still starting: wait until the taint is removed, or check its drivers"
+    return Lack(len(lasting or taints), f"has the taint {', '.join(lasting or taints)}", remedy=remedy)
+
+
+def _cordoned(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
+    if node.facts.is_leaving:
+        return Lack(0.0, "is being removed", remedy="wait for another node, or add one")
+    return Lack(0.0, "")
 
 
 def _selector(node: Node, requirements: Requirements, _parameters: Parameters) -> Lack:
@@ -218,6 +218,7 @@ _LACKS: Mapping[Rejection, Callable[[Node, Requirements, Parameters], Lack]] = {
     Rejection.PODS: _pods,
     Rejection.MAX_SANDBOXES: _sandboxes,
     Rejection.STARTING: _starting,
+    Rejection.CORDONED: _cordoned,
     Rejection.TAINTED: _tainted,
     Rejection.NODE_SELECTOR: _selector,
     Rejection.OPERATING_SYSTEM: _operating_system,

@@ -1,0 +1,72 @@
+"""Memory in the score, and the nodes that are a bad bet whatever their score."""
+
+from collections import Counter
+from dataclasses import replace
+from math import hypot
+from random import Random
+
+import pytest
+
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.nodes.constraints import Constraints, Rejection, Toleration
+from sandberth.core.nodes.facts import Taint
+from sandberth.core.placement.bestofk import MOST_SEARCHED
+from tests.builders import GIB, NOW_S, a_fleet, a_node, an_allocatable, some_requirements
+from tests.placing import choose, choose_among
+from tests.unit.core.placement.test_pressure import BURSTING, ON, ONE_SIZE, fill, fleet_of, report, run, why_not
+
+SCORED = replace(ON, memory_score=True)
+
+
+def best(fleet, parameters=SCORED):
+    return choose(fleet, ONE_SIZE, parameters=parameters, rng=Random(1), now_s=NOW_S).chosen
+
+
+@pytest.mark.parametrize(("used_gib", "term"), [(0, 0.2), (5, 0.6)])
+def test_memory_term_is_the_larger_of_reserved_and_used_memory_without_warm_pods(used_gib, term):
+    fleet = fleet_of("a")
+    run(fleet, "other", ONE_SIZE, is_sandbox=False)
+    run(fleet, "warm", ONE_SIZE, warm=True)
+    report(fleet, used_gib=used_gib)
+
+    assert best(fleet).score == pytest.approx(hypot(best(fleet, ON).score, term))
+
+
+@pytest.mark.parametrize("parameters", [ON, replace(SCORED, mode=AccountingMode.METRICS)])
+def test_score_is_the_articles_without_the_flag_or_without_accounting(parameters):
+    assert best(fleet_of("a"), parameters).score == 100 / 32_000
+
+
+def test_nodes_with_equal_cpus_fill_in_proportion_to_their_memory():
+    fleet = a_fleet(*(a_node(str(gib), allocatable=an_allocatable(memory_bytes=gib * GIB)) for gib in (16, 64)))
+
+    assert Counter(fill(fleet, ONE_SIZE, SCORED, most=20)) == {"16": 4, "64": 16}
+
+
+@pytest.mark.parametrize("requirements", [BURSTING, some_requirements(4_000, divides_cpu=True)], ids=["memory", "CPU"])
+def test_node_that_is_smaller_than_the_sandbox_is_used_last_even_if_it_is_the_oldest(requirements):
+    small, large = an_allocatable(2_000, 4 * GIB, pods=2), an_allocatable(pods=3)
+    fleet = a_fleet(a_node("a", allocatable=small), a_node("b", allocatable=large))
+
+    assert fill(fleet, requirements, replace(SCORED, target_load_percent=75)) == [*"bbbaa"]
+
+
+@pytest.mark.parametrize("key", ["", "karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"])
+def test_node_that_is_being_removed_counts_as_cordoned_whatever_is_tolerated(key):
+    node = a_node("a", taints=(Taint(key, "", "NoSchedule"),)) if key else replace(a_node("a"), deleting=True)
+    tolerant = some_requirements(constraints=Constraints(tolerations=(Toleration(operator="Exists"),)))
+
+    assert why_not(a_fleet(node), tolerant) is Rejection.CORDONED
+
+
+def test_search_for_a_node_that_is_not_busy_is_limited():
+    names, checked = [str(number) for number in range(300)], []
+    fleet = fleet_of(*names)
+    for name in names:
+        report(fleet, name, used_cpu=8_000)
+
+    choice = choose_among(
+        fleet, names, ONE_SIZE, usable=lambda node: not checked.append(node), parameters=ON, rng=Random(1), now_s=NOW_S
+    )
+
+    assert (choice.compared, len(checked)) == (3, MOST_SEARCHED)
