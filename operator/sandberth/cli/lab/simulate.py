@@ -179,6 +179,9 @@ def simulate(
         str | None, _option(_MEMORY, "Sizes to compare, each SIZE or RESERVED-LIMIT. (512Mi,2Gi,512Mi-4Gi)")
     ] = None,
     memory_scale: Annotated[str | None, _option(_MEMORY, "Factor on the memory use of all traces. (1)")] = None,
+    memory_idle: Annotated[
+        int | None, _option(_MEMORY, "Seconds for which a Sandbox idles before it works. (0)", min=0, max=3600)
+    ] = None,
     memory_ceiling: Annotated[
         int | None, _option(_MEMORY, "Memory ceiling in percent; 0 is off. (80)", min=0, max=100)
     ] = None,
@@ -279,6 +282,7 @@ def simulate(
             "traces": _parsed("traces", traces, read_traces),
             "sizes": _parsed("memory", memory, options.memory_sizes),
             "scale": _parsed("memory-scale", memory_scale, options.factor),
+            "idle_seconds": memory_idle,
             "ceiling_percent": memory_ceiling,
             "node_bytes": _parsed("node-memory", node_memory, options.memory_bytes),
         }
@@ -299,7 +303,7 @@ def _check_memory_options(call: typer.Context, scenario: ScenarioName) -> None:
     """Reject the options of the scenario `memory` in other scenarios, and those that it would ignore."""
     from sandberth.lab.sim.memory import SHARED_SETTINGS  # noqa: PLC0415
 
-    own = ("traces", "memory", "memory_scale", "memory_ceiling", "node_memory")
+    own = ("traces", "memory", "memory_scale", "memory_idle", "memory_ceiling", "node_memory")
     for name in (name for name, value in call.params.items() if value is not None):
         hint = f"'--{name.replace('_', '-')}'"
         if scenario is not ScenarioName.MEMORY and name in own:

@@ -1,10 +1,11 @@
 """Replays memory traces from an endless backlog, through the production placement code and ledger.
 
 Time advances in steps of a second, like the traces. A Sandbox runs as soon as it is placed, and is killed when it
-exceeds its limit. A node that runs out of memory evicts its largest Sandboxes. There is no page cache.
+exceeds its limit. A node that runs out of memory evicts its largest Sandboxes, and then takes none for five
+minutes, as a kubelet does. The use in a report is up to 11 s old. There is no page cache.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -45,6 +46,10 @@ SHARED_SETTINGS = (
 )
 _SIZE_MILLICORES, _USED_MILLICORES = 1000, 90
 _REPORT_SECONDS = 20
+_OLDEST_SAMPLE_SECONDS = 11
+_CLOSED_SECONDS = 300
+_STARTS_A_SECOND = 4  # On each node, on average.
+_IDLE_MIB = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +64,7 @@ class MemorySettings:
     scale: float = 1
     ceiling_percent: int = Parameters().memory_ceiling_percent
     node_bytes: int = 32 * GIB
+    idle_seconds: float = 0  # How long a Sandbox waits for its first command.
     traces: Sequence[Trace] | None = None  # With None, each run generates its own.
 
 
@@ -78,7 +84,8 @@ class _Sandbox(NamedTuple):
 class _Node:
     name: str
     running: dict[str, _Sandbox] = field(default_factory=dict)
-    used_bytes: int = 0
+    used_bytes: deque[int] = field(default_factory=lambda: deque([0], _OLDEST_SAMPLE_SECONDS))  # Of the last seconds.
+    opens_at_s: int = 0
 
 
 @dataclass(slots=True)
@@ -97,7 +104,9 @@ class _Replay:
         self, settings: Settings, memory: MemorySettings, size: MemorySize, mode: AccountingMode, tally: _Tally
     ) -> None:
         self._settings, self._memory, self._size, self._tally = settings, memory, size, tally
-        self._parameters = replace(settings.parameters(mode), memory_ceiling_percent=memory.ceiling_percent)
+        self._parameters = replace(
+            settings.parameters(mode), memory_ceiling_percent=memory.ceiling_percent, memory_score=True
+        )
         self._bytes_per_sample = MIB * memory.scale
         reserved, limit = size
         requests = Requests(_SIZE_MILLICORES, reserved, memory_burst_bytes=limit - reserved)
@@ -109,20 +118,19 @@ class _Replay:
             millicores = round(1000 * settings.node_cpu[index % len(settings.node_cpu)])
             allocatable = Allocatable(millicores, memory.node_bytes, 0, MANY_PODS)
             self._fleet.observe_node(NodeFacts(node.name, node.name, {}, (), True, False, allocatable))
-            self._report(node, 0)
+            self._report(node, 0, 0)
 
     def run(self, number: int) -> None:
         seed = f"{self._settings.seed}/{number}"
         backlog, rng = self._backlog(Random(f"{seed}/backlog")), Random(f"{seed}/placement")
         for now_s in range(1, max(1, round(self._settings.duration)) + 1):
-            # On average, a node starts at most one Pod a second.
-            for _ in self._nodes:
+            for _ in range(_STARTS_A_SECOND * len(self._nodes)):
                 if not self._start_next(backlog, rng, now_s):
                     break
             for index, node in enumerate(self._nodes.values()):
-                self._advance(node, now_s)
                 if (now_s + index * _REPORT_SECONDS // len(self._nodes)) % _REPORT_SECONDS == 0:
-                    self._report(node, now_s)
+                    self._report(node, now_s, rng.choice(node.used_bytes))
+                self._advance(node, now_s)
 
     def _backlog(self, rng: Random) -> Iterator[_Task]:
         tasks = [self._task_of(trace) for trace in self._memory.traces or generate_traces(rng)]
@@ -130,6 +138,9 @@ class _Replay:
             yield from [rng.choice(tasks)] * self._settings.group_size
 
     def _task_of(self, trace: Trace) -> _Task:
+        trace = [_IDLE_MIB / self._memory.scale] * round(min(self._memory.idle_seconds, self._settings.duration)) + [
+            *trace
+        ]
         for second, sample in enumerate(trace):
             if sample * self._bytes_per_sample > self._size.limit_bytes:
                 return _Task(trace, second, "killed")
@@ -161,7 +172,11 @@ class _Replay:
             largest = max(samples, key=samples.__getitem__)
             del samples[largest]
             self._end(node, largest, "evicted")
-        node.used_bytes, tally = used_bytes, self._tally
+            node.opens_at_s = now_s + _CLOSED_SECONDS
+        if node.opens_at_s - now_s in {0, _CLOSED_SECONDS}:
+            self._fleet.observe_node(replace(self._fleet.nodes[node.name].facts, cordoned=now_s < node.opens_at_s))
+        node.used_bytes.append(used_bytes)
+        tally = self._tally
         tally.node_seconds += 1
         tally.sandbox_seconds += len(samples)
         tally.most_on_a_node = max(tally.most_on_a_node, len(samples))
@@ -171,7 +186,7 @@ class _Replay:
         self._fleet.ledger.pod_ended(node.running.pop(attempt_id).pod.pod_uid, attempt_id, node.name)
         self._tally.outcomes[outcome] += 1
 
-    def _report(self, node: _Node, now_s: int) -> None:
+    def _report(self, node: _Node, now_s: int, used_bytes: int) -> None:
         running = len(node.running)
         report = Report(
             history=node.name,
@@ -180,7 +195,7 @@ class _Replay:
             node_uid=node.name,
             interval_seconds=_REPORT_SECONDS,
             allocated=Resources(running * _SIZE_MILLICORES, running * self._size.reserved_bytes),
-            used=Resources(running * _USED_MILLICORES, node.used_bytes),
+            used=Resources(running * _USED_MILLICORES, used_bytes),
             sandboxes=dict.fromkeys(node.running, self._requirements.nominal),
         )
         self._fleet.accept_report(report, now_s)
@@ -217,6 +232,7 @@ def parameters_as_json(settings: Settings, memory: MemorySettings) -> dict[str, 
     return shared | {
         "memory": [str(size) for size in memory.sizes],
         "memory_scale": memory.scale,
+        "memory_idle": memory.idle_seconds,
         "memory_ceiling": memory.ceiling_percent,
         "node_memory": format_bytes(memory.node_bytes),
     }
