@@ -291,6 +291,10 @@ bench-scheduler: programs ## compare the scheduler sandberth with kube-scheduler
 bench-placement: programs ## compare placement with kube-scheduler's: images, load and sizes: build/placement.json (OPTIONS=--help)
 	$(BIN)/python -m tests.bench.scorecard --seed $(SEED) $(OPTIONS)
 
+.PHONY: bench-memory
+bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--help)
+	$(BIN)/python -m tests.bench.memory --seed $(SEED) $(OPTIONS)
+
 bench-gate: programs ## check for performance regressions relative to plain Pods (2 minutes)
 	$(BIN)/sandberth bench --bed gate --bed-nodes 100 --compare sandbox,pod --count 300 --cpu 1 --memory 1Gi --burst \
 		--repeat 5 --output-dir build/gate

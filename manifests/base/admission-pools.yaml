@@ -14,9 +14,21 @@ spec:
     expression: >-
       request.userInfo.username == 'system:serviceaccount:sandberth-system:sandberth-operator' ||
       (request.operation == 'CREATE' && object.metadata.name == 'sandberth-launcher-v1')
+  variables:
+  - {name: before, expression: "dyn(oldObject).metadata"}
+  - {name: after, expression: "dyn(object).metadata"}
+  - name: marksFullNode
+    expression: >-
+      'sandberth.dev/attempt' in variables.before.?labels.orValue({}) && [variables.before, variables.after].all(each,
+      each.all(key, key in ['managedFields', 'labels'] || variables.before[?key] == variables.after[?key]) &&
+      each.?labels.orValue({}).all(key, key == 'sandberth.dev/node-full' || variables.before.?labels[?key] == variables.after.?labels[?key]))
   validations:
-  - expression: "oldObject == null || ('sandberth.dev/pool' in oldObject.metadata.?labels.orValue({}) && object.spec == oldObject.spec)"
-    message: the operator may change only the metadata of Pods with the label sandberth.dev/pool
+  - expression: >-
+      oldObject == null || (object.spec == oldObject.spec &&
+      ('sandberth.dev/pool' in oldObject.metadata.?labels.orValue({}) || variables.marksFullNode))
+    message: >-
+      the operator may change only the metadata of Pods with the label sandberth.dev/pool,
+      and the label sandberth.dev/node-full of its other Pods
     reason: Forbidden
   - expression: "oldObject != null || object.metadata.name == 'sandberth-launcher-v1'"
     message: the operator may create only the ConfigMap sandberth-launcher-v1

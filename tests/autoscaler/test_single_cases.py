@@ -57,3 +57,17 @@ def test_sandbox_that_no_instance_type_holds_buys_nothing_and_explain_gives_karp
 
     wait_for(lambda: "no instance type has enough resources" in explanation(), 60, explanation)
     assert fleet.purchases == {}
+
+
+def test_sandboxes_that_wait_at_the_memory_ceiling_get_a_second_node(cluster, new_fleet, objects):
+    fleet = new_fleet("ceiling")
+    sandboxes = Sandboxes(objects, fleet.name)
+    spec = fleet.sandbox_spec() | {"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "4Gi"}}
+
+    for number in range(30):
+        sandboxes.apply(f"box-{number}", spec)
+
+    sandboxes.all_run(30, NEW_NODE_SECONDS)
+    assert len(fleet.purchases) == 2
+    run_kubectl(cluster, "delete", "sandboxes", "--all", "--namespace", fleet.name)
+    wait_for(lambda: not fleet.node_claims(), NEW_NODE_SECONDS, "no node is left")

@@ -12,11 +12,14 @@ from tests.bench.gate import Verdict
 # The figures of a replay, by workload and memory size.
 Replays = Mapping[str, Mapping[str, Mapping[str, Any]]]
 
-USUAL, TRIPLE, NO_CEILING = "coding agents", "three times the use", "three times the use, no ceiling"
+USUAL, TRIPLE, IDLE = "coding agents", "three times the use", "three times the use, idle for 45 s"
+_TRIPLE = MemorySettings(memory_sizes("512Mi-8Gi"), scale=3)
 WORKLOADS = {
     USUAL: MemorySettings(memory_sizes("512Mi,2Gi,512Mi-4Gi")),
-    TRIPLE: MemorySettings(memory_sizes("6Gi,512Mi-8Gi"), scale=3),
-    NO_CEILING: MemorySettings(memory_sizes("512Mi-8Gi"), scale=3, ceiling_percent=0),
+    TRIPLE: replace(_TRIPLE, sizes=memory_sizes("6Gi,512Mi-8Gi")),
+    f"{TRIPLE}, no ceiling": replace(_TRIPLE, ceiling_percent=0),
+    IDLE: replace(_TRIPLE, idle_seconds=45),
+    f"{IDLE}, no ceiling": replace(_TRIPLE, idle_seconds=45, ceiling_percent=0),
 }
 
 
@@ -43,4 +46,8 @@ def verdicts(replays: Replays) -> Iterator[Verdict]:
     yield Verdict(f"{USUAL}, 512Mi-4Gi: killed or evicted", usual["killed"] + usual["evicted"], 0)
     gain = triple["finished"] / replays[TRIPLE]["6Gi"]["finished"]
     yield Verdict(f"{TRIPLE}, 512Mi-8Gi: finished, relative to 6Gi", gain, 5, at_least=True)
-    yield Verdict(f"{TRIPLE}, 512Mi-8Gi: percent evicted", triple["evicted_percent"], 3)
+    for name in (TRIPLE, IDLE):
+        ours, by_requests = replays[name]["512Mi-8Gi"], replays[f"{name}, no ceiling"]["512Mi-8Gi"]
+        yield Verdict(f"{name}: percent evicted", ours["evicted_percent"], 3)
+        gain = ours["finished"] / by_requests["finished"]
+        yield Verdict(f"{name}: finished, relative to no ceiling", gain, 0.9, at_least=True)

@@ -23,6 +23,7 @@ CAP = "max-starting-instances-per-node"
 SAMPLER = "best-of-k-sampler"
 PROJECTED = "best-of-k-projected-usage"
 IMAGES = "best-of-k-image-locality"
+MEMORY = "best-of-k-memory-score"
 TARGET = "best-of-k-target-load"
 CEILING = "best-of-k-memory-ceiling"
 
@@ -39,7 +40,7 @@ DESIGN_DEFAULTS = {
     IMAGES: "false",
     TARGET: "0",
     CEILING: "80",
-    "best-of-k-memory-score": "false",
+    MEMORY: "false",
 }
 UNUSUAL = Flags(
     best_of_k_memory_ceiling=70,
@@ -284,12 +285,17 @@ SHIPPED = next(yaml.safe_load_all((Path(__file__).parents[2] / "manifests/base/c
 @pytest.mark.parametrize(
     ("data", "mode", "projected", "installed"),
     [
-        ({}, "optimistic", True, {OPTIMISTIC, PROJECTED, IMAGES, CEILING}),
+        ({}, "optimistic", True, {OPTIMISTIC, PROJECTED, IMAGES, MEMORY, CEILING}),
         ({OPTIMISTIC: "false"}, "metrics", False, set()),
         ({OPTIMISTIC: "false", PROJECTED: "true"}, "metrics", True, set()),
-        ({OPTIMISTIC: "ture"}, "optimistic", True, {PROJECTED, IMAGES, CEILING}),
-        ({PROJECTED: "false"}, "optimistic", False, {OPTIMISTIC, IMAGES, CEILING}),
-        ({"sandbox-placement-id-reconciliation": "true"}, "reconciled", True, {OPTIMISTIC, PROJECTED, IMAGES, CEILING}),
+        ({OPTIMISTIC: "ture"}, "optimistic", True, {PROJECTED, IMAGES, MEMORY, CEILING}),
+        ({PROJECTED: "false"}, "optimistic", False, {OPTIMISTIC, IMAGES, MEMORY, CEILING}),
+        (
+            {"sandbox-placement-id-reconciliation": "true"},
+            "reconciled",
+            True,
+            {OPTIMISTIC, PROJECTED, IMAGES, MEMORY, CEILING},
+        ),
     ],
 )
 def test_flags_set_by_users_override_the_values_shipped_in_the_manifests(data, mode, projected, installed):
@@ -310,10 +316,10 @@ def test_shipped_flag_values_in_the_configmap_annotation_take_precedence_over_th
     ("data", "inactive"),
     [
         ({}, set()),
-        ({OPTIMISTIC: "off", CEILING: "70"}, {PROJECTED, IMAGES, CEILING}),
-        ({OPTIMISTIC: "off"}, {PROJECTED, IMAGES, CEILING}),
-        ({OPTIMISTIC: "off", PROJECTED: "on"}, {IMAGES, CEILING}),
-        ({OPTIMISTIC: "off", IMAGES: "on"}, {PROJECTED, IMAGES, CEILING}),
+        ({OPTIMISTIC: "off", CEILING: "70"}, {PROJECTED, IMAGES, MEMORY, CEILING}),
+        ({OPTIMISTIC: "off"}, {PROJECTED, IMAGES, MEMORY, CEILING}),
+        ({OPTIMISTIC: "off", PROJECTED: "on"}, {IMAGES, MEMORY, CEILING}),
+        ({OPTIMISTIC: "off", IMAGES: "on"}, {PROJECTED, IMAGES, MEMORY, CEILING}),
     ],
 )
 def test_turning_optimistic_accounting_off_marks_the_flags_that_depend_on_it_as_inactive(data, inactive):
@@ -335,7 +341,7 @@ def test_a_flag_value_with_unmatched_or_doubled_quotes_is_invalid(value):
 def test_flags_return_to_their_built_in_defaults_if_the_configmap_loses_the_values_shipped_in_the_manifests():
     reading = read_configmap({"metadata": {}}, read_configmap(SHIPPED).flags)
 
-    assert (reading.flags, reading.returned) == (Flags(), (IMAGES, PROJECTED, OPTIMISTIC))
+    assert (reading.flags, reading.returned) == (Flags(), (IMAGES, MEMORY, PROJECTED, OPTIMISTIC))
 
 
 def test_invalid_line_in_the_annotation_of_shipped_flag_values_is_reported_and_the_other_lines_still_apply():

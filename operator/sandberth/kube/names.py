@@ -33,6 +33,7 @@ UNBOUND_SCHEDULER_NAME: Final = "sandberth-operator"  # No kube-scheduler serves
 SCHEDULER_SERVICE_ACCOUNT: Final = "sandberth-scheduler"
 
 PREFIX: Final = "sandberth.dev/"
+NODE_FULL_LABEL: Final = f"{PREFIX}node-full"
 ATTEMPT_LABEL: Final = f"{PREFIX}attempt"
 NOMINAL_CPU_ANNOTATION: Final = f"{PREFIX}nominal-cpu"
 NOMINAL_MEMORY_ANNOTATION: Final = f"{PREFIX}nominal-memory"

@@ -5,7 +5,9 @@ The kubelet's endpoints have fine-grained permissions (Kubernetes 1.33): /pods a
 """
 
 import logging
+import re
 import ssl
+from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
@@ -61,7 +63,13 @@ class _Memory(Slim):
     working_set_bytes: int | None = None
 
 
+class _SystemContainer(Slim):
+    name: str = ""
+    memory: _Memory | None = None
+
+
 class _Node(Slim):
+    system_containers: list[_SystemContainer] | None = None
     cpu: _Cpu | None = None
     memory: _Memory | None = None
 
@@ -103,11 +111,11 @@ class Kubelet:
         return read_running(await self._get(RUNNING_PATH))
 
     async def usage(self) -> Resources | None:
-        """Return the node's usage: CPU over the kubelet's last sampling period, memory as its working set.
+        """Return the node's usage: CPU over the kubelet's last sampling period, and the memory that Pods need.
 
         The result is None if the kubelet has no sample yet.
         """
-        return read_usage(await self._get(STATS_PATH))
+        return read_usage(await self._get(STATS_PATH), _read_meminfo())
 
     async def _get(self, path: str) -> bytes:
         try:
@@ -160,14 +168,32 @@ def read_running(content: bytes) -> frozenset[str]:
     return frozenset(pod.metadata.uid for pod in pods if pod.spec.containers)
 
 
-def read_usage(content: bytes) -> Resources | None:
-    """Return the node's usage from a /stats/summary response, rounded up. Raises KubeletError for invalid input."""
+def read_usage(content: bytes, meminfo: str = "") -> Resources | None:
+    """Return the node's usage from a /stats/summary response, rounded up. Raises KubeletError for invalid input.
+
+    Nothing measures just the memory that Pods cannot give back, so the lower of two upper bounds counts. Their working
+    set includes active page cache, and what the kernel cannot make available includes the system. Both include tmpfs.
+    """
     node = _decode(content, _Summary, "summary", "/stats/summary is not a summary").node
     cpu = node.cpu.usage_nano_cores if node.cpu else None
     memory = node.memory.working_set_bytes if node.memory else None
+    pods = next((each.memory for each in node.system_containers or () if each.name == "pods"), None)
+    if pods is not None and pods.working_set_bytes is not None:
+        memory = pods.working_set_bytes
+        sizes = re.search(r"MemTotal: +(\d+) kB.*MemAvailable: +(\d+) kB", meminfo, re.DOTALL)
+        if sizes and 1024 * int(sizes[1]) >= memory:  # Under lxcfs or gVisor it describes only this container.
+            memory = min(memory, 1024 * (int(sizes[1]) - int(sizes[2])))
     if cpu is None or memory is None:
         return None
     return Resources(-(-max(0, cpu) // 1_000_000), max(0, memory))
+
+
+def _read_meminfo() -> str:
+    """Even in a container without privileges, this file describes the whole node."""
+    try:
+        return Path("/proc/meminfo").read_text()
+    except OSError:
+        return ""
 
 
 def kubelet_access(settings: KubeletSettings, tokens: TokenSource) -> ClusterAccess:

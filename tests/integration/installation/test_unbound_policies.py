@@ -165,3 +165,20 @@ def test_policy_sees_new_foreign_pods_after_it_was_deleted_and_applied_again(pod
 
     pods.create()
     assert pods.bind() == ""
+
+
+def test_operator_may_change_only_the_mark_of_a_full_node_and_only_on_its_own_pods(pods):
+    pods.create()
+    pods.create("foreign", labels={})
+    mark = {names.NODE_FULL_LABEL: "true"}
+
+    assert pods.patch({"metadata": {"labels": mark}}, status=False) == ""
+    assert pods.patch({"metadata": {"labels": dict.fromkeys(mark)}}, status=False) == ""
+    assert "may change only" in pods.patch({"metadata": {"labels": mark}}, "foreign", status=False)
+    for more in (
+        {"labels": mark | {"a": "b"}},
+        {"labels": None},
+        {"annotations": {"a": "b"}},
+        {"ownerReferences": None},
+    ):
+        assert "may change only" in pods.patch({"metadata": {"labels": mark} | more}, status=False)

@@ -33,13 +33,3 @@ def test_sandboxes_start_neither_warm_nor_cold_until_the_reported_use_falls(node
     node_group.running("box")
     node_group.apply("next", bursting(node_group))
     assert settled_pod(Sandboxes(objects, namespace), "next")["metadata"]["name"] in warm
-
-
-def test_sandbox_starts_when_the_report_that_held_it_back_grows_old(node_group, objects, operator):
-    node = node_group.add_node(memory="4Gi")
-    ManualReporter(node_group, objects, operator).report(node, 1, 1, "0", intervalSeconds=2, **using("4Gi"))
-
-    node_group.apply("box", bursting(node_group))
-
-    node_group.refused("box", text="1 MemoryCeiling")
-    node_group.running("box")

@@ -4,8 +4,10 @@ from contextlib import contextmanager
 
 import pytest
 
+from sandberth.kube.names import NODE_FULL_LABEL
 from tests.integration.support.applying import an_image_spec
 from tests.integration.support.harness import wait_for
+from tests.integration.support.manual_reporter import ManualReporter
 from tests.integration.support.node_group import a_sized_template, condition
 from tests.integration.support.pools import Pool
 from tests.integration.support.sandboxes import wait_until_views_match_pods
@@ -124,3 +126,46 @@ def test_kube_scheduler_gets_the_pod_once_the_operator_has_lost_the_permission_t
         pod = wait_for(lambda: objects.get("Pod", "large", namespace), what="its Pod")
 
     assert pod["spec"]["schedulerName"] == "default-scheduler"
+
+
+def test_node_at_its_ceiling_stays_marked_under_a_new_leader_until_its_use_falls(
+    node_group, objects, namespace, operator
+):
+    def marked():
+        return [
+            pod["metadata"]["name"]
+            for pod in objects.list("Pod", namespace)
+            if NODE_FULL_LABEL in pod["metadata"]["labels"]
+        ]
+
+    node, reporter = node_group.add_node(memory="10Gi"), ManualReporter(node_group, objects, operator)
+    spec = a_sized_template({"cpu": "100m", "memory": "1Gi"}, {"memory": "8Gi"})
+    for name in ("first", "second"):
+        node_group.apply(name, spec)
+    node_group.running("first", "second")
+    reporter.report(node, 1, 1, "0", used={"cpu": "0", "memory": "9Gi"})
+    node_group.apply("waiting", spec)
+    assert NODE_FULL_LABEL in str(asking_pods(objects, namespace, 1)["waiting"]["spec"]["affinity"]["podAntiAffinity"])
+    (carrier,) = wait_for(marked, what="a Pod marks the node")
+
+    operator.kill()
+    operator.restart()
+    assert marked() == [carrier]
+    node_group.delete(carrier)
+    wait_for(lambda: set(marked()) == {"first", "second"} - {carrier}, what="the label has moved on")
+    node_group.refused("waiting", text="1 MemoryCeiling")
+
+    reporter.report(node, 1, 2, "0", used={"cpu": "0", "memory": "2Gi"})
+    node_group.running("waiting")
+    wait_for(lambda: not marked(), 60, "the label is gone")
+
+
+def test_quota_on_affinity_across_namespaces_does_not_keep_a_sandbox_from_asking(node_group, objects, namespace):
+    scope = {"matchExpressions": [{"scopeName": "CrossNamespacePodAffinity", "operator": "Exists"}]}
+    metadata, spec = {"name": "none", "namespace": namespace}, {"hard": {"pods": "0"}, "scopeSelector": scope}
+    objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": spec})
+    wait_for(lambda: objects.get("ResourceQuota", "none", namespace)["status"].get("used"), what="the quota applies")
+
+    node_group.apply("box")
+
+    assert "namespaceSelector" not in str(asking_pods(objects, namespace, 1)["box"]["spec"]["affinity"])

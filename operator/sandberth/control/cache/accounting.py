@@ -17,7 +17,7 @@ _PULL_FAILURES = frozenset(
 )
 
 
-def allocation_of(pod: PodFacts) -> PodAllocation:
+def allocation_of(pod: PodFacts, *, is_old: bool = False) -> PodAllocation:
     """Return a Pod's allocation for the ledger. Pods without a Sandbox count with their requests.
 
     An unbound Pod of a Sandbox counts on the node that it is pinned to.
@@ -33,6 +33,7 @@ def allocation_of(pod: PodFacts) -> PodAllocation:
         requests=pod.requests,
         starting=own and pod.phase == "Pending",
         by_extender=pod.by_extender,
+        is_old=is_old,
     )
 
 

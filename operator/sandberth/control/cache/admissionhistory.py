@@ -13,7 +13,9 @@ from typing import Any
 
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores
+from sandberth.kube.names import UNBOUND_SCHEDULER_NAME
 from sandberth.kube.podbuilding.admitted import changes_placement
+from sandberth.kube.podbuilding.unbound import looks_into_all_namespaces
 from sandberth.kube.resources.pods import PodFacts
 
 _MOST_NAMESPACES = 10_000
@@ -23,6 +25,7 @@ _FIRST_ANSWER_SECONDS = 0.5
 _RETRY_SECONDS = 60.0
 _MOST_TRIES = 100
 _LIMIT_RANGE_SECONDS = 600.0
+_NARROW_AFFINITY_SECONDS = 600.0
 _LEAST_CPU = re.compile(r"minimum cpu usage per \w+ is ([0-9]{1,9}m?),")
 _MOST_RATIO = re.compile(r"cpu max limit to request ratio per \w+ is ([1-9][0-9]{0,8}m?),")
 _GATED = "cannot be set until all schedulingGates have been cleared"
@@ -37,6 +40,7 @@ class _Namespace:
     least_cpu: int = 0
     most_ratio: float = inf  # Of a CPU limit to its request.
     limit_range_s: float = -inf
+    narrow_affinity_until_s: float = -inf
 
 
 class AdmissionHistory:
@@ -64,6 +68,15 @@ class AdmissionHistory:
             known.least_cpu = cpu_millicores(least[1]) if least else known.least_cpu
             known.most_ratio = cpu_millicores(ratio[1]) / 1000 if ratio else known.most_ratio
             known.limit_range_s = self._now_s()
+
+    def learn_from_quota(self, pod: dict[str, Any]) -> None:
+        """A quota's rejection does not say whether its scope is CrossNamespacePodAffinity, so try the other form."""
+        if pod["spec"].get("schedulerName") == UNBOUND_SCHEDULER_NAME:
+            until_s = self._now_s() + _NARROW_AFFINITY_SECONDS if looks_into_all_namespaces(pod) else -inf
+            self._of(pod["metadata"]["namespace"]).narrow_affinity_until_s = until_s
+
+    def allows_wide_affinity(self, namespace: str) -> bool:
+        return self._now_s() >= self._of(namespace).narrow_affinity_until_s
 
     def within_limit_range(self, requirements: Requirements) -> Requirements:
         """Return requirements whose CPU is divided no further than the namespace's LimitRange allows."""

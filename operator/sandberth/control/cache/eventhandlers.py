@@ -11,10 +11,13 @@ from typing import Protocol, TypeGuard
 from sandberth.control.cache.accounting import allocation_of, image_use_of, nomination_of, report_of, start_of
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.stores import CachedSandbox
+from sandberth.core.accounting.usage import YOUNG_SECONDS
 from sandberth.core.nodes.facts import NodeSettings
+from sandberth.core.nodes.report import DEFAULT_INTERVAL_SECONDS
 from sandberth.core.placement.fleet import Node as FleetNode
 from sandberth.kube.resources.nodecapacity import FailingStarts, NodeCapacity, StoredReport
 from sandberth.kube.resources.nodes import NodeObject, node_facts
+from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts, decode_pod
 
 LOG = logging.getLogger(__name__)
@@ -223,7 +226,12 @@ class EventHandlers:
         if new is None or new.terminal:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif pod.node_name:
-            ledger.pod_observed(allocation_of(pod))
+            began = moment(pod.started_at) if old is None else None
+            is_old = (
+                began is not None
+                and self._state.wall_s() - began.timestamp() > YOUNG_SECONDS + DEFAULT_INTERVAL_SECONDS
+            )
+            ledger.pod_observed(allocation_of(pod, is_old=is_old))
         # This unbound Pod does not belong to a Sandbox and may have lost its `nominatedNodeName`, so release the
         # capacity that was counted for it on the nominated node.
         elif old is not None and old.owner_uid is None:

@@ -10,6 +10,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers, NodeChange
 from sandberth.control.nodes.capacities import Capacities
 from sandberth.control.nodes.events import report_low_overcommit
+from sandberth.control.nodes.fullnodes import FullNodes
 from sandberth.control.nodes.statuswriter import NodeStatusWriter
 from sandberth.control.nodes.stuckpods import StuckPods
 from sandberth.control.queue.limiter import Limiter
@@ -30,6 +31,7 @@ class NodeController:
         self.capacities = Capacities(state)
         self._views = NodeStatusWriter(state, self.capacities, backlog)
         self._stuck_pods = StuckPods(state)
+        self._full_nodes = FullNodes(state)
         state.stores.capacities.subscribe(self._check_owner)
         state.stores.pods.subscribe(self._handle_pod)
         handlers.subscribe(self)
@@ -63,9 +65,11 @@ class NodeController:
         async with asyncio.TaskGroup() as group:
             views = group.create_task(self._views.run(), name="views")
             stuck_pods = group.create_task(self._stuck_pods.run(), name="stuck Pods")
+            full_nodes = group.create_task(self._full_nodes.run(), name="full nodes")
             await self.capacities.queue.run({"": Limiter(_WORKERS)})
             views.cancel()
             stuck_pods.cancel()
+            full_nodes.cancel()
 
     def handle_node_change(self, change: NodeChange) -> None:
         """Update the node's status; give a new node its NodeCapacity."""

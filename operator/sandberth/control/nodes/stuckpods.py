@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from sandberth.control.api import PodEvents
 from sandberth.control.cache.accounting import start_of
 from sandberth.control.cache.cluster import State
 from sandberth.kube.api.errors import ApiError, Unreachable
@@ -70,14 +69,18 @@ class StuckPods:
         failed = [pod for pod in pods if pod.uid in failures]
         # A kubelet pulls only for a Pod that it has set up, so then a retry has succeeded.
         pulling = await self._state.api.list_pod_events(namespace, "Pulling") if failed else {}
+        # A Pod often moves before the kubelet's retry. A broken plugin then fails again, when it is torn down.
+        is_deleting = any(pod.deleting for pod in failed)
+        teardowns = await self._state.api.list_pod_events(namespace, "FailedKillPod") if is_deleting else {}
         for pod in failed:
             if pod.uid not in pulling:
-                self._record(pod, failures[pod.uid])
+                message, times = failures[pod.uid]
+                self._record(pod, f"{_FAILED}: {message}", times + (pod.uid in teardowns))
             elif pod.start_failure:
                 self._state.stores.pods.revise(replace(pod, start_failure=""))
 
-    def _record(self, pod: PodFacts, events: PodEvents) -> None:
-        state, cause = self._state, f"{_FAILED}: {events.message}"
+    def _record(self, pod: PodFacts, cause: str, times: int) -> None:
+        state = self._state
         if not pod.start_failure:
             state.stores.pods.revise(replace(pod, start_failure=cause))
         node, wait = state.fleet.by_name(pod.node_name), self._waits.get(pod.uid)
@@ -89,9 +92,7 @@ class StuckPods:
             or pod.node_uid not in {"", node.facts.uid}
         ):
             return
-        if state.fleet.starts.count_missing_address(
-            node.health, start_of(pod), cause, state.now_s(), times=events.times
-        ):
+        if state.fleet.starts.count_missing_address(node.health, start_of(pod), cause, state.now_s(), times=times):
             self._waits[pod.uid] = wait._replace(is_counted=True)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:

@@ -7,7 +7,7 @@ from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.attempt import Attempt, Attempts
-from sandberth.control.scheduling.autoscalers import ask_for_node
+from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
 from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.kube.podbuilding import launcher
@@ -36,7 +36,9 @@ async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, in
         node = _future_node(state, template)
         pod = as_unbound(template.build(state, memory, node, state.flags.best_of_k_max_overcommit), template.digest)
         pod["spec"]["nodeSelector"] = {**node.labels, **(pod["spec"].get("nodeSelector") or {})}
-        memory.creates.append(Attempts(now_s, Attempt(slot, template.pool.attempt_id(slot), "", pod)))
+        memory.creates.append(
+            Attempts(now_s, Attempt(slot, template.pool.attempt_id(slot), "", for_autoscalers(state, pod)))
+        )
 
 
 def _future_node(state: State, template: Template) -> NodeFacts:

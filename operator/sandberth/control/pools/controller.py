@@ -219,7 +219,7 @@ class PoolController:
             *_take_blocking(memory, inventory),
         ]
         if isinstance(template, Template):
-            unwanted += self._refill.take_from_spare_nodes(template, memory, inventory)
+            unwanted += self._refill.take_misplaced(template, memory, inventory)
         await self._delete(memory, unwanted)
         if isinstance(template, Template):
             await self._refill.fill(template, memory, inventory)

@@ -49,6 +49,11 @@ class Inventory:
     def bindable(self) -> list[PodFacts]:
         return [pod for pod in self.unbound if pod.unbound is not None and not pod.unbound.gates]
 
+    def take_ready(self, pods: list[PodFacts]) -> list[PodFacts]:
+        leaving = {pod.uid for pod in pods}
+        self.ready = [pod for pod in self.ready if pod.uid not in leaving]
+        return pods
+
     def take_surplus(self) -> list[PodFacts]:
         """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
         surplus, self.unbound = self.unbound[self.missing :], self.unbound[: self.missing]

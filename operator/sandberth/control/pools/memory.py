@@ -69,6 +69,7 @@ class PoolMemory:
     created_s: dict[str, float] = field(default_factory=dict)
     ready_s: dict[str, float] = field(default_factory=dict)  # maxAge counts from the time when a Pod became ready.
     spare_since_s: dict[str, float] = field(default_factory=dict)  # Since when each ready Pod's node has been spare.
+    at_ceiling_since_s: dict[str, float] = field(default_factory=dict)  # This one is keyed by the name of a node.
     # The resourceVersion at which each warm Pod was deleted, kept so that the same delete is not sent twice.
     deleted: dict[str, int] = field(default_factory=dict)
     # How many outdated warm Pods the pool has deleted to make room. The count restarts when the pool creates a Pod.

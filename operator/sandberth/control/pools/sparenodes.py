@@ -41,6 +41,4 @@ def take_pods(
     if choice.chosen is None or choice.spare or choice.preferred:
         return []
     memory.left_spare_s = now_s
-    leaving = {pod.uid for pod in due}
-    inventory.ready = [pod for pod in inventory.ready if pod.uid not in leaving]
-    return due
+    return inventory.take_ready(due)

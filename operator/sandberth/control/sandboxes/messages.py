@@ -97,9 +97,10 @@ def _oom_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:
 
 def _is_nearly_full(fleet: Fleet, node_name: str) -> bool:
     node = fleet.by_name(node_name)
-    if node is None or node.account.report is None or node.account.report.used is None:
-        return False
-    return node.account.report.used.memory_bytes >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
+    return (
+        node is not None
+        and node.account.measurement.used.memory_bytes >= _NEARLY_FULL * node.facts.allocatable.memory_bytes
+    )
 
 
 def _architecture_advice(pod: PodFacts, spec: SandboxSpec, fleet: Fleet) -> str:

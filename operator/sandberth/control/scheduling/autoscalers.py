@@ -1,14 +1,16 @@
 """Asks node autoscalers for a node, and says when they will see no need for one."""
 
+from typing import Any
+
 from sandberth.control.cache.cluster import State
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.choice import NodeChoice
-from sandberth.core.placement.eligibility import rejection
+from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import fits_by_requests
-from sandberth.kube.podbuilding.unbound import unschedulable_patch
+from sandberth.kube.podbuilding.unbound import avoiding_full_nodes, unschedulable_patch
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.pods import PodFacts, convert_pod
 
@@ -26,6 +28,15 @@ _OWN_RULES = frozenset(
 )
 
 
+def for_autoscalers(state: State, pod: dict[str, Any]) -> dict[str, Any]:
+    """Return an unbound Pod that avoids the nodes which `nodes/fullnodes.py` marks."""
+    if state.settings.scheduler_after_seconds is None:
+        return pod
+    return avoiding_full_nodes(
+        pod, in_all_namespaces=state.admission.allows_wide_affinity(pod["metadata"]["namespace"])
+    )
+
+
 async def ask_for_node(state: State, pod: PodFacts) -> None:
     """Mark this version of an unbound Pod as unschedulable. Raises ApiError or Unreachable."""
     marked = convert_pod(await state.api.patch_pod_status(pod, unschedulable_patch(pod, utc(state.wall_s()))))
@@ -41,6 +52,7 @@ def autoscaler_note(
     *,
     parameters: Parameters,
     now_s: float,
+    sees_marks: bool,
 ) -> str:
     """Return an addition to the message of a wait if an autoscaler, which judges by requests, finds room. Else ""."""
     requests = requirements.requests_at(parameters.overcommit_percent)
@@ -49,6 +61,7 @@ def autoscaler_note(
         if (
             fits_by_requests(node, as_pod)
             and (why := rejection(node, requirements, excluded, parameters, now_s)) in _OWN_RULES
+            and not (sees_marks and why in FULL_BY_OWN_RULES and node.account.sandboxes + node.account.warm)
         ):
             return (
                 f"; an autoscaler may add no node, because the Pod's requests fit on {node.facts.name} "

@@ -62,6 +62,8 @@ class Binder:
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
+            if any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
+                self._state.admission.learn_from_quota(attempt.body)
             if is_avoidable(str(error)):
                 self._state.admission.learn_from_rejection(attempt.body["metadata"]["namespace"], str(error))
             return await self._resolve_error(uid, attempts, attempt, error, outcome)

@@ -67,6 +67,8 @@ class Allocation:
     optimistically_removed: bool = False
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
     by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
+    running_since_s: float = inf  # When a measurement first included it.
+    settled: bool = False  # See `usage.py`.
 
     @property
     def create_is_unanswered(self) -> bool:
@@ -170,6 +172,36 @@ class OptimisticSums:
 
 
 @dataclass(slots=True)
+class AgeSums:
+    """Adds up the memory that settled and young Sandboxes reserve, and how much more the young ones may use."""
+
+    settled: int = 0
+    young: int = 0
+    young_burst: int = 0
+
+    def count(self, allocation: Allocation, sign: int) -> None:
+        if allocation.settled:
+            self.settled += sign * allocation.nominal.memory_bytes
+        else:
+            self.young += sign * allocation.nominal.memory_bytes
+            self.young_burst += sign * allocation.requests.memory_burst_bytes
+
+
+class Measurement(NamedTuple):
+    """Holds the last usage that a node has reported, and what `usage.py` has concluded from it."""
+
+    used: Resources = ZERO
+    fresh_until_s: float = -inf
+    counts_until_s: float = -inf
+    active_cpu: int = 0  # What the node held then, without warm Pods.
+    cpu_share: float = 0.0
+    memory_share: float = 1.0
+    rest: float = 0.0
+    known_rest: float | None = None  # The rest when no Sandbox was young.
+    background: int | None = None  # The memory in use when there was no Sandbox at all.
+
+
+@dataclass(slots=True)
 class LastReport:
     """Holds everything that changes only when a report is accepted."""
 
@@ -178,11 +210,6 @@ class LastReport:
     counts_until_s: float = -inf
     usage_counts_until_s: float = -inf
     used_cpu: int | None = None
-    usage_fraction: float = 0.0  # What the ledger had learned by then, or 0 if no node had reported a sandbox.
-    # The attempt IDs whose memory use the report includes. A Pod that was warm or still starting has yet to use any.
-    measured: set[str] = field(default_factory=set)
-    # The node's load at the time of the report, which is the baseline for projected usage.
-    accounted_cpu: int = 0
     score: ScoreSums = field(default_factory=ScoreSums)
     # The size of each sandbox in the node's last complete report, by attempt ID.
     listed: Mapping[str, Resources] = field(default_factory=dict)
@@ -208,6 +235,7 @@ class Account:
     allocations: dict[str, Allocation] = field(default_factory=dict)
     tombstones: OrderedDict[str, Tombstone] = field(default_factory=OrderedDict)
     last_report: LastReport = field(default_factory=LastReport)
+    measurement: Measurement = field(default_factory=Measurement)
     # This counter grows whenever capacity may have been freed on the node. Sandboxes that the node rejected then retry.
     changes: int = 0
 
@@ -219,7 +247,7 @@ class Account:
     held_cpu: int = 0
     held_memory: int = 0
     burst_memory: int = 0  # How far the limits of Sandboxes and warm Pods exceed their requests.
-    unmeasured_memory: int = 0  # What the Sandboxes reserve whose use the last report does not include.
+    ages: AgeSums = field(default_factory=AgeSums)
     requested: RequestSums = field(default_factory=RequestSums)
     score: ScoreSums = field(default_factory=ScoreSums)
     optimistic: OptimisticSums = field(default_factory=OptimisticSums)
@@ -264,32 +292,6 @@ class Account:
         if mode is AccountingMode.RECONCILED or last.report is None or now_s > last.counts_until_s:
             return self.held_cpu + self.reported_only_cpu
         return corrected_sum(mode, last.report.allocated.cpu_millicores, sums.in_progress_cpu, sums.delta_cpu)
-
-    def projected_cpu(self, now_s: float, usage_fraction: float = 0.0) -> float:
-        """Return the node's estimated CPU usage, or 0 if it reported none.
-
-        CPU added or removed since the report changes the usage by `usage_fraction` of its size. If the reported usage
-        has expired, that fraction of all held CPU counts, so that the node does not seem emptier than the others.
-        """
-        last = self.last_report
-        if last.used_cpu is None or last.used_cpu < 0:
-            return 0.0
-        reconciled = self.held_cpu + self.reported_only_cpu
-        if now_s > last.usage_counts_until_s:
-            return usage_fraction * reconciled
-        # Warm Pods are idle, so they add to the projected usage only once they are claimed.
-        added = (reconciled - self.score.warm_cpu) - (last.accounted_cpu - last.score.warm_cpu)
-        return max(0.0, last.used_cpu + usage_fraction * added)
-
-    def projected_memory(self, now_s: float) -> int | None:
-        """Return the reported memory use plus what was reserved since, or None without a recent report of usage.
-
-        A Sandbox that has ended since is not subtracted, because it may have used far less than it had reserved.
-        """
-        last = self.last_report
-        if last.report is None or last.report.used is None or now_s > last.usage_counts_until_s:
-            return None
-        return last.report.used.memory_bytes + self.unmeasured_memory
 
     def scored_cpu(self, mode: AccountingMode, now_s: float, *, with_warm: bool) -> int:
         """Return the CPU that the score counts as load. Warm Pods are idle, so they count only `with_warm`."""
@@ -374,23 +376,18 @@ class Account:
         allocation.warm = warm
         self._count(allocation, 1)
 
+    def set_settled(self, allocation: Allocation) -> None:
+        self.ages.count(allocation, -1)
+        allocation.settled = True
+        self.ages.count(allocation, 1)
+
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the node's last report, and reset the count of creates and deletes since that report."""
         self.last_report.take(report, now_s)
         self.optimistic.delta_cpu = self.optimistic.delta_memory = 0
-        ours = {each.attempt_id: each for each in self.allocations.values() if each.attempt_id is not None}
-        idle = {attempt_id for attempt_id, each in ours.items() if each.starting or each.warm}
-        self.last_report.measured = (report.sandboxes.keys() if report.complete else ours.keys()) - idle
-        self.unmeasured_memory = sum(map(self._unmeasured_memory, ours.values()))
+        self.last_report.score = replace(self.score)
 
-    def _unmeasured_memory(self, allocation: Allocation) -> int:
-        is_left_out = allocation.warm or allocation.attempt_id in self.last_report.measured
-        return 0 if is_left_out else allocation.nominal.memory_bytes
-
-    def set_accounted_at_report(self, cpu_millicores: int) -> None:
-        self.last_report.accounted_cpu, self.last_report.score = cpu_millicores, replace(self.score)
-
-    def settle(self, allocation: Allocation) -> None:
+    def finish_create(self, allocation: Allocation) -> None:
         """Count an allocation as created instead of in progress, unless its Pod is already deleted."""
         self._count_in_progress(allocation, -1)
         if allocation.counts_optimistically:
@@ -441,11 +438,11 @@ class Account:
         if allocation.attempt_id is not None:
             self.score.count(allocation, sign)
             self.burst_memory += sign * allocation.requests.memory_burst_bytes
-            self.unmeasured_memory += sign * self._unmeasured_memory(allocation)
             if allocation.warm:
                 self.warm += sign
             else:
                 self.sandboxes += sign
+                self.ages.count(allocation, sign)
                 self.starting += sign if allocation.starting else 0
             if allocation.create_is_unanswered:
                 self._count_in_progress(allocation, sign)

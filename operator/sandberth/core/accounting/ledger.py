@@ -26,7 +26,8 @@ The ledger extends E2B's optimistic accounting (e2b-dev/infra #2201) from sums t
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import inf
 
 from sandberth.core.accounting.account import (
     LISTINGS_THAT_MAKE_A_ZOMBIE,
@@ -35,15 +36,12 @@ from sandberth.core.accounting.account import (
     AllocationState,
     Reservation,
 )
-from sandberth.core.accounting.usage import UsageFraction
+from sandberth.core.accounting.usage import Usage
 from sandberth.core.errors import LedgerError
 from sandberth.core.nodes.report import Report
 from sandberth.core.resources import ZERO, Requests, Resources
 
 ABSENCES_THAT_END_A_TOMBSTONE = 2
-# A node report is taken as faulty if its allocated CPU is over 100 times the node's. It is then left out when
-# estimating what share of their CPU Sandboxes really use.
-MAX_PLAUSIBLE_OVERCOMMIT = 100
 PLACEHOLDER_KEY_PREFIX = "reservation of "
 
 
@@ -58,6 +56,7 @@ class PodAllocation:
     requests: Requests
     starting: bool = False
     by_extender: bool = False
+    is_old: bool = False  # It had long been running when this process first saw it.
 
 
 class Ledger:
@@ -71,7 +70,7 @@ class Ledger:
         self._pods: dict[str, Allocation] = {}
         self._assumed: dict[str, Allocation] = {}
         self._pods_version = 0
-        self._usage = UsageFraction()
+        self.usage = Usage()
 
     def account(self, node_uid: str) -> Account:
         """Return the account of a Node. Raises KeyError for a Node that is not known."""
@@ -82,11 +81,6 @@ class Ledger:
 
     def attempt(self, attempt_id: str) -> Allocation | None:
         return self._attempts.get(attempt_id)
-
-    @property
-    def usage_fraction(self) -> float:
-        """Return the share of its size that a sandbox uses on average, in [0, 1], as the reports have shown it."""
-        return self._usage.value
 
     def node_appeared(self, node_uid: str, node_name: str) -> Account:
         """Open the account of a Node and give it the allocations that name it; a Node of the same name is replaced."""
@@ -253,10 +247,7 @@ class Ledger:
         account.take_report(report, now_s)
         if report.complete:
             self._apply_listing(account, report)
-        account.set_accounted_at_report(_accounted_at(report, account))
-        if report.allocated.cpu_millicores <= MAX_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
-            self._usage.learn(report)
-        account.last_report.usage_fraction = self._usage.value if self._usage.is_learned else 0.0
+        self.usage.measure(account, report, now_s)
         return True
 
     def rebuild_optimistic_sums(self) -> None:
@@ -273,7 +264,9 @@ class Ledger:
             else:
                 delta = account.held - Resources(sums.in_progress_cpu, sums.in_progress_memory) - report.allocated
             account.optimistic_add(delta - Resources(sums.delta_cpu, sums.delta_memory))
-            account.set_accounted_at_report(_accounted_at(report, account))
+            # The report may have been applied before the Pods were known.
+            account.last_report.score = replace(account.score)
+            self.usage.measure(account, report, account.last_report.seen_at_s)
 
     def _apply_listing(self, account: Account, report: Report) -> None:
         reported_only: dict[str, Resources] = {}
@@ -325,6 +318,7 @@ class Ledger:
             key = attempt_id or pod.pod_uid
             allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
             allocation.by_extender = pod.by_extender
+            allocation.running_since_s = -inf if pod.is_old else inf
             if attempt_id is not None:
                 self._attempts[attempt_id] = allocation
             self._add_to_node(allocation)
@@ -398,7 +392,7 @@ class Ledger:
         allocation.state = AllocationState.OBSERVED if allocation.is_observed else AllocationState.ASSUMED
         account = self._account_of(allocation)
         if account is not None:
-            account.settle(allocation)
+            account.finish_create(allocation)
             if not created_by_us and allocation.counts_optimistically:
                 account.optimistic_remove(allocation.nominal)
 
@@ -445,15 +439,3 @@ class Ledger:
         self._assumed.pop(allocation.key, None)
         if allocation.pod_uid is not None:
             self._pods.pop(allocation.pod_uid, None)
-
-
-def _accounted_at(report: Report, account: Account) -> int:
-    """Return the CPU in millicores that the node held when it took `report`.
-
-    Sandboxes may start and end while a report is on its way, so only those that it lists count, plus all other Pods. If
-    the report's list is incomplete, the node's current load under ID reconciliation is used instead.
-    """
-    if not report.complete:
-        return account.reconciled.cpu_millicores
-    ours = sum(item.nominal.cpu_millicores for item in account.allocations.values() if item.attempt_id is not None)
-    return account.held_cpu - ours + sum(size.cpu_millicores for size in report.sandboxes.values())

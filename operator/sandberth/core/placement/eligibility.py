@@ -1,5 +1,6 @@
 """The filter of Best-of-K: decides whether one node can take a Sandbox."""
 
+from dataclasses import replace
 from math import inf
 
 from sandberth.core.nodes.constraints import Rejection
@@ -7,6 +8,8 @@ from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.pressure import exceeds_ceiling
+
+FULL_BY_OWN_RULES = (Rejection.MEMORY_CEILING, Rejection.MAX_SANDBOXES)
 
 
 def rejection(
@@ -54,8 +57,8 @@ def can_ever_fit(node: Node, requirements: Requirements, excluded: frozenset[str
     if not admits(node, requirements):
         return False
     staying = (each for each in node.account.allocations.values() if each.attempt_id is None)
-    # The reported use would fall too, so the node is judged at a time when its report has expired.
-    return rejection(node.with_only(staying), requirements, excluded, parameters, now_s=inf) is None
+    without_ceiling = replace(parameters, memory_ceiling_percent=0)  # The use would fall too.
+    return rejection(node.with_only(staying), requirements, excluded, without_ceiling, now_s=inf) is None
 
 
 def admits_claim(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:

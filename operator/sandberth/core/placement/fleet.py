@@ -46,6 +46,7 @@ class Node:
     def with_only(self, allocations: Iterable[Allocation]) -> "Node":
         """Return a copy of this node that holds only the given allocations, to find out what would fit then."""
         account = Account(self.facts.uid, self.facts.name, self.facts.allocatable, last_report=self.account.last_report)
+        account.measurement = self.account.measurement
         for allocation in allocations:
             account.add(allocation)
         return replace(self, account=account)

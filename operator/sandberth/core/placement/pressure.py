@@ -1,10 +1,11 @@
-"""Judges a node by what it really uses, according to its last report and to what was placed since.
+"""Judges a node by what it really uses, as `accounting/usage.py` estimates it.
 
 The fit check knows only what Pods reserve. These rules protect a node whose Pods use more than that. They need
 accounting: without it, a burst would overrun whichever node had last reported little use.
 """
 
 from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.usage import expected_cpu, expected_memory
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
@@ -31,16 +32,18 @@ def exceeds_ceiling(
     if not overcommits_memory(node, requirements if adds_pod else None) or not parameters.has_memory_ceiling:
         return False
     account = node.account
-    if (used := account.projected_memory(now_s)) is None:
-        return False
     # The first Sandbox may cross the ceiling. Otherwise one that reserves most of a node could never start.
-    used += requirements.nominal.memory_bytes if account.sandboxes else 0
+    used = memory_with(node, requirements, now_s) if account.sandboxes else expected_memory(account, now_s)
     return used * 100 > parameters.memory_ceiling_percent * account.allocatable.memory_bytes
 
 
 def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> bool:
-    used = None if parameters.mode is AccountingMode.METRICS else node.account.projected_memory(now_s)
-    return used is not None and used + requirements.nominal.memory_bytes > node.account.allocatable.memory_bytes
+    is_on = parameters.mode is not AccountingMode.METRICS
+    return is_on and memory_with(node, requirements, now_s) > node.account.allocatable.memory_bytes
+
+
+def memory_with(node: Node, added: Requirements, now_s: float) -> int:
+    return expected_memory(node.account, now_s, added.nominal.memory_bytes, added.requests.memory_burst_bytes)
 
 
 def busy_cpu(node: Node, parameters: Parameters, now_s: float) -> float:
@@ -51,5 +54,5 @@ def busy_cpu(node: Node, parameters: Parameters, now_s: float) -> float:
     if parameters.mode is AccountingMode.METRICS:
         return 0.0
     account = node.account
-    used = account.projected_cpu(now_s, account.last_report.usage_fraction if parameters.projected_usage else 0.0)
+    used = expected_cpu(account, now_s, account.measurement.cpu_share if parameters.projected_usage else 0.0)
     return used if used * 100 >= BUSY_CPU_PERCENT * account.allocatable.cpu_millicores else 0.0

@@ -10,8 +10,10 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.usage import expected_cpu
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
+from sandberth.core.placement.pressure import memory_with
 from sandberth.core.placement.request import Request
 
 
@@ -46,7 +48,7 @@ def score(node: Node, request: Request) -> ScoredNode:
     account, requirements, parameters, now_s = node.account, request.requirements, request.parameters, request.now_s
     # Warm Pods count as load only when another warm Pod is placed, so that a pool spreads out.
     accounted = account.scored_cpu(parameters.mode, now_s, with_warm=requirements.warm)
-    used = account.projected_cpu(now_s, _usage_fraction(request))
+    used = expected_cpu(account, now_s, _cpu_share(node, request))
     cpu = _cpu_term(node, requirements.scored_cpu + accounted, used, parameters)
     memory, age_seconds = _memory_term(node, request), account.report_age_seconds(now_s)
     return ScoredNode(node, hypot(cpu, memory), accounted, account.in_progress, age_seconds, cpu, memory)
@@ -63,7 +65,7 @@ def score_without(scored: ScoredNode, sandboxes: float, most_share: float, reque
     capacity = node.facts.allocatable.cpu_millicores * node.overcommit_percent(parameters.overcommit_percent) / 100
     cpu = min(sandboxes * request.requirements.scored_cpu, most_share * capacity)
     memory = sandboxes * request.requirements.nominal.memory_bytes / max(1, node.facts.allocatable.memory_bytes)
-    cpu_term = scored.cpu_term - _cpu_term(node, cpu, cpu * _usage_fraction(request), parameters)
+    cpu_term = scored.cpu_term - _cpu_term(node, cpu, cpu * _cpu_share(node, request), parameters)
     return hypot(max(0.0, cpu_term), max(0.0, scored.memory_term - min(memory, most_share)))
 
 
@@ -72,7 +74,7 @@ def _memory_term(node: Node, request: Request) -> float:
         return 0.0
     account, requirements = node.account, request.requirements
     reserved = account.held_memory - (0 if requirements.warm else account.score.warm_memory)
-    load = max(reserved, account.projected_memory(request.now_s) or 0) + requirements.nominal.memory_bytes
+    load = max(reserved + requirements.nominal.memory_bytes, memory_with(node, requirements, request.now_s))
     return load / max(1, account.allocatable.memory_bytes)
 
 
@@ -81,5 +83,7 @@ def _cpu_term(node: Node, accounted: float, used: float, parameters: Parameters)
     return cpu_score(0, accounted, used, cpu, alpha_percent=parameters.alpha_percent, overcommit_percent=percent)
 
 
-def _usage_fraction(request: Request) -> float:
-    return request.fleet.ledger.usage_fraction if request.parameters.projected_usage else 0.0
+def _cpu_share(node: Node, request: Request) -> float:
+    """Until it is learned, assume that Sandboxes use all of their CPU, unless there is no usage to project."""
+    is_measured = request.now_s <= node.account.measurement.counts_until_s
+    return request.fleet.ledger.usage.cpu.value(float(is_measured)) if request.parameters.projected_usage else 0.0

@@ -3,11 +3,17 @@
 To add a rule, write a function that says whether a node has the drawback, and list it in `_DRAWBACKS`.
 """
 
+from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.pressure import busy_cpu, lacks_unused_memory
 from sandberth.core.placement.request import Request
 
 BEST_TIER = 0
+
+
+def _is_unmeasured(node: Node, request: Request) -> bool:
+    is_on = request.parameters.mode is not AccountingMode.METRICS
+    return is_on and node.account.measurement.fresh_until_s < request.now_s <= request.fleet.ledger.usage.fresh_until_s
 
 
 def _is_silent(node: Node, request: Request) -> bool:
@@ -45,6 +51,7 @@ _DRAWBACKS = (
     (_is_too_small, "it has less CPU or memory than the Sandbox may use, and no larger node was eligible"),
     (_is_busy, "nearly all of its CPU is in use, and no node with more idle CPU was eligible"),
     (_is_silent, ""),
+    (_is_unmeasured, ""),
 )
 
 

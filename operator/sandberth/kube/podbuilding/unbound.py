@@ -13,6 +13,8 @@ from sandberth.kube.resources.objects import rfc3339
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
+_REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+
 
 def as_unbound(pod: dict[str, Any], source: str) -> dict[str, Any]:
     """Return a Pod without a node, under a scheduler name that no kube-scheduler serves."""
@@ -21,6 +23,24 @@ def as_unbound(pod: dict[str, Any], source: str) -> dict[str, Any]:
     annotations.pop(names.NODE_UID_ANNOTATION, None)
     metadata = {**pod["metadata"], "annotations": annotations}
     return {**pod, "metadata": metadata, "spec": {**spec, "schedulerName": names.UNBOUND_SCHEDULER_NAME}}
+
+
+def avoiding_full_nodes(pod: dict[str, Any], *, in_all_namespaces: bool) -> dict[str, Any]:
+    """Add the anti-affinity by which an autoscaler sees that a node is closed to this Pod although its requests fit."""
+    term = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {names.NODE_FULL_LABEL: "true"}}}
+    affinity = pod["spec"].get("affinity") or {}
+    rules = affinity.get("podAntiAffinity") or {}
+    if not isinstance(rules, dict):
+        return pod  # The API server will say what is wrong with it.
+    # An unbound Pod has no required terms of its own, because those need kube-scheduler.
+    rules = rules | {_REQUIRED: [term | {"namespaceSelector": {}} if in_all_namespaces else term]}
+    return {**pod, "spec": {**pod["spec"], "affinity": {**affinity, "podAntiAffinity": rules}}}
+
+
+def looks_into_all_namespaces(pod: dict[str, Any]) -> bool:
+    """Return whether an unbound Pod that the API server has found valid has the wider form of that term."""
+    rules = (pod["spec"].get("affinity") or {}).get("podAntiAffinity") or {}
+    return any("namespaceSelector" in term for term in rules.get(_REQUIRED) or ())
 
 
 def source_of(sandbox: Sandbox, network: Network) -> str:

@@ -172,6 +172,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     exits: tuple[tuple[str, Terminated], ...] = ()  # The containers that have ended while another has not, by name.
     ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
     by_extender: bool = False  # Whether the Pod belongs to the scheduler that asks the extender.
+    marks_full_node: bool = False
 
     @property
     def controller_uid(self) -> str | None:
@@ -297,6 +298,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         images=_images(spec),
         priority=spec.priority or 0,
         repelled_keys=_repelled_keys(spec),
+        marks_full_node=names.NODE_FULL_LABEL in (metadata.labels or {}),
         by_extender=spec.scheduler_name == names.SCHEDULER_NAME,
         is_ownerless_warm=not metadata.owner_references
         and {names.POOL_LABEL, names.WARM_LABEL} <= (metadata.labels or {}).keys(),

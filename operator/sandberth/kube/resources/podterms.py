@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from sandberth.core.nodes.constraints import Requirement
+from sandberth.kube.names import NODE_FULL_LABEL
 from sandberth.kube.resources.podmodel import Slim
 
 
@@ -62,7 +63,8 @@ def anti_affinity_terms(affinity: Any, namespace: str, labels: Mapping[str, str]
     """Return the required anti-affinity in the `affinity` field of a Pod with this namespace and these labels."""
     rules = affinity.get("podAntiAffinity") if isinstance(affinity, Mapping) else None
     required = rules.get("requiredDuringSchedulingIgnoredDuringExecution") if isinstance(rules, Mapping) else None
-    return _terms(required, namespace, labels)
+    # The term that the operator adds for autoscalers is no rule of the user.
+    return [term for term in _terms(required, namespace, labels) if term.label_keys != {NODE_FULL_LABEL}]
 
 
 def spread_terms(spec: Mapping[str, Any], namespace: str, labels: Mapping[str, str]) -> list[PodTerm]:

@@ -206,8 +206,7 @@ def test_placement_explanation_names_the_untolerated_taint_or_the_missing_label(
 @pytest.mark.parametrize(
     ("keys", "shown", "remedy"),
     [
-        (["karpenter.sh/disrupted"], 1, "an autoscaler is removing"),
-        (["team", "ToBeDeletedByClusterAutoscaler"], 2, "an autoscaler is removing"),
+        (["ebs.csi.aws.com/agent-not-ready"], 1, "the node is still"),
         (["karpenter.sh/unregistered", "startup-taint.cluster-autoscaler.kubernetes.io/cni"], 2, "the node is still"),
         (["team", "karpenter.sh/unregistered"], 1, "tolerate"),
     ],
@@ -219,12 +218,11 @@ def test_placement_explanation_never_advises_tolerating_a_taint_of_an_autoscaler
     assert obstacle.remedy.startswith(remedy)
 
 
-def test_placement_explanation_lists_a_node_with_a_lasting_taint_before_one_that_is_being_removed() -> None:
-    keys = {"a": "karpenter.sh/disrupted", "b": "team"}
+def test_placement_explanation_does_not_advise_to_uncordon_a_node_that_is_being_removed() -> None:
+    leaving = a_node(taints=(Taint("karpenter.sh/disrupted", "", "NoSchedule"),))
 
-    obstacle = obstacle_for(a_fleet(*(a_node(name, taints=(Taint(keys[name], "", "NoSchedule"),)) for name in keys)))
-
-    assert (obstacle.nodes, obstacle.remedy.split()[0]) == (("b", "a"), "tolerate")
+    assert obstacle_for(a_fleet(leaving)).remedy == "wait for another node, or add one"
+    assert obstacle_for(a_fleet(leaving, a_node("node-b", cordoned=True))).remedy == "kubectl uncordon node-b"
 
 
 @pytest.mark.parametrize("reason", list(Rejection))

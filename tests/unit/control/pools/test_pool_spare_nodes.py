@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from sandberth.flags import Flags
-from tests.builders import NOW_S, a_fleet, a_node, a_report, an_allocatable, settings_of
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_report, a_size, an_allocatable, settings_of
 from tests.unit.control.pool_harness import TEMPLATE, PoolHarness
 
 ON = Flags(best_of_k_target_load=75, sandbox_placement_id_reconciliation=True)
@@ -69,3 +69,14 @@ async def test_idle_pods_stay_on_their_preferred_node_although_it_is_spare():
 
     assert await settle(harness, 130) == {"c": 2}
     assert harness.deleted == []
+
+
+@pytest.mark.parametrize(("full", "left"), [("a", 0), ("abc", 4)])
+async def test_pods_leave_a_node_at_its_ceiling_within_a_minute_if_another_has_room(full, left):
+    harness = await full_pool(12, OFF, TEMPLATE | {"resources": TEMPLATE["resources"] | {"memoryLimit": "32Gi"}})
+    for name in full:
+        harness.state.fleet.accept_report(a_report(f"uid-of-{name}", 1000, used=a_size(0, 30 * GIB)), harness.now_s)
+
+    pods = await settle(harness, 60)
+
+    assert (pods["a"], pods.total(), len(harness.deleted)) == (left, 12, 4 - left)

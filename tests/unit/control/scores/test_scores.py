@@ -66,6 +66,7 @@ def cluster():
 
 def test_scheduler_extender_balances_a_burst_of_pods_without_requests_by_real_usage(cluster):
     cluster.state.fleet.accept_report(a_report("uid-of-a", 2, used=a_size(2_000)), NOW_S)
+    cluster.state.fleet.accept_report(a_report("uid-of-b", 2, used=a_size(0)), NOW_S)
 
     chosen = Counter(node for number in range(40) for node in cluster.ask(a_pod(f"pod-{number}"), "abt"))
 

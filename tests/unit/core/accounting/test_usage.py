@@ -7,7 +7,7 @@ import pytest
 from sandberth.core.accounting.account import Account
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.core.accounting.usage import UsageFraction
+from sandberth.core.accounting.usage import Usage, expected_cpu
 from sandberth.core.nodes.report import Report
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.resources import Requests
@@ -61,9 +61,9 @@ def test_projected_cpu_usage_rises_for_sandboxes_added_since_the_last_node_repor
     ledger.accept_report(a_report_listing(1_200, "a.1", "b.1"), NOW_S)
     ledger.reserve("c.1", NODE, a_size(1_000), some_requests(a_size(1_000)))
 
-    assert account.projected_cpu(NOW_S) == 1_200
-    assert account.projected_cpu(NOW_S, 0.5) == 1_200 + 500
-    assert account.projected_cpu(NOW_S, 1.0) == 1_200 + 1_000
+    assert expected_cpu(account, NOW_S) == 1_200
+    assert expected_cpu(account, NOW_S, 0.5) == 1_200 + 500
+    assert expected_cpu(account, NOW_S, 1.0) == 1_200 + 1_000
 
 
 def test_projected_cpu_usage_falls_for_sandboxes_that_ended_since_the_last_node_report(
@@ -73,7 +73,7 @@ def test_projected_cpu_usage_falls_for_sandboxes_that_ended_since_the_last_node_
     ledger.accept_report(a_report_listing(1_200, "a.1", "b.1"), NOW_S)
     ledger.pod_ended("pod-of-a.1", "a.1", "node-a")
 
-    assert account.projected_cpu(NOW_S, 0.5) == 700
+    assert expected_cpu(account, NOW_S, 0.5) == 700
 
 
 def test_projected_usage_is_never_negative(ledger: Ledger, account: Account) -> None:
@@ -81,7 +81,7 @@ def test_projected_usage_is_never_negative(ledger: Ledger, account: Account) -> 
     ledger.accept_report(a_report_listing(100, "a.1", "b.1"), NOW_S)
     ledger.pod_ended("pod-of-a.1", "a.1", "node-a")
 
-    assert account.projected_cpu(NOW_S, 1.0) == 0
+    assert expected_cpu(account, NOW_S, 1.0) == 0
 
 
 def test_projected_usage_equals_the_reported_usage_if_nothing_changed(ledger: Ledger, account: Account) -> None:
@@ -90,7 +90,7 @@ def test_projected_usage_equals_the_reported_usage_if_nothing_changed(ledger: Le
 
     ledger.accept_report(a_report_listing(700, "a.1", "seen-by-the-node-alone.1", allocated=5_000), NOW_S)
 
-    assert account.projected_cpu(NOW_S, 1.0) == 700
+    assert expected_cpu(account, NOW_S, 1.0) == 700
 
 
 def test_projected_cpu_usage_counts_pods_that_started_or_ended_while_a_node_report_was_in_transit(
@@ -103,7 +103,7 @@ def test_projected_cpu_usage_counts_pods_that_started_or_ended_while_a_node_repo
 
     ledger.accept_report(a_report_listing(900, "old.1"), NOW_S)
 
-    assert account.projected_cpu(NOW_S, 0.5) == 900 - 500 + 500 + 500
+    assert expected_cpu(account, NOW_S, 0.5) == 900 - 500 + 500 + 500
 
 
 def test_projected_cpu_usage_does_not_count_sandboxes_again_if_a_node_report_lists_them_incompletely(
@@ -111,11 +111,11 @@ def test_projected_cpu_usage_does_not_count_sandboxes_again_if_a_node_report_lis
 ) -> None:
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_report(NODE, used=a_size(900), complete=False), NOW_S)
-    assert account.projected_cpu(NOW_S, 1.0) == 900
+    assert expected_cpu(account, NOW_S, 1.0) == 900
 
     hold(ledger, "c.1")
 
-    assert account.projected_cpu(NOW_S, 1.0) == 1_900
+    assert expected_cpu(account, NOW_S, 1.0) == 1_900
 
 
 @pytest.mark.parametrize(("fraction", "used"), [(0.0, 0), (0.5, 1_000), (1.0, 2_000)])
@@ -125,14 +125,14 @@ def test_projected_cpu_usage_is_estimated_from_allocated_cpu_once_the_last_repor
     hold(ledger, "a.1", "b.1")
     ledger.accept_report(a_report_listing(700, "a.1", "b.1"), NOW_S)
 
-    assert account.projected_cpu(NOW_S + 60.1, fraction) == used
+    assert expected_cpu(account, NOW_S + 600.1, fraction) == used
 
 
-def test_projected_usage_is_zero_if_the_report_has_no_usage(ledger: Ledger, account: Account) -> None:
+def test_projected_usage_follows_the_sizes_if_there_is_no_measurement(ledger: Ledger, account: Account) -> None:
     ledger.accept_report(a_report(NODE), NOW_S)
     hold(ledger, "a.1")
 
-    assert account.projected_cpu(NOW_S, 1.0) == 0
+    assert expected_cpu(account, NOW_S, 0.5) == 500
 
 
 def test_node_score_uses_projected_cpu_usage_only_if_its_flag_is_enabled() -> None:
@@ -155,10 +155,10 @@ def test_node_score_uses_projected_cpu_usage_only_if_its_flag_is_enabled() -> No
 
 
 def learned_fraction(*reports: Report) -> float:
-    fraction = UsageFraction()
+    usage, account = Usage(), Account(NODE, "node-a", an_allocatable())
     for report in reports:
-        fraction.learn(report)
-    return fraction.value
+        usage.measure(account, report, NOW_S)
+    return usage.cpu.value()
 
 
 def test_learned_ratio_of_used_to_allocated_cpu_is_one_until_a_node_reports_both_sandboxes_and_usage() -> None:
@@ -203,16 +203,26 @@ def test_implausible_node_report_has_no_lasting_effect_on_the_learned_cpu_usage_
     ledger.accept_report(a_report_listing(10**15, "a.1", sequence=2, allocated=10**15), NOW_S)
     for sequence in range(3, 200):
         ledger.accept_report(a_report_listing(300, "a.1", sequence=sequence), NOW_S)
-    assert ledger.usage_fraction == pytest.approx(0.3)
+    assert ledger.usage.cpu.value() == pytest.approx(0.3)
     ledger.accept_report(a_report_listing(10**15, "a.1", sequence=200), NOW_S)
     for sequence in range(201, 400):
         ledger.accept_report(a_report_listing(300, "a.1", sequence=sequence), NOW_S)
 
-    assert ledger.usage_fraction == pytest.approx(0.3, abs=0.001)
+    assert ledger.usage.cpu.value() == pytest.approx(0.3, abs=0.001)
 
 
 def test_learned_cpu_usage_ratio_ignores_a_node_report_that_arrives_out_of_order(ledger: Ledger) -> None:
     ledger.accept_report(a_report_listing(300, "a.1", sequence=5), NOW_S)
     ledger.accept_report(a_report_listing(900, "a.1", sequence=4), NOW_S)
 
-    assert ledger.usage_fraction == pytest.approx(0.3)
+    assert ledger.usage.cpu.value() == pytest.approx(0.3)
+
+
+def test_warm_pods_do_not_dilute_the_learned_share(ledger):
+    hold(ledger, *"abcd")
+    for attempt in "bcd":
+        ledger.set_warm(attempt, warm=True)
+
+    ledger.accept_report(a_report_listing(800, *"abcd"), NOW_S)
+
+    assert ledger.usage.cpu.value() == pytest.approx(0.8)

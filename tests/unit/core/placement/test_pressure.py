@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.usage import expected_memory
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.eligibility import admits_claim, can_ever_fit, rejection
 from sandberth.core.placement.parameters import Parameters
@@ -33,12 +34,12 @@ def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_s
     fleet.ledger.set_warm(name, warm=warm)
 
 
-def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True):
+def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0):
     account = fleet.by_name(node).account
     listed = {each.attempt_id: each.nominal for each in account.allocations.values() if each.attempt_id and complete}
-    used, sequence = a_size(used_cpu, int(used_gib * GIB)), account.report.sequence + 1
+    used, sequence = None if used_gib is None else a_size(used_cpu, int(used_gib * GIB)), account.report.sequence + 1
     fields = {"allocated": account.held, "used": used, "sandboxes": listed, "complete": complete}
-    fleet.accept_report(a_report(account.node_uid, sequence, **fields), NOW_S)
+    fleet.accept_report(a_report(account.node_uid, sequence, **fields), NOW_S - age)
 
 
 def overcommitted(used_gib, **options):
@@ -103,7 +104,7 @@ def test_overcommitted_node_takes_no_sandbox_above_the_ceiling(requirements, use
         (replace(ON, mode=AccountingMode.METRICS), NOW_S),
         (replace(ON, memory_ceiling_percent=0), NOW_S),
         (replace(ON, memory_ceiling_percent=100), NOW_S),
-        (ON, NOW_S + 61),
+        (ON, NOW_S + 601),
     ],
 )
 def test_ceiling_needs_accounting_and_its_flag_and_a_recent_report(parameters, now_s):
@@ -120,8 +121,8 @@ def test_sandbox_that_reserves_more_than_the_ceiling_gets_an_empty_node():
     )
 
 
-def test_node_whose_report_has_no_usage_fills_up_by_reservations():
-    assert len(fill(fleet_of("a"), BURSTING)) == 10
+def test_node_whose_report_has_no_usage_fills_up_to_the_ceiling_by_reservations():
+    assert len(fill(fleet_of("a"), BURSTING)) == 8
 
 
 def test_sandboxes_with_one_size_fill_a_node_beside_another_pod_with_a_high_limit():
@@ -143,24 +144,56 @@ def test_sandbox_that_would_overcommit_a_node_waits_above_the_ceiling():
 
 
 @pytest.mark.parametrize("mode", [AccountingMode.OPTIMISTIC, AccountingMode.RECONCILED])
-def test_burst_stops_at_the_ceiling_although_measured_sandboxes_have_ended(mode):
+def test_burst_stops_at_the_ceiling_and_an_ended_sandbox_takes_only_its_estimate_along(mode):
     fleet = overcommitted(5.5)
     fleet.ledger.pod_ended("first", "first", "a")
 
-    assert len(fill(fleet, BURSTING, replace(ON, mode=mode))) == 2
+    assert len(fill(fleet, BURSTING, replace(ON, mode=mode))) == 3
 
 
 @pytest.mark.parametrize("complete", [True, False])
-def test_starting_sandbox_counts_with_its_reservation_until_a_report_sees_it_run(complete):
+@pytest.mark.parametrize(("age", "why"), [(59, Rejection.MEMORY_CEILING), (60, None)])
+def test_idle_sandbox_counts_with_its_reservation_until_it_has_run_for_a_minute(complete, age, why):
     fleet = fleet_of("a")
     run(fleet, "first", BURSTING, starting=True)
-    report(fleet, used_gib=6.5, complete=complete)
+    report(fleet, used_gib=6.5, complete=complete, age=100)
     run(fleet, "first", BURSTING)
-    assert why_not(fleet) is Rejection.MEMORY_CEILING
+    report(fleet, used_gib=6.5, complete=complete, age=age)
 
     report(fleet, used_gib=6.5, complete=complete)
 
-    assert why_not(fleet) is None
+    assert why_not(fleet) is why
+
+
+def test_young_sandboxes_that_are_measured_do_not_count_twice():
+    assert expected_memory(overcommitted(2).by_name("a").account, NOW_S) == 2 * GIB
+
+
+def test_new_sandboxes_count_with_what_older_ones_use():
+    fleet = fleet_of("a")
+    run(fleet, "first", BURSTING)
+    for age in (60, 0):
+        report(fleet, used_gib=2, age=age)
+
+    assert len(fill(fleet, BURSTING)) == 3
+
+
+def test_full_node_stays_closed_after_a_report_without_usage():
+    fleet = overcommitted(9)
+
+    report(fleet, used_gib=None)
+
+    assert why_not(fleet, now_s=NOW_S + 599) is Rejection.MEMORY_CEILING
+
+
+@pytest.mark.parametrize("last_report", [{"used_gib": None}, {"age": 61}], ids=["no usage", "silent"])
+def test_node_without_a_fresh_measurement_gets_nothing_while_the_others_have_room(last_report):
+    fleet = fleet_of(*"abcdefghij")
+    for node in "abcdefghij":
+        report(fleet, node, used_cpu=2_000)
+    report(fleet, "a", **last_report)
+
+    assert fill(fleet, ONE_SIZE)[90:] == ["a"] * 10
 
 
 def test_warm_pod_counts_with_its_reservation_only_once_it_is_claimed():

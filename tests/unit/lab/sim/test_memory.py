@@ -8,7 +8,7 @@ from sandberth.lab.sim.memory import MemorySettings, replay_all
 from sandberth.lab.sim.options import memory_sizes
 from sandberth.lab.sim.scenarios import SCENARIOS
 from sandberth.lab.sim.traces import Trace, read_traces
-from tests.bench.scorecard_memory import TRIPLE, USUAL, WORKLOADS, measure, verdicts
+from tests.bench.scorecard_memory import USUAL, WORKLOADS, measure, verdicts
 
 # The traces of the AgentCgroup study are under the GPL, so they are kept beside the repository.
 RECORDED = Path(__file__).parents[5] / "shared" / "memory" / "traces.json"
@@ -27,7 +27,7 @@ def test_two_memory_sizes_finish_several_times_as_many_agents_and_the_ceiling_pr
         pytest.skip(f"{RECORDED} is missing")
     traces = read_traces(RECORDED) if source == "recorded" else None
 
-    replays = measure(1, {name: replace(WORKLOADS[name], traces=traces) for name in (USUAL, TRIPLE)})
+    replays = measure(1, {name: replace(WORKLOADS[name], traces=traces) for name in WORKLOADS})
 
     assert [str(verdict) for verdict in verdicts(replays) if not verdict.holds] == []
     assert replays[USUAL]["512Mi"]["killed_percent"] > 3
@@ -51,7 +51,12 @@ def test_sandbox_is_killed_when_its_scaled_use_exceeds_its_limit(trace):
     assert replay(trace, "256Mi-514Mi", scale=2)["killed_percent"] == 0
 
 
-def test_full_node_evicts_its_largest_sandbox():
+def test_full_node_evicts_its_largest_sandboxes_and_then_stays_closed():
     found = replay([100, 100, 32_700], "512Mi-32Gi")
 
-    assert (found["finished"], found["evicted_percent"], found["most_on_a_node"]) == (0, 100, 2)
+    assert (found["finished"], found["evicted"]) == (1, 11)
+
+
+@pytest.mark.parametrize("mib", [512, 2048])
+def test_short_jobs_that_use_what_they_reserve_keep_a_node_nearly_at_its_ceiling(mib):
+    assert replay([mib] * 20, f"{mib}Mi-8Gi")["mean_on_a_node"] * mib >= 0.7 * 32 * 1024

@@ -6,6 +6,7 @@ from math import inf
 from typing import NamedTuple
 
 from sandberth.cli.inspection.analysis.nodes import natural
+from sandberth.core.accounting.usage import expected_memory
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Node
@@ -111,15 +112,11 @@ def _memory(node: Node, requirements: Requirements, _parameters: Parameters) -> 
 
 def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) -> Lack:
     account, total = node.account, node.facts.allocatable.memory_bytes
-    used = account.projected_memory(account.last_report.seen_at_s) or 0
+    used = expected_memory(account, account.last_report.seen_at_s)
     ceiling = total * parameters.memory_ceiling_percent // 100
 
     def text(formatted: Callable[[int], str]) -> str:
-        since = (
-            f", with {formatted(account.unmeasured_memory)} reserved since its report"
-            if account.unmeasured_memory
-            else ""
-        )
+        since = f", with {formatted(account.ages.young)} reserved by young Sandboxes" if account.ages.young else ""
         return f"would use {formatted(used)} of memory{since}; its ceiling of {formatted(ceiling)} leaves no room"
 
     return Lack(used - ceiling, text(format_bytes), rounded_text=text(lambda amount: _BYTES.rounded(amount, total)))

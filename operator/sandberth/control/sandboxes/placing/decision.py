@@ -429,7 +429,13 @@ def _why_no_node(
         message += "; an autoscaler sees a waiting Sandbox only if the operator has --scheduler-after"
     if cluster.settings.scheduler_after_seconds is not None:
         message += autoscaler_note(
-            choice, requirements, inputs.excluded, cluster.fleet, parameters=cluster.parameters, now_s=cluster.now_s
+            choice,
+            requirements,
+            inputs.excluded,
+            cluster.fleet,
+            parameters=cluster.parameters,
+            now_s=cluster.now_s,
+            sees_marks=inputs.pod is not None,
         )
         message += f"; {_TOO_MANY}" if inputs.has_too_many_unbound else ""
     if requirements.priority_class and inputs.priority_problem:

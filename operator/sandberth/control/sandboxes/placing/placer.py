@@ -39,7 +39,7 @@ from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import DryRun, dry_run
 from sandberth.control.scheduling.attempt import Attempt, Record
-from sandberth.control.scheduling.autoscalers import ask_for_node
+from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scheduling.requirements import Validator
@@ -91,7 +91,7 @@ class Placer:
                 _open_attempt(work, inputs, node.facts.name, pod, record)
                 return await self.create(work)
             case CreateUnbound(pod):
-                _open_attempt(work, inputs, "", pod, None)
+                _open_attempt(work, inputs, "", for_autoscalers(self._state, pod), None)
                 return await self.create(work)
             case Bind(node, facts):
                 record = self._reserve(work, inputs, action, seconds)

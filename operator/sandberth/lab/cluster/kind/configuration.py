@@ -12,10 +12,12 @@ def kind_configuration(workers: int, host_memory_bytes: int) -> str:
     """
     share = max(host_memory_bytes // (workers + 1), _LEAST_NODE_BYTES)
     reserved = {"memory": f"{max(0, host_memory_bytes - share) // 2**20}Mi"}
+    # On cgroup v1 the first is the default already.
+    kubelet = {"singleProcessOOMKill": True, "podPidsLimit": 4096, "systemReserved": reserved}
     cluster = {
         "kind": "Cluster",
         "apiVersion": "kind.x-k8s.io/v1alpha4",
         "nodes": [{"role": "control-plane"}, *({"role": "worker"} for _ in range(workers))],
-        "kubeadmConfigPatches": [yaml.safe_dump({"kind": "KubeletConfiguration", "systemReserved": reserved})],
+        "kubeadmConfigPatches": [yaml.safe_dump({"kind": "KubeletConfiguration", **kubelet})],
     }
     return yaml.safe_dump(cluster, sort_keys=False)
