@@ -20,7 +20,7 @@ for pid in [pid for pid in pids if sys.argv[1] in pathlib.Path(f"/proc/{pid}/cmd
 
 
 @pytest.mark.timeout(400)
-def test_evicted_sandbox_follows_its_recovery_policy_and_reports_the_eviction(
+def test_sandbox_that_is_evicted_for_its_own_disk_limit_fails_whatever_its_recovery(
     cluster: ClusterDriver, namespace: str
 ) -> None:
     mounts = [{"name": "scratch", "mountPath": "/scratch"}]
@@ -38,26 +38,15 @@ def test_evicted_sandbox_follows_its_recovery_policy_and_reports_the_eviction(
     for name in ("recreate", "never"):
         cluster.wait_for_phase(name, namespace=namespace)
 
-    with Recording(cluster, names.SANDBOX_KIND, namespace) as sandboxes:
-        for name in ("recreate", "never"):
-            cluster.exec(name, "dd", "if=/dev/zero", "of=/scratch/big", "bs=1M", "count=8", namespace=namespace)
-        failed = cluster.wait_for_phase("never", names.Phase.FAILED, namespace, EVICTION_SECONDS)
-        lost = sandboxes.wait(
-            lambda sandbox: (
-                sandbox["metadata"]["name"] == "recreate" and condition_of(sandbox, "Placed")["reason"] == "PodLost"
-            ),
-            "the status of the other Sandbox shows the eviction",
-            EVICTION_SECONDS,
-        )
-        recovered = cluster.wait_for_phase("recreate", namespace=namespace)
+    for name in ("recreate", "never"):
+        cluster.exec(name, "dd", "if=/dev/zero", "of=/scratch/big", "bs=1M", "count=8", namespace=namespace)
 
-    for message in (condition_of(failed, "Finished")["message"], condition_of(lost, "Placed")["message"]):
-        assert "the Pod was lost on " in message
+    for name in ("recreate", "never"):
+        failed = cluster.wait_for_phase(name, names.Phase.FAILED, namespace, EVICTION_SECONDS)
+        message = condition_of(failed, "Finished")["message"]
         assert 'Evicted: Usage of EmptyDir volume "scratch" exceeds the limit "1Mi"' in message
-    assert condition_of(failed, "Finished")["reason"] == "Failed"
-    assert failed["status"]["placement"]["attempt"] == 1
-    assert recovered["status"]["placement"]["attempt"] == 2
-    assert cluster.exec("recreate", "ls", "/scratch", namespace=namespace) == ""
+        assert "sizeLimit" in message
+        assert failed["status"]["placement"]["attempt"] == 1
 
 
 def test_default_sandbox_command_keeps_running_after_pkill_sleep_or_pkill_sh(
