@@ -31,6 +31,7 @@ NAMESPACE = "scale"
 CREATES_AT_ONCE = 50
 # The operator returns freed memory to the OS once a minute, so wait longer before measuring its memory.
 REST_SECONDS = 75.0
+AFTER_RESTART_SECONDS = 20.0
 STORMS = 3
 SINGLES_PER_STORM = 20
 TIMEOUT_SECONDS = 600.0
@@ -73,14 +74,17 @@ async def steady(cluster: LocalCluster) -> None:
 
 
 async def restart(cluster: LocalCluster, burst: Burst) -> None:
-    """Print how long a restarted operator takes to place its first Sandbox."""
+    """Print how long a restarted operator takes to be ready, and then to place Sandboxes."""
     await asyncio.to_thread(services.stop, cluster, services.OPERATOR)
-    record = await create_one(burst)
     began = time.monotonic()
-    starting = asyncio.create_task(asyncio.to_thread(services.start_operator, cluster))
-    await until_placed(burst, record)
-    print_result("operator restart, until the first placement", f"{time.monotonic() - began:.1f} s")
-    await starting
+    await asyncio.to_thread(services.start_operator, cluster)
+    print_result("operator restart, until it is ready", f"{time.monotonic() - began:.1f} s")
+    waits, end = [], time.monotonic() + AFTER_RESTART_SECONDS
+    while (began := time.monotonic()) < end:
+        await until_placed(burst, await create_one(burst))
+        waits.append(time.monotonic() - began)
+        await asyncio.sleep(0.2)
+    print_result("the longest wait of a new Sandbox after that", f"{max(waits):.2f} s")
 
 
 async def storm(cluster: LocalCluster, burst: Burst) -> None:

@@ -215,6 +215,7 @@ class Operator:
                     self.settings,
                     started=self._on_kopf_started,
                     listed=self.resync.note_relist,
+                    cached_versions=self.resync.listed_versions,
                     stop=self.resync.pools_appeared,
                 )
                 why = "SandboxPools can be watched now" if self.resync.pools_appeared.is_set() else "it gave no reason"

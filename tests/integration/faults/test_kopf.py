@@ -86,7 +86,7 @@ async def test_resync_hears_of_a_list_by_kopf_once_and_only_after_its_last_page(
     listed = []
     async with (
         scripted_server() as server,
-        session_for(server.access, server.access.login(), Watches(listed.append)) as session,
+        session_for(server.access, server.access.login(), Watches(listed.append, {})) as session,
     ):
         server.answer({}).answer({}).watch().watch()
         heard = []

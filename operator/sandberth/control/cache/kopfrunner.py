@@ -8,7 +8,7 @@ import itertools
 import logging
 import random
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
@@ -107,6 +107,7 @@ async def run(
     *,
     started: Callable[[], None],
     listed: Callable[[str], None],
+    cached_versions: Mapping[str, int] | None = None,
     stop: asyncio.Event | None = None,
 ) -> None:
     """Run the watches until cancelled or `stop`. Some server responses stop kopf; it can then be run again.
@@ -118,7 +119,7 @@ async def run(
     for register in handlers:
         register(registry)
 
-    watches = Watches(listed)
+    watches = Watches(listed, cached_versions or {})
     login: Login | None = None
 
     @kopf.on.login(registry=registry)

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any
 from weakref import WeakSet
@@ -11,6 +11,7 @@ import aiohttp
 from yarl import URL
 
 from sandberth import __version__
+from sandberth.kube import names
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.logins import COMMON_HEADERS
 
@@ -18,10 +19,15 @@ _SHORTEST_WATCH_SECONDS = 0.2
 
 
 class Watches:
-    """A middleware that follows kopf's requests. It calls `listed` with a resource's name after each whole list."""
+    """A middleware that follows kopf's requests. It calls `listed` with a resource's name after each whole list.
 
-    def __init__(self, listed: Callable[[str], None]) -> None:
+    kopf needs seconds for a list of thousands of objects, and delivers nothing new meanwhile. So if the cache was just
+    filled, kopf's first list is narrowed to nothing, at the cache's version. Its watch then continues from there.
+    """
+
+    def __init__(self, listed: Callable[[str], None], cached_versions: Mapping[str, int]) -> None:
         self._listed = listed
+        self._cached_versions = dict(cached_versions)
         self._listing: set[str] = set()
         self._opened_s: dict[str, float] = {}
         self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()  # The tasks that have sent a request.
@@ -31,7 +37,10 @@ class Watches:
             self.tasks.add(task)
         resource = request.url.name
         if "watch" not in request.url.query:
-            self._listing.add(resource)
+            if version := self._cached_versions.pop(resource, None):
+                request.url = _empty_list(request.url, version)
+            else:
+                self._listing.add(resource)
             return await send(request)
         if resource in self._listing:  # kopf watches as soon as it has the last page.
             self._listing.remove(resource)
@@ -40,6 +49,13 @@ class Watches:
         await asyncio.sleep(self._opened_s.get(resource, -inf) + _SHORTEST_WATCH_SECONDS - time.monotonic())
         self._opened_s[resource] = time.monotonic()
         return await send(request)
+
+
+def _empty_list(url: URL, version: int) -> URL:
+    """With a name, and a namespace if there are any, the API server looks up a single key."""
+    if url.name in {names.SANDBOXES, names.SANDBOXPOOLS}:
+        url = url.parent / "namespaces" / "default" / url.name
+    return url.with_query(fieldSelector="metadata.name=-", resourceVersion=version, resourceVersionMatch="Exact")
 
 
 def session_for(

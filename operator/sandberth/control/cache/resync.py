@@ -64,6 +64,7 @@ class Resync:
         self._flags = flags
         self._relisted: set[str] = set()
         self._something_relisted = asyncio.Event()
+        self.listed_versions: dict[str, int] = {}  # Of the last whole list of each resource.
         self.access = Access(state.now_s)
         self.obstacle: str | None = None
         # The error message of a startup read that fails because a CRD is missing, or None.
@@ -219,6 +220,7 @@ class Resync:
             raise
         for key in _deleted(stream.store, present, int(page.metadata.resource_version)):
             stream.store.end(key)
+        self.listed_versions[stream.name] = int(page.metadata.resource_version)
 
     async def _repair(self, stream: _Stream) -> int:
         """Apply the changes that the watch has missed, found by listing metadata, and return their number."""
