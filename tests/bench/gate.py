@@ -1,7 +1,7 @@
 """Detects performance regressions by comparing Sandboxes with plain Pods in one run of `sandberth bench`.
 
 Absolute times are never checked. Plain Pods through kube-scheduler are the baseline, because a slow machine slows both.
-Each limit is well above the usual value, so that noise alone does not exceed it.
+The limits of times are generous, because those are noisy. Requests and reconciles hardly vary, so theirs are tight.
 """
 
 import json
@@ -35,11 +35,19 @@ def verdicts(runs: Medians) -> tuple[Verdict, ...]:
     ours, pods = runs["sandbox"], runs["pod"]
     pod_ms = _cpu_ms(pods, "kube-apiserver", "until_ran")
     patches = ours["requests"]["until_ran"]["by"]["PUT sandboxes/status"]
+    early, life = (ours["requests"][span]["by"] for span in ("until_ran", "whole_life"))
+    extra = sum(early.get(f"{verb} {what}", 0) for verb in ("GET", "PATCH") for what in ("pods", "sandboxes"))
     return (
         Verdict("Sandboxes that ran, of those asked for", ours["ran"] / ours["asked"], 1, at_least=True),
         Verdict("Sandboxes with more than one Pod, or lost", ours["doubled"] + ours["lost"], 0),
         Verdict("Pods created for a Sandbox", ours["requests"]["until_ran"]["by"]["POST pods"], 1.01),
         Verdict("statuses written for a Sandbox until it runs", patches, 1.5),
+        Verdict("statuses written over its whole life", life["PUT sandboxes/status"], 1.5),
+        Verdict("reads and patches until it runs", extra, 0.3),
+        # The garbage collector reads and deletes a Pod too, if it gets there before the operator.
+        Verdict("deletes of its Pod", life["DELETE pods"], 3.05),
+        Verdict("reads of its Pod", life.get("GET pods", 0), 1.05),
+        Verdict("reconciles", ours["processes"]["operator"]["reconciles"], 4),
         Verdict("CPU of the API server, to that of a Pod", _cpu_ms(ours, "kube-apiserver", "until_ran") / pod_ms, 3.5),
         Verdict(
             "CPU of the operator over a whole life, to that", _cpu_ms(ours, "operator", "whole_life") / pod_ms, 1.1

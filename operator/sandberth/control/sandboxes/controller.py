@@ -141,6 +141,7 @@ class SandboxController:
 
     async def reconcile(self, uid: str) -> None:
         """Take the next step for this Sandbox, which may be deleted."""
+        self._state.metrics.reconciles.inc()
         try:
             result = await self._reconcile(uid)
         except SandberthError as error:

@@ -121,6 +121,7 @@ class Metrics:
             "sandberth_api_errors", "Writes that failed, by reason.", verb=(), resource=(), reason=()
         )
         text = "Retries after a failed request, by kind of work and failure class."
+        self.reconciles = counter("sandberth_reconciles", "Reconciles of Sandboxes.")
         self.retries = counter("sandberth_retries", text, of=RETRIED, failure=Failure)
         text = "Kubernetes Events, by reason and whether they were sent, failed, or dropped by the rate limit."
         self.events = counter("sandberth_events", text, reason=(), outcome=())

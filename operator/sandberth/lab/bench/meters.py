@@ -6,12 +6,17 @@ import os
 import time
 from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 
 from sandberth.kube.api.client import Client
 from sandberth.kube.api.errors import ApiError
 from sandberth.lab.bench import processes
 from sandberth.lab.bench.apirequests import Requests, gauge, request_counts
 from sandberth.lab.bench.summary import Reading
+from sandberth.lab.cluster import services
+from sandberth.lab.cluster.errors import ClusterError
+from sandberth.lab.cluster.local import LocalCluster
+from sandberth.lab.cluster.running import cluster_at
 from sandberth.lab.statistics import percentile
 
 API_SERVER = "kube-apiserver"
@@ -39,13 +44,14 @@ class Meters:
     async def begin(self, sent: Counter[tuple[str, str]]) -> Reading:
         """Measure at the start of a run. CPU times are read after the metrics scrape, to exclude its cost."""
         requests, cpu = await self._requests()
-        return Reading({**processes.cpu_seconds(self._pids), **cpu}, requests, Requests(sent))
+        reconciles = await self._reconciles()
+        return Reading({**processes.cpu_seconds(self._pids), **cpu}, requests, Requests(sent), reconciles)
 
     async def end(self, sent: Counter[tuple[str, str]]) -> Reading:
         """Measure at the end of a run. CPU times are read before the metrics scrape, to exclude its cost."""
         local = processes.cpu_seconds(self._pids)
         requests, cpu = await self._requests()
-        return Reading({**local, **cpu}, requests, Requests(sent))
+        return Reading({**local, **cpu}, requests, Requests(sent), await self._reconciles())
 
     def lateness(self) -> dict[str, float]:
         """Return the event loop lag in seconds, which limits the timing accuracy."""
@@ -61,6 +67,14 @@ class Meters:
         seconds = gauge(text, "process_cpu_seconds_total")
         cpu = {} if API_SERVER in self._pids or seconds is None else {API_SERVER: seconds}
         return request_counts(text), cpu
+
+    async def _reconciles(self) -> float | None:
+        """Return the operator's count, which is within reach only on a local cluster."""
+        if self._scrape and services.OPERATOR in self._pids and (found := cluster_at(self._client.access.server)):
+            with suppress(ClusterError):
+                _, text = await asyncio.to_thread(services.get, LocalCluster(found[0]), services.OPERATOR, "/metrics")
+                return gauge(text, "sandberth_reconciles_total")
+        return None
 
     async def sample(self) -> None:
         """Sample peak memory and event loop lag until cancelled."""

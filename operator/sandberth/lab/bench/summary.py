@@ -33,6 +33,7 @@ class Reading:
     requests: Requests | None = None
     # The API requests that the benchmark process itself has sent so far.
     own: Requests = field(default_factory=Requests)
+    reconciles: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +166,8 @@ def _costs(readings: Readings, objects: int) -> dict[str, Any]:
         }
         if name in readings.rss_bytes:
             processes[name]["rss_mib"] = readings.rss_bytes[name] / _MIB
+    if "operator" in processes and start.reconciles is not None and end.reconciles is not None:
+        processes["operator"]["reconciles"] = (end.reconciles - start.reconciles) / objects
     return {
         "requests": {
             "until_ran": _requests(start, ran, objects),

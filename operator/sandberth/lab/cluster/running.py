@@ -171,15 +171,22 @@ class RunningPrograms:
         return True
 
 
+def cluster_at(server: str) -> tuple[str, ClusterState] | None:
+    """Return the name and state of the local cluster at this URL, or None for another cluster."""
+    for file in clusters_directory().glob("*/state.json") if server.startswith(f"https://{LOOPBACK}:") else ():
+        state = ClusterState.read(file)
+        if state is not None and server.endswith(f":{state.ports.get('kube-apiserver')}"):
+            return file.parent.name, state
+    return None
+
+
 def programs_of_cluster(server: str) -> dict[str, int]:
     """Return the PIDs, by name, of the running programs of the local cluster at this URL. Other clusters have none."""
-    if not server.startswith(f"https://{LOOPBACK}:"):
+    if (cluster := cluster_at(server)) is None:
         return {}
-    for state in map(ClusterState.read, clusters_directory().glob("*/state.json")):
-        if state is not None and server.endswith(f":{state.ports.get('kube-apiserver')}"):
-            found = state.processes | {name: each.process for name, each in state.services.items()}
-            return {name: process.pid for name, process in found.items() if processes.is_running(process)}
-    return {}
+    _, state = cluster
+    found = state.processes | {name: each.process for name, each in state.services.items()}
+    return {name: process.pid for name, process in found.items() if processes.is_running(process)}
 
 
 def ports_of_all_clusters() -> set[int]:

@@ -19,8 +19,14 @@ SANDBOX = {
     "lost": 0,
     "doubled": 0,
     "rates": {"placed": 194.0},
-    "requests": {"until_ran": {"by": {"PUT sandboxes/status": 1.005, "POST pods": 1.0}}},
-    "processes": {"kube-apiserver": {"cpu_ms_until_ran": 10.7}, "operator": {"cpu_ms_whole_life": 2.84}},
+    "requests": {
+        "until_ran": {"by": {"PUT sandboxes/status": 1.005, "POST pods": 1.0}},
+        "whole_life": {"by": {"PUT sandboxes/status": 1.005, "DELETE pods": 2.5}},
+    },
+    "processes": {
+        "kube-apiserver": {"cpu_ms_until_ran": 10.7},
+        "operator": {"cpu_ms_whole_life": 2.84, "reconciles": 3.1},
+    },
 }
 
 
@@ -54,6 +60,11 @@ def test_performance_regression_check_accepts_measurements_that_are_within_all_l
             8.0,
             "CPU of the operator over a whole life, to that",
         ),
+        (("requests", "whole_life", "by", "PUT sandboxes/status"), 2, "statuses written over its whole life"),
+        (("requests", "until_ran", "by", "GET sandboxes"), 1, "reads and patches until it runs"),
+        (("requests", "whole_life", "by", "DELETE pods"), 3.5, "deletes of its Pod"),
+        (("requests", "whole_life", "by", "GET pods"), 1.5, "reads of its Pod"),
+        (("processes", "operator", "reconciles"), 4.1, "reconciles"),
         (("rates", "placed"), 100.0, "placed a second, to Pods bound"),
     ],
 )
