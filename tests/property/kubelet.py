@@ -27,9 +27,8 @@ def status(phase, main, init=None, **fields):
 
 def stopped(old, code, **fields):
     """Return the status of a Pod whose running containers have exited with `code`. getPhase looks only at that."""
-    main = old.get("containerStatuses", [{"state": {}}])[0]["state"]
     init = exited(0) if "initContainerStatuses" in old else None
-    if "running" not in main:
+    if old["phase"] != "Running":
         return status("Failed", MADE_UP, init, **fields)
     return status("Failed" if code else "Succeeded", exited(code), init, **fields)
 

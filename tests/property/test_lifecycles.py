@@ -7,6 +7,7 @@ the Sandbox gets, and its final status.
 import asyncio
 import copy
 import os
+from contextlib import closing
 from dataclasses import dataclass
 
 import pytest
@@ -61,15 +62,18 @@ class Lifecycle(RuleBasedStateMachine):
         self.write_error, self.has_ended, self.unrecorded_changes = None, False, 0
 
     def teardown(self):
-        self.loop.close()
+        with closing(self.loop):
+            if hasattr(self, "leader"):
+                self.settle()
 
     @initialize(
         kind=st.sampled_from(list(SPECS)),
         recovery=st.sampled_from(["Never", "Recreate"]),
         error=st.sampled_from([None, BUSY]),
         loses_create=st.booleans(),
+        runs=st.booleans(),
     )
-    def apply(self, kind, recovery, error, loses_create):
+    def apply(self, kind, recovery, error, loses_create, runs):
         self.kind, self.recovery, self.write_error = kind, recovery, error
         self.leader = PoolHarness("OnClaim") if kind == "warm" else Harness(a_fleet(*NODES))
         self.leader.state.rng.seed(0)
@@ -78,7 +82,9 @@ class Lifecycle(RuleBasedStateMachine):
         self.intercept_writes()
         self.leader.apply(recovery=recovery, **SPECS[kind])
         self.start_standby()
-        self.reconcile(1, 0)
+        self.reconcile(1 + runs, 0)
+        if runs and self.phase() == "Pending":  # Most of what can go wrong comes after this.
+            self.start(only_init=False)
 
     def intercept_writes(self):
         put, delete = self.api.put_sandbox_status, self.api.delete_pod
@@ -294,4 +300,6 @@ class Lifecycle(RuleBasedStateMachine):
 def test_promises_hold_in_any_order_of_events(half):
     machine = seed(2 * int(os.environ.get("SANDBERTH_SEED", "1")) + half)(Lifecycle)
 
-    run_state_machine_as_test(machine, settings=settings(max_examples=SEQUENCES // 2, stateful_step_count=12))
+    run_state_machine_as_test(
+        machine, settings=settings(max_examples=SEQUENCES // 2, stateful_step_count=12, report_multiple_bugs=False)
+    )
