@@ -335,6 +335,42 @@ spec:
                     x-kubernetes-validations:
                     - rule: self.matches('^[a-z0-9]+$')
                       message: architecture must be the name of one, such as amd64 or arm64
+                  tolerations:
+                    description: Taints that the node may have, as in a Pod. They are added to those of a podTemplate.
+                    type: array
+                    maxItems: 64
+                    x-kubernetes-list-type: atomic
+                    items:
+                      type: object
+                      x-kubernetes-validations:
+                      - rule: self.operator != 'Exists' || !has(self.value) || self.value == ''
+                        message: value must be left out with the operator Exists
+                      - rule: self.operator == 'Exists' || (has(self.key) && self.key != '')
+                        message: key is required, unless the operator is Exists
+                      - rule: "!has(self.tolerationSeconds) || (has(self.effect) && self.effect == 'NoExecute')"
+                        message: tolerationSeconds needs the effect NoExecute
+                      properties:
+                        key:
+                          description: The taint's key. Without one, the operator Exists tolerates every taint.
+                          type: string
+                          maxLength: 317
+                        operator:
+                          description: Equal compares the taint's value, and Exists accepts any.
+                          type: string
+                          enum: [Equal, Exists]
+                          default: Equal
+                        value:
+                          description: The taint's value.
+                          type: string
+                          maxLength: 63
+                        effect:
+                          description: The taint's effect. Without one, all are tolerated.
+                          type: string
+                          enum: ["", NoSchedule, PreferNoSchedule, NoExecute]
+                        tolerationSeconds:
+                          description: How long the Pod stays after its node has got a NoExecute taint.
+                          type: integer
+                          format: int64
               lifetime:
                 description: When the Sandbox ends and when its object is deleted. May be changed at any time.
                 type: object

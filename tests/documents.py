@@ -21,7 +21,7 @@ BAR = re.compile("#{2,}")  # BAR matches one bar of a text histogram.
 ANY_LINES = "..."
 # The README and the tutorial need no test cluster, because their commands start one.
 PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")
-PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/sandboxes.md", "docs/pools.md", "docs/troubleshooting.md")
+PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/nodes.md", "docs/pools.md", "docs/troubleshooting.md")
 
 
 @dataclass(frozen=True, slots=True)

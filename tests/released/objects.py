@@ -124,7 +124,8 @@ def add_memory_limit(objects):
     fields = {"imagePullPolicy": "Never", "allowPrivilegeEscalation": True}
     resources = SMALL["resources"] | {"memoryLimit": "1Gi"}
     annotations = {names.REQUIRES_MEMORY_LIMIT_ANNOTATION: "true"}
-    sandboxes.apply("limited", placement=on(NODE), annotations=annotations, resources=resources, **fields)
+    placement = on(NODE) | {"tolerations": [{"key": "dedicated", "operator": "Exists"}]}
+    sandboxes.apply("limited", placement=placement, annotations=annotations, resources=resources, **fields)
     sandboxes.has_phase("Running", "limited")
     node_is_seen_as(objects, sandboxes=11, inProgress=0)
 

@@ -6,6 +6,7 @@ import gc
 import io
 import os
 import sys
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -46,32 +47,34 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
     rich_markup_mode="rich",
 )
-app.command("run", cls=ProgramCommand)(run.run_program)
-app.command("exec", cls=ProgramCommand)(access.exec_command)
-app.command("logs")(access.show_logs)
-app.command("cp")(access.copy_files)
-app.command("port-forward")(access.forward_ports)
-app.command("suspend")(lifecycle.suspend_sandboxes)
-app.command("resume")(lifecycle.resume_sandboxes)
-app.command("delete")(lifecycle.delete_sandboxes)
+_USE, _INSPECT, _TRY, _PARTS = "Use Sandboxes", "Operate a cluster", "Try and measure", "Programs of an installation"
+_use, _inspect, _try, _part = (partial(app.command, rich_help_panel=each) for each in (_USE, _INSPECT, _TRY, _PARTS))
+_use("run", cls=ProgramCommand)(run.run_program)
+_use("exec", cls=ProgramCommand)(access.exec_command)
+_use("logs")(access.show_logs)
+_use("cp")(access.copy_files)
+_use("port-forward")(access.forward_ports)
+_use("suspend")(lifecycle.suspend_sandboxes)
+_use("resume")(lifecycle.resume_sandboxes)
+_use("delete")(lifecycle.delete_sandboxes)
 _EVERYDAY = {command.name: command for command in app.registered_commands}
-app.command("operator")(operator.run_operator)
-app.command("reporter")(reporter.run_reporter)
-app.command("scores")(scores.serve_scores)
-app.command("top")(top.show_top)
-app.command("explain")(explain.show_explanation)
-app.command("what-if")(what_if.show_forecast)
-app.command("list")(listing.list_sandboxes)
-app.command("wait")(wait.wait_for_sandboxes)
-app.command("doctor")(doctor.examine_installation)
-app.command("version")(version.show_version)
-app.command("completion")(completion.print_script)
-app.command("dashboard")(dashboard.open_dashboard)
-app.command("demo")(demo.run_demo)
-app.command("bench")(bench.run_bench)
-app.command("simulate")(simulate.simulate)
-app.add_typer(flags.app, name="flags")
-app.add_typer(cluster.app, name="cluster")
+_use("list")(listing.list_sandboxes)
+_use("wait")(wait.wait_for_sandboxes)
+_inspect("doctor")(doctor.examine_installation)
+_inspect("top")(top.show_top)
+_inspect("explain")(explain.show_explanation)
+_inspect("what-if")(what_if.show_forecast)
+_inspect("dashboard")(dashboard.open_dashboard)
+_inspect("version")(version.show_version)
+_inspect("completion")(completion.print_script)
+app.add_typer(flags.app, name="flags", rich_help_panel=_INSPECT)
+_try("demo")(demo.run_demo)
+_try("bench")(bench.run_bench)
+_try("simulate")(simulate.simulate)
+app.add_typer(cluster.app, name="cluster", rich_help_panel=_TRY)
+_part("operator")(operator.run_operator)
+_part("reporter")(reporter.run_reporter)
+_part("scores")(scores.serve_scores)
 
 
 @app.callback(invoke_without_command=True)

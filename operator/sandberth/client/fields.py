@@ -19,6 +19,7 @@ from sandberth.client.milestones import Milestone
 from sandberth.core.quantity import QuantityError, size_quantity, whole_bytes
 from sandberth.kube import defaults, names
 from sandberth.kube.newfields import NEW_FIELDS
+from sandberth.kube.shorthand import parse_tolerations
 
 # The kubelet's folder name NAMESPACE_NAME_UID is limited to 255 characters, and the UID takes 36.
 MAX_PATH_LENGTH = 217
@@ -62,6 +63,8 @@ class SandboxFields(TypedDict, total=False):
     extended: Mapping[str, int]
     """Extended resources, such as {"nvidia.com/gpu": 1}."""
     node_selector: Mapping[str, str]
+    tolerations: Sequence[str | Mapping[str, Any]]
+    """Taints that the node may have, each like "dedicated=sandboxes:NoSchedule" or as in a Pod."""
     preferred_node: str
     architecture: str
     shutdown_time: datetime
@@ -117,6 +120,7 @@ _TYPES: dict[str, _Type] = {
         (("image_pull_secrets",), list[str], "a list of names"),
         (("env",), dict[str, str | None] | list[dict[str, Any]], "a dict of strings, or a list of dicts"),
         (("ports",), list[int | dict[str, Any]], "a list of numbers or dicts"),
+        (("tolerations",), list[str | dict[str, Any]], "a list of strings or dicts"),
         (("template",), dict[str, Any], "a dict of JSON values"),
         (("cpu", *_SIZES), str | StrictInt | StrictFloat, 'a quantity, such as 2 or "512Mi"'),
         (("extended",), dict[str, int | str], "a dict of whole numbers"),
@@ -252,10 +256,22 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
     if "template" in fields:
         template = dict(fields["template"])
         spec["podTemplate"] = template if "containers" not in template else {"spec": template}
+    if tolerations := _tolerations(namespace, name, fields):
+        spec.setdefault("placement", {})["tolerations"] = tolerations
     end = _shutdown_time(namespace, name, fields, now)
     if end is not None:
         spec.setdefault("lifetime", {})["shutdownTime"] = timestamp(end)
     return spec
+
+
+def _tolerations(namespace: str, name: str, fields: SandboxFields) -> list[Mapping[str, Any]]:
+    found: list[Mapping[str, Any]] = []
+    try:
+        for each in fields.get("tolerations", ()):
+            found += parse_tolerations(each) if isinstance(each, str) else [each]
+    except ValueError as error:
+        raise InvalidSandbox(namespace, name, {"tolerations": str(error)}) from error
+    return found
 
 
 def _size(text: str) -> str:

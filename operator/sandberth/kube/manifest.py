@@ -29,13 +29,15 @@ def sized(
     *,
     memory_limit: str | None = None,
     runtime_class: str | None = None,
+    ephemeral_storage: str | None = None,
+    tolerations: list[dict[str, str]] | None = None,
 ) -> Sandbox:
     """Return a Sandbox with the given CPU and memory and a placeholder image. Raises InvalidManifest."""
     spec = {
         "image": _NAME,
         "runtimeClassName": runtime_class,
-        "resources": {"cpu": cpu, "memory": memory, "memoryLimit": memory_limit},
-        "placement": {"nodeSelector": dict(node_selector)},
+        "resources": {"cpu": cpu, "memory": memory, "memoryLimit": memory_limit, "ephemeralStorage": ephemeral_storage},
+        "placement": {"nodeSelector": dict(node_selector), "tolerations": tolerations},
     }
     return _sandbox({"metadata": {"name": _NAME, "namespace": namespace}, "spec": spec})
 

@@ -75,6 +75,7 @@ REQUIRES_NETWORK_ANNOTATION: Final = f"{PREFIX}requires-network-field"
 REQUIRES_MEMORY_LIMIT_ANNOTATION: Final = f"{PREFIX}requires-memory-limit-field"
 REQUIRES_IMAGE_PULL_POLICY_ANNOTATION: Final = f"{PREFIX}requires-image-pull-policy-field"
 REQUIRES_RUNTIME_CLASS_ANNOTATION: Final = f"{PREFIX}requires-runtime-class-field"
+REQUIRES_TOLERATIONS_ANNOTATION: Final = f"{PREFIX}requires-tolerations-field"
 REQUIRES_PRIVILEGE_ESCALATION_ANNOTATION: Final = f"{PREFIX}requires-allow-privilege-escalation-field"
 NON_ROOT_USER = 65532
 NON_ROOT_HOME: Final = "/home/sandberth"

@@ -35,8 +35,9 @@ RUNTIME_CLASS: Final = NewField("spec.runtimeClassName", names.REQUIRES_RUNTIME_
 PRIVILEGE_ESCALATION: Final = NewField(
     "spec.allowPrivilegeEscalation", names.REQUIRES_PRIVILEGE_ESCALATION_ANNOTATION, default=False
 )
+TOLERATIONS: Final = NewField("spec.placement.tolerations", names.REQUIRES_TOLERATIONS_ANNOTATION)
 # From the oldest to the newest.
-NEW_FIELDS: Final = (NETWORK, MEMORY_LIMIT, IMAGE_PULL_POLICY, RUNTIME_CLASS, PRIVILEGE_ESCALATION)
+NEW_FIELDS: Final = (NETWORK, MEMORY_LIMIT, IMAGE_PULL_POLICY, RUNTIME_CLASS, PRIVILEGE_ESCALATION, TOLERATIONS)
 FIELD_ANNOTATIONS: Final = frozenset(field.annotation for field in NEW_FIELDS)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from sandberth.frameworks.inspect_ai.building import REGISTRY_VARIABLE
-from tests.kind import test_frameworks
+from tests.kind.adapters import test_frameworks
 from tests.kind.adapters.test_frameworks import User
 from tests.kind.busybox import BUSYBOX
 from tests.kind.registry import running_registry

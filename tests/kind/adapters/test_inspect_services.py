@@ -6,7 +6,7 @@ import pytest
 
 from sandberth.frameworks.inspect_ai.samples import TASK_KEY
 from sandberth.kube import names
-from tests.kind import test_frameworks
+from tests.kind.adapters import test_frameworks
 
 python, prepared, user = test_frameworks.python, test_frameworks.prepared, test_frameworks.user
 pytestmark = pytest.mark.timeout(420)

@@ -340,3 +340,19 @@ def test_isolated_sandbox_stays_blocked_after_its_node_restarts(cluster, client)
     targets = {"pod": (server.pod_ip, PORT)}
     wait_until_all_are_reached(cluster, both[0], targets)
     assert reached(both[1], targets) == set()
+
+
+@pytest.mark.soak
+@pytest.mark.alone
+def test_doctor_notices_an_enforcer_that_learns_addresses_only_from_pod_statuses(cluster, namespace):
+    def mount_addresses_at(path):
+        patch = [{"op": "replace", "path": "/spec/template/spec/containers/1/volumeMounts/0/mountPath", "value": path}]
+        cluster.kubectl("-n", "kube-system", "patch", "daemonset/nodenet", "--type=json", "-p", json.dumps(patch))
+        cluster.kubectl("-n", "kube-system", "rollout", "status", "daemonset/nodenet")
+
+    allow_internet(cluster, namespace)
+    try:
+        mount_addresses_at("/nowhere")
+        assert "closed Sandboxes start open" in str(probe_findings(cluster, namespace))
+    finally:
+        mount_addresses_at("/run/nodenet")

@@ -28,6 +28,7 @@ EVERYTHING: SandboxFields = {
     "node_selector": {"disk": "ssd"},
     "preferred_node": "n1",
     "architecture": "arm64",
+    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
     "shutdown_after": timedelta(minutes=1),
     "ttl_seconds_after_finished": 0,
     "start_deadline_seconds": 60,

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth.frameworks.inspect_ai.config import plan_of
+from sandberth.frameworks.inspect_ai.nodes import apply_node_variables
 from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Copy, Image, Plan
 from sandberth.frameworks.inspect_ai.variables import Variables
 
@@ -109,12 +110,13 @@ def test_services_start_in_the_order_and_on_the_conditions_of_depends_on(read):
 
     pod = pod_of(plan)
     assert [(each["name"], each.get("restartPolicy")) for each in pod["initContainers"]] == [
+        ("web", "Always"),
         ("cache", "Always"),
         ("db", "Always"),
         ("job", None),
     ]
-    assert [each["name"] for each in pod["containers"]] == ["web", "default"]
-    db = pod["initContainers"][1]
+    assert [each["name"] for each in pod["containers"]] == ["default"]
+    db = pod["initContainers"][2]
     assert (db["args"], db["startupProbe"]["exec"]["command"]) == (["$$(A)"], ["/bin/sh", "-c", "check"])
     assert db["securityContext"].items() >= {"runAsUser": 7, "runAsGroup": 8}.items()
     checked = [(each.name, bool(each.health_check)) for each in plan.services]
@@ -274,3 +276,53 @@ def test_any_escaped_value_in_double_quotes_is_read_back(value):
 def test_file_that_would_mean_something_else_in_a_pod_is_rejected(read, content, message):
     with pytest.raises(ConfigError, match=re.escape(message)):
         read(content)
+
+
+@pytest.mark.parametrize(
+    ("keys", "memory"),
+    [("mem_limit: 6g", "512Mi"), ("mem_limit: 256m", "256Mi"), ("mem_limit: 6g, mem_reservation: 1g", "1Gi")],
+)
+def test_variable_caps_only_what_a_limit_alone_reserves(read, keys, memory):
+    assert read(file(keys), SANDBERTH_INSPECT_MAX_RESERVED_MEMORY="512Mi").fields["memory"] == memory
+
+
+def test_zero_cpus_and_the_options_of_a_gpu_are_accepted(read):
+    plan = read(file("cpus: 0, gpus: [{count: 1, options: {gpu_types: H100}}]"))
+
+    assert "cpu" not in plan.fields
+    assert "options are ignored" in plan.warnings[0]
+
+
+def test_variables_choose_the_nodes_and_limit_the_disk(read):
+    values = {"NODE_SELECTOR": "a=b", "TOLERATIONS": "a", "EPHEMERAL_STORAGE": "2g"}
+    single, several = read(file()), read(file(db=""))
+
+    for plan in (single, several):
+        apply_node_variables(plan.fields, {f"SANDBERTH_INSPECT_{name}": value for name, value in values.items()})
+        assert (plan.fields["node_selector"], plan.fields["tolerations"]) == (
+            {"a": "b"},
+            [{"key": "a", "operator": "Exists"}],
+        )
+
+    assert single.fields["ephemeral_storage"] == "2Gi"
+    assert {each["resources"]["limits"]["ephemeral-storage"] for each in pod_of(several)["containers"]} == {"2Gi"}
+
+
+def test_service_does_not_wait_for_one_that_it_does_not_depend_on(read):
+    plan = read(file("depends_on: {web: {condition: service_healthy}, db: {}}", web=CHECKED, db=""))
+
+    assert [each["name"] for each in pod_of(plan)["initContainers"]] == ["db", "web"]
+
+
+def test_services_that_only_the_default_command_waits_for_start_together(read):
+    waits = "depends_on: {web: {condition: service_healthy}, db: {condition: service_healthy}}"
+    plan = read(file(f"command: work, {waits}", web=CHECKED, db=CHECKED))
+
+    assert "initContainers" not in pod_of(plan)
+    assert [each.is_awaited for each in plan.services] == [False, True, True]
+
+
+def test_default_command_starts_before_a_service_that_depends_on_it(read):
+    (first,) = pod_of(read(file("command: serve", client="depends_on: [default]")))["initContainers"]
+
+    assert (first["name"], first["args"]) == ("default", ["serve"])

@@ -268,7 +268,7 @@ def test_compose_key_that_behaves_differently_in_a_sandbox_than_in_docker_causes
         (service("network_mode: host"), "network_mode 'host' is not supported: use none"),
         (service("network_mode: $UNSET"), "network_mode '' is not supported"),
         (service("cpus: 0,5"), "cpus must be a number of CPUs above 0, such as 0.5, not '0,5'"),
-        (service("cpus: 0"), "cpus must be a number of CPUs above 0"),
+        (service("cpus: -1"), "cpus must be a number of CPUs above 0"),
         (service("mem_limit: 512"), "mem_limit must be a size of at least 1m"),
         (service("cpus: 1\ndeploy: {resources: {limits: {cpus: 2}}}"), "cpus differs from deploy.resources"),
         (service("cpus: 1\ncpus: 2"), "line 5 repeats the key cpus"),

@@ -13,6 +13,7 @@ from sandberth.kube.newfields import (
     NEW_FIELDS,
     PRIVILEGE_ESCALATION,
     RUNTIME_CLASS,
+    TOLERATIONS,
 )
 from sandberth.kube.podbuilding.building import pod_metadata
 from sandberth.kube.podbuilding.template import sandbox_refusals
@@ -24,6 +25,7 @@ ARGUMENTS = {
     IMAGE_PULL_POLICY: {"image_pull_policy": "Never"},
     RUNTIME_CLASS: {"runtime_class_name": "gvisor"},
     PRIVILEGE_ESCALATION: {"allow_privilege_escalation": True},
+    TOLERATIONS: {"tolerations": ["dedicated"]},
 }
 each_field = pytest.mark.parametrize("field", NEW_FIELDS, ids=lambda field: field.path)
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from sandberth.cli.common.labels import NodeSelector, Tolerations, labels_of, tolerations_of
 from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer
 from sandberth.cli.common.question import Context, InstalledNamespace, Kubeconfig, ask, namespace_name
 from sandberth.kube import names
@@ -33,10 +34,13 @@ def examine_installation(
         ),
     ] = None,
     probe_image: Annotated[str, typer.Option(help="Image of those Sandboxes; it needs python3.")] = "python:3.12-slim",
+    node_selector: NodeSelector = None,
+    tolerations: Tolerations = None,
 ) -> None:
     """Check an installation. Only --probe-network changes anything. Exit code 1 if an error is found.
 
-    Checks that you lack permissions for are skipped. The ClusterRole sandberth-inspector grants all of them.
+    Checks that you lack permissions for are skipped. The ClusterRole sandberth-inspector grants all but the one to read
+    the kubelets' settings. --node-selector limits that check to some nodes, and with --toleration it places the probe.
 
     Example: sandberth doctor
 
@@ -44,16 +48,29 @@ def examine_installation(
     """
     from sandberth.cli.doctor.checks.examination import examine  # noqa: PLC0415
     from sandberth.cli.doctor.checks.finding import Severity  # noqa: PLC0415
-    from sandberth.cli.doctor.checks.installation import Installation  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.installation import Unread  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.kubelets import check_kubelets  # noqa: PLC0415
+    from sandberth.cli.doctor.checks.objects import skipped  # noqa: PLC0415
     from sandberth.cli.doctor.checks.reading import read_installation  # noqa: PLC0415
     from sandberth.cli.doctor.checks.shipped import shipped  # noqa: PLC0415
 
-    wanted = shipped(namespace)
+    wanted, labels, tolerated = (
+        shipped(namespace),
+        labels_of(",".join(node_selector or ())),
+        tolerations_of(tolerations),
+    )
 
-    async def question(client: "Client") -> Installation:
-        return await read_installation(client, namespace, wanted)
+    async def question(client: "Client") -> list["Finding"]:
+        installation = await read_installation(client, namespace, wanted)
+        found, nodes = examine(installation, wanted, datetime.now(UTC)), installation.nodes
+        if installation.local_pids:
+            return found  # Its kubelets are simulated.
+        if isinstance(nodes, Unread):
+            return [*found, skipped("kubelets", nodes)]
+        selected = [each for each in nodes if labels.items() <= (each["metadata"].get("labels") or {}).items()]
+        return found + await check_kubelets(client, selected)
 
-    findings = examine(ask(kubeconfig, context, question), wanted, datetime.now(UTC))
+    findings = ask(kubeconfig, context, question)
     if probe_namespace is not None:
 
         async def probe(connection: "Client") -> list["Finding"]:
@@ -61,7 +78,7 @@ def examine_installation(
             from sandberth.client import AsyncClient  # noqa: PLC0415
 
             async with AsyncClient(access=connection.access, namespace=probe_namespace) as client:
-                return await probe_network(client, probe_image)
+                return await probe_network(client, probe_image, {"node_selector": labels, "tolerations": tolerated})
 
         findings += ask(kubeconfig, context, probe)
     errors = sum(finding.severity is Severity.ERROR for finding in findings)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth.cli.common.checking import checked_by
-from sandberth.cli.common.labels import labels_of
+from sandberth.cli.common.labels import Tolerations, labels_of, tolerations_of
 from sandberth.cli.common.output import Column, Output, OutputOption, print_answer, print_table, printable
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace, OperatorNamespace
 from sandberth.cli.inspection.querying import query_snapshot
@@ -34,6 +34,8 @@ def show_forecast(
     cpu: Annotated[str, typer.Option(help="Nominal CPU of each.")] = "1",
     memory: Annotated[str, typer.Option(help="Memory that each reserves.")] = "1Gi",
     memory_limit: Annotated[str | None, typer.Option(help="Memory that each may use; default: --memory.")] = None,
+    ephemeral_storage: Annotated[str | None, typer.Option(help="Disk that each may fill.")] = None,
+    tolerations: Tolerations = None,
     runtime_class: Annotated[
         str | None, typer.Option(metavar="NAME", help="Their RuntimeClass, whose overhead and nodes count.")
     ] = None,
@@ -41,7 +43,11 @@ def show_forecast(
     selector: Annotated[
         str,
         typer.Option(
-            "--selector", "-l", callback=checked_by(labels_of), help="Their spec.placement.nodeSelector, KEY=VALUE,..."
+            "--selector",
+            "--node-selector",
+            "-l",
+            callback=checked_by(labels_of),
+            help="Their spec.placement.nodeSelector, KEY=VALUE,...",
         ),
     ] = "",
     file: Annotated[
@@ -67,7 +73,15 @@ def show_forecast(
     Example: sandberth what-if -f sandbox.yaml --count 50
     """
     sandbox, manifest = _requested_sandbox(
-        file, cpu, memory, labels_of(selector), namespace, memory_limit=memory_limit, runtime_class=runtime_class
+        file,
+        cpu,
+        memory,
+        labels_of(selector),
+        namespace,
+        memory_limit=memory_limit,
+        runtime_class=runtime_class,
+        ephemeral_storage=ephemeral_storage,
+        tolerations=tolerations_of(tolerations),
     )
 
     async def question(snapshot: "ClusterSnapshot") -> "tuple[ClusterSnapshot, Estimate]":
@@ -100,6 +114,8 @@ def _requested_sandbox(
     *,
     memory_limit: str | None,
     runtime_class: str | None,
+    ephemeral_storage: str | None,
+    tolerations: list[dict[str, str]],
 ) -> "tuple[Sandbox, dict[str, Any] | None]":
     from sandberth.kube.documents import text_of  # noqa: PLC0415
     from sandberth.kube.manifest import InvalidManifest, manifest_of, sandbox_of, sized  # noqa: PLC0415
@@ -107,12 +123,20 @@ def _requested_sandbox(
     try:
         if file is None:
             return sized(
-                cpu, memory, labels, namespace or "", memory_limit=memory_limit, runtime_class=runtime_class
+                cpu,
+                memory,
+                labels,
+                namespace or "",
+                memory_limit=memory_limit,
+                runtime_class=runtime_class,
+                ephemeral_storage=ephemeral_storage,
+                tolerations=tolerations,
             ), None
         if labels:
             raise typer.BadParameter("--selector cannot be used with --filename; set the selector in the manifest")
-        if runtime_class is not None:
-            raise typer.BadParameter("--runtime-class cannot be used with --filename; set it in the manifest")
+        others = {"runtime-class": runtime_class, "ephemeral-storage": ephemeral_storage, "toleration": tolerations}
+        if given := [name for name, value in others.items() if value]:
+            raise typer.BadParameter(f"--{given[0]} cannot be used with --filename; set it in the manifest")
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
         manifest = manifest_of(text_of(content), namespace or "")
         return sandbox_of(manifest), manifest
@@ -120,7 +144,7 @@ def _requested_sandbox(
         if file is not None:
             raise typer.BadParameter(printable(f"--filename {file}: {error}")) from error
         text = str(error).replace("spec.resources.", "--").replace("memoryLimit", "memory-limit")
-        raise typer.BadParameter(text) from error
+        raise typer.BadParameter(text.replace("ephemeralStorage", "ephemeral-storage")) from error
     except (OSError, ValueError) as error:
         raise typer.BadParameter(f"--filename: {error}") from error
 

@@ -9,7 +9,7 @@ import typer
 
 from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.durations import duration_seconds
-from sandberth.cli.common.labels import labels_of
+from sandberth.cli.common.labels import NodeSelector, Tolerations, labels_of, tolerations_of
 from sandberth.cli.common.output import one_line
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace
 from sandberth.cli.sandboxes.arguments import copy_of, cpu_of, memory_of, variables_of
@@ -63,7 +63,7 @@ def _pull_policy(text: str) -> _PullPolicy:
     return _PULL_POLICIES[text.lower()]
 
 
-def run_program(
+def run_program(  # noqa: C901, PLR0912 - Each option has a branch.
     image: Annotated[str, typer.Argument(metavar="IMAGE", help="The container image.")],
     command: Annotated[
         list[str] | None,
@@ -88,6 +88,15 @@ def run_program(
             help="Memory that it may use; default: --memory.",
         ),
     ] = None,
+    ephemeral_storage: Annotated[
+        str | None,
+        typer.Option(
+            callback=lambda text: None if text is None else memory_of(text),
+            help="Disk that it may fill: 10Gi; default: no limit.",
+        ),
+    ] = None,
+    node_selector: NodeSelector = None,
+    tolerations: Tolerations = None,
     run_as: Annotated[
         _User | None,
         typer.Option(
@@ -182,6 +191,11 @@ def run_program(
     fields["allow_privilege_escalation"] = allow_privilege_escalation
     if memory_limit is not None:
         fields["memory_limit"] = _checked_limit(memory_limit, memory)
+    fields["tolerations"] = tolerations_of(tolerations)
+    if node_selector:
+        fields["node_selector"] = labels_of(",".join(node_selector))
+    if ephemeral_storage is not None:
+        fields["ephemeral_storage"] = ephemeral_storage
     if run_as:
         fields["run_as"] = run_as.value
     if network is not None:

@@ -55,6 +55,8 @@ class Service:
     health_check: HealthCheck | None = None
     image: str | None = None
     """The image's name, if the plan would change with knowledge of the image's user."""
+    is_awaited: bool = False
+    """Whether it must be healthy before the provider starts the default service's program."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,7 @@ from sandberth.client import AsyncClient, CwdUnavailable, ExecTimeout, FileTooLa
 from sandberth.client import ExecResult as ClientResult
 from sandberth.frameworks.inspect_ai.compose import compose_plan
 from sandberth.frameworks.inspect_ai.config import FILES, plan_of
+from sandberth.frameworks.inspect_ai.nodes import apply_node_variables
 from sandberth.frameworks.inspect_ai.plan import Build, ConfigError, Plan, Service
 from sandberth.frameworks.inspect_ai.running import RunningSample, SampleLostError
 from sandberth.frameworks.inspect_ai.samples import TASK_KEY, Samples
@@ -306,10 +307,13 @@ def _check_nothing_was_dropped(config: SandboxEnvironmentConfigType | None) -> N
 def _plan(config: SandboxEnvironmentConfigType | None, metadata: Mapping[str, Any], images: Images) -> Plan:
     variables = {**os.environ, **metadata_variables(metadata)}
     if isinstance(config, ComposeConfig):
-        return compose_plan(config.model_dump(by_alias=True, exclude_unset=True), variables, images)
-    if isinstance(config, str | None):
-        return plan_of(config, variables, images)
-    raise ConfigError(f"{type(config).__name__} is not supported: use an image name, a file or a ComposeConfig")
+        plan = compose_plan(config.model_dump(by_alias=True, exclude_unset=True), variables, images)
+    elif isinstance(config, str | None):
+        plan = plan_of(config, variables, images)
+    else:
+        raise ConfigError(f"{type(config).__name__} is not supported: use an image name, a file or a ComposeConfig")
+    apply_node_variables(plan.fields, variables)
+    return plan
 
 
 @lru_cache(maxsize=1000)

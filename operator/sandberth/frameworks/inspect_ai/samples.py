@@ -116,7 +116,7 @@ class Samples:
                     # Only now is it certain that the fallbacks help.
                     experience.fallbacks |= fallbacks
                     experience.has_started.set()
-                    for service in plan.services:
+                    for service in sorted(plan.services, key=lambda each: not each.is_awaited):
                         await prepare(sandbox, service)
                     return RunningSample(sandbox, plan)
             except BaseException as error:

@@ -175,9 +175,9 @@ class Section:
     def millicores(self, key: str) -> int | None:
         if not (text := self.text(key)):
             return None
-        if not re.fullmatch(_NUMBER, text) or Decimal(text) * 1000 < 1:
+        if not re.fullmatch(_NUMBER, text) or 0 < Decimal(text) * 1000 < 1:
             self.reject(key, f"must be a number of CPUs above 0, such as 0.5, not {text!r}")
-        return int(Decimal(text) * 1000)
+        return int(Decimal(text) * 1000) or None  # For Docker, 0 is the same as no value.
 
     def size_bytes(self, key: str) -> int | None:
         return size_bytes(self.text(key), self.path(key))

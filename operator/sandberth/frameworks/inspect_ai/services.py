@@ -140,7 +140,7 @@ def _image(keys: Section, build: Build | None, images: Images) -> tuple[Image, P
     if not re.fullmatch(r"\S+", name):
         missing = keys.source.variables.missing
         unset = f" (not set: {', '.join(sorted(missing))})" if missing else ""
-        keys.reject("image", f"must name an image, such as python:3.12{unset}")
+        keys.reject("image", f"must name an image, such as python:3.12{unset}, or add `build: .` for a Dockerfile")
     if policy and policy not in _PULL_POLICIES:
         keys.warn("pull_policy", "has no effect unless it is always, missing or never")
     # Docker pulls only a missing image, which is also what `x-local` needs. Kubernetes always pulls the tag `latest`.

@@ -8,6 +8,7 @@ from sandberth.frameworks.inspect_ai.section import Section, size_bytes
 GPU = "nvidia.com/gpu"
 MEMORY_VARIABLE = "SANDBERTH_INSPECT_MEMORY"
 MEMORY_LIMIT_VARIABLE = "SANDBERTH_INSPECT_MEMORY_LIMIT"
+MAX_RESERVED_VARIABLE = "SANDBERTH_INSPECT_MAX_RESERVED_MEMORY"
 DEFAULT_MILLICORES = 1000
 _DEFAULT_MEMORY_BYTES = 512 * 2**20
 _DEFAULT_MEMORY_LIMIT_BYTES = 4 * 2**30
@@ -30,18 +31,20 @@ def size_of(service: Section) -> Size:
         cpu = cpu or max(reserved_cpu, DEFAULT_MILLICORES)
     limit = _agreed(service, "mem_limit", service.size_bytes("mem_limit"), limits.size_bytes("memory"))
     memory = max(service.size_bytes("mem_reservation") or 0, reservations.size_bytes("memory") or 0)
+    values = service.source.variables.values
     if limit is None:
-        values = service.source.variables.values
         default, default_limit = (size_bytes(values.get(it, ""), it) for it in (MEMORY_VARIABLE, MEMORY_LIMIT_VARIABLE))
         default_limit = default_limit or _DEFAULT_MEMORY_LIMIT_BYTES
         memory = memory or default or min(_DEFAULT_MEMORY_BYTES, default_limit)
         limit = max(memory, default_limit)
-    elif memory and memory > limit:
+    elif not memory:
+        memory = min(limit, size_bytes(values.get(MAX_RESERVED_VARIABLE, ""), MAX_RESERVED_VARIABLE) or limit)
+    elif memory > limit:
         service.reject("mem_reservation", "exceeds the memory limit; lower it")
     gpus = sum(map(_gpus, (*service.entries("gpus", "count"), *reservations.entries("devices", "count"))))
     for section in (limits, reservations, resources, deploy):
         section.reject_rest()
-    return Size(cpu, memory or limit, limit, gpus)
+    return Size(cpu, memory, limit, gpus)
 
 
 def _agreed(service: Section, key: str, short: int | None, long: int | None) -> int | None:
@@ -54,6 +57,8 @@ def _gpus(device: Section) -> int:
     if device.text("driver") not in {"", "nvidia"} or "gpu" not in (device.texts("capabilities") or ["gpu"]):
         device.reject("driver", "must be nvidia, with the capability gpu; for other devices use a Sandbox manifest")
     count = device.text("count") or "all"
+    if device.take("options"):
+        device.warn("options", "are ignored: choose a type of GPU with SANDBERTH_INSPECT_NODE_SELECTOR")
     device.reject_rest()
     if count in {"all", "-1"}:
         device.warn("count", "asks for all GPUs, but gets one, which can change a result. Set a number")

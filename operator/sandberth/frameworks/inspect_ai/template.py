@@ -1,7 +1,8 @@
 """Builds the Pod template for a Compose file with several services, volumes or privileges.
 
 Each service is a container. One that another waits for comes earlier, as an init container if it must complete, and
-otherwise as a sidecar. Further init containers prepare the volumes before any service starts.
+otherwise as a sidecar. Kubernetes waits for these one at a time, so the provider does the waiting for a program that it
+starts itself. Further init containers prepare the volumes before any service starts.
 """
 
 import math
@@ -9,6 +10,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +31,7 @@ WAITING = "waiting for the task's files"
 _WAIT = f'echo "{WAITING}"; until [ -e {COPIED_MARKER} ]; do sleep 0.1 || sleep 1; done; echo done; sleep 1'
 _LABEL = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 _HELPER_MILLICORES = 100
+_ONLY_WAITS = ("sleep", "tail")
 _SEED = (
     'while [ "$1" ]; do if [ -z "$(ls -A "$2")" ]; then '
     'if [ -d "$1" ]; then cp -a "$1/." "$2"; else chmod 755 "$2"; fi; fi; shift 2; done'
@@ -55,7 +58,8 @@ def template_plan(services: Sequence[ComposeService], hosts: Mapping[str, str], 
             container |= _own_program(service)
             if condition != COMPLETED:
                 check = None if condition == HEALTHY else service.health_check
-                found[service.name] = Service(service.name, name, health_check=check)
+                is_awaited = check is not None and default.depends_on.get(service.name) == HEALTHY
+                found[service.name] = Service(service.name, name, health_check=check, is_awaited=is_awaited)
         if condition == HEALTHY and service.health_check:
             container["startupProbe"] = _probe(service.health_check)
         is_sidecar = service.name in early and condition != COMPLETED
@@ -94,15 +98,15 @@ def _always_restarts(service: ComposeService) -> bool:
 
 def _start_order(services: Sequence[ComposeService]) -> tuple[list[ComposeService], set[str], dict[str, str]]:
     """Return the services in order, the names of those among the init containers, and what others wait for."""
-    by_name, awaited = {it.name: it for it in services}, dict[str, str]()
-    for service in services:
-        for name, condition in service.depends_on.items():
-            if name not in by_name:
-                service.keys.reject("depends_on", f"names {name}, which is not a service")
-            if condition == HEALTHY and not by_name[name].health_check:
-                service.keys.reject("depends_on", f"waits for {name} to be healthy: give it a `healthcheck`")
-            if condition in {HEALTHY, COMPLETED} and awaited.setdefault(name, condition) != condition:
-                service.keys.reject("depends_on", f"waits for {name} to be both healthy and complete; choose one")
+    by_name, awaited = {it.name: it for it in services}, _awaited(services)
+    default = services[0]
+    is_needed = any(default.name in it.depends_on for it in services)
+    program = (*(default.entrypoint or ()), *(default.command or ()))
+    if program and not is_needed:
+        by_others = {name for it in services[1:] for name, condition in it.depends_on.items() if condition == HEALTHY}
+        awaited = {
+            name: condition for name, condition in awaited.items() if condition == COMPLETED or name in by_others
+        }
     sorter = TopologicalSorter({it.name: it.depends_on for it in services})
     try:
         sorter.prepare()
@@ -117,8 +121,32 @@ def _start_order(services: Sequence[ComposeService]) -> tuple[list[ComposeServic
         sorter.done(name)
     # Only a sidecar can restart. The default service stays a regular container, because a Pod needs one.
     restarting = (it.name for it in services if _always_restarts(it) and services[0].name not in needs[it.name])
-    early = set[str]().union(*(needs[name] for name in (*awaited, *restarting)))
+    # A regular container would wait for all init containers, and not only for its own dependencies.
+    unhindered = (name for name in needs if default.name not in needs[name] and awaited.keys() - needs[name])
+    first = [*awaited, *restarting, *unhindered]
+    if is_needed and program and program[0] not in _ONLY_WAITS:
+        if re.fullmatch(r"((root|[0-9]+):?){0,2}", default.user or ""):
+            first.append(default.name)
+        else:
+            default.keys.warn("command", "starts after the services that depend on it, unless `user` is a number")
+    for earlier, later in pairwise(name for name in needs if name in awaited):
+        if earlier not in needs[later]:
+            by_name[later].keys.warn("depends_on", f"also waits for {earlier}; if that needs {later}, say so there")
+    early = set[str]().union(*(needs[name] for name in first))
     return [by_name[name] for name in needs], early, awaited
+
+
+def _awaited(services: Sequence[ComposeService]) -> dict[str, str]:
+    by_name, awaited = {it.name: it for it in services}, dict[str, str]()
+    for service in services:
+        for name, condition in service.depends_on.items():
+            if name not in by_name:
+                service.keys.reject("depends_on", f"names {name}, which is not a service")
+            if condition == HEALTHY and not by_name[name].health_check:
+                service.keys.reject("depends_on", f"waits for {name} to be healthy: give it a `healthcheck`")
+            if condition in {HEALTHY, COMPLETED} and awaited.setdefault(name, condition) != condition:
+                service.keys.reject("depends_on", f"waits for {name} to be both healthy and complete; choose one")
+    return awaited
 
 
 def _container_name(name: str, index: int) -> str:

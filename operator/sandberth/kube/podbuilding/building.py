@@ -50,6 +50,11 @@ def base_pod_spec(spec: SandboxSpec, run_as: RunAs = RunAs.ROOT) -> dict[str, An
         pod_spec["nodeSelector"] = merged_selector(
             own, spec.placement.node_selector, "podTemplate.spec", "spec.placement"
         )
+    if spec.placement.tolerations:
+        tolerated = pod_spec.get("tolerations") or []
+        if not isinstance(tolerated, list):
+            raise PodSpecError("podTemplate.spec: tolerations is not a list")
+        pod_spec["tolerations"] = [*tolerated, *(each.to_api() for each in spec.placement.tolerations)]
     return pod_spec
 
 

@@ -76,6 +76,7 @@ def shape_of(sandbox: Sandbox, pool: PoolSpec, default_user: RunAs, network: Net
         # `base_pod_spec` has merged `placement.nodeSelector` into `pod`. Keep only that copy, so that a Sandbox matches
         # a pool no matter in which of the two places each sets the selector.
         del spec["placement"]["nodeSelector"]
+        spec["placement"].pop("tolerations", None)
         if pool.on_claim:
             pod["containers"] = [launcher.without_program(pod["containers"][0]), *pod["containers"][1:]]
         spec["podTemplate"] = {"spec": pod}

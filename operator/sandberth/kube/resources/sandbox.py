@@ -140,12 +140,23 @@ class SandboxResources(ApiModel):
         return extended
 
 
+class Toleration(ApiModel):
+    key: str | None = None
+    operator: Literal["Equal", "Exists"] = "Equal"
+    value: str | None = None
+    effect: Literal["", "NoSchedule", "PreferNoSchedule", "NoExecute"] | None = None
+    toleration_seconds: int | None = None
+
+
 class PlacementWishes(ApiModel):
-    """A Sandbox's `spec.placement`: the node labels and architecture that it requires, and the node that it prefers."""
+    """A Sandbox's `spec.placement`: the nodes that it may use, and the one that it prefers."""
 
     node_selector: dict[str, str] = Field(default_factory=dict)
     preferred_node: str | None = None
     architecture: str | None = None
+    tolerations: Annotated[tuple[Toleration, ...] | None, AfterValidator(lambda value: value or None), _ADDED_LATER] = (
+        None
+    )
 
 
 class Lifetime(ApiModel):

@@ -23,6 +23,7 @@ class FakeCluster:
     """Stands in for the client. `leaks` holds the networks, from and to, between which the plugin blocks nothing."""
 
     allows_internet: bool = True
+    starts_open: str = ""
     leaks: tuple[tuple[str, str], ...] = ()
     dns_server: str = "10.96.0.10"
     dns_answers: tuple[str, ...] = ("Open", "Internet")
@@ -50,6 +51,8 @@ class FakeSandbox:
 
     async def exec(self, command, **_):
         cluster = self.cluster
+        if command[2] == probe._READ_START:
+            return SimpleNamespace(stdout=str(cluster.starts_open == self.network))
         if not command[3:]:
             return SimpleNamespace(stdout=f"search team.svc.lab svc.lab lab\nnameserver {cluster.dns_server}\n")
         cluster.contacted.add(command[3])
@@ -82,6 +85,7 @@ async def test_probe_passes_both_closed_networks_and_dns_on_a_healthy_cluster():
         (FakeCluster(leaks=(("Open", "Isolated"),)), ERROR, "an Isolated Sandbox on node-a was reached"),
         (FakeCluster(leaks=(("Internet", "Open"),)), ERROR, "--blocked-ranges"),
         (FakeCluster(leaks=(("Open", "Internet"),)), ERROR, "an Internet Sandbox on node-a was reached"),
+        (FakeCluster(starts_open="Isolated"), WARNING, "closed Sandboxes start open"),
         (FakeCluster(allows_internet=False), SKIPPED, f"{names.ALLOW_INTERNET_LABEL}=true"),
         (FakeCluster(dns_answers=()), WARNING, "does not answer even an open Sandbox"),
         (FakeCluster(dns_answers=("Open", "Internet", "Isolated")), WARNING, "answers an Isolated Sandbox"),

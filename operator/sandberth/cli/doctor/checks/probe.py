@@ -8,6 +8,7 @@ import asyncio
 import re
 from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_network
+from typing import Literal
 
 from sandberth.cli.doctor.checks.finding import Finding, Severity, error, ok, warning
 from sandberth.client import AsyncClient, AsyncSandbox, SandberthError, SandboxFields, SandboxNotPlaced
@@ -16,8 +17,17 @@ from sandberth.kube.names import ALLOW_INTERNET_LABEL, PlacedReason
 _CHECK = "network probe"
 _START_SECONDS = 120
 _PORT = 8080
+_STARTED_OPEN = "/dev/shm/started-open"  # noqa: S108 - It is in the Sandbox.
+# A closed Sandbox is given an address, and tries it before anything else. Some plugins take a second to close it.
 _SERVE = f"""
-import signal, socket, sys
+import _socket, sys
+for address in sys.argv[1:]:
+    first = _socket.socket(_socket.AF_INET6 if ":" in address else _socket.AF_INET)
+    first.settimeout(0.9)
+    if first.connect_ex((address, {_PORT})) == 0:
+        open("{_STARTED_OPEN}", "w").close()
+    first.close()
+import signal, socket
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 both = socket.has_dualstack_ipv6()
 server = socket.create_server(("", {_PORT}), family=socket.AF_INET6 if both else socket.AF_INET, dualstack_ipv6=both)
@@ -37,6 +47,7 @@ while time.monotonic() < deadline:
         print("connected")
         break
 """
+_READ_START = f"import os; print(os.path.exists('{_STARTED_OPEN}'))"
 _READ_RESOLVER = "print(open('/etc/resolv.conf').read())"
 # This script builds its query itself, because the system's resolver would also try other servers and domains.
 _ASK_DNS = r"""
@@ -65,24 +76,31 @@ _PATIENT_SECONDS = 10
 _BLOCKED_SECONDS = 3
 
 
-async def probe_network(client: AsyncClient, image: str) -> list[Finding]:
+async def probe_network(client: AsyncClient, image: str, placement: SandboxFields | None = None) -> list[Finding]:
     """Run the probe in the client's namespace, and delete its Sandboxes. `image` must contain python3."""
-    fields: SandboxFields = {"command": ["python3", "-c", _SERVE], "cpu": "100m", "memory": "64Mi", "run_as": "NonRoot"}
+    fields: SandboxFields = {"cpu": "500m", "memory": "64Mi", "run_as": "NonRoot"}
     fields |= {"image": image, "recovery": "Never", "shutdown_after": 6 * _START_SECONDS, "shutdown_policy": "Delete"}
+    fields |= placement or {}
     findings: list[Finding] = []
     try:
         async with AsyncExitStack() as stack:
-            sandboxes = []
-            for network in ("Isolated", "Open", "Open", "Internet"):
-                fields["network"] = network
-                sandboxes.append(await stack.enter_async_context(client.sandbox(prefix="probe", until=None, **fields)))
-            isolated, server, visitor, internet = sandboxes
-            for sandbox in (isolated, server, visitor):
+
+            async def start(network: Literal["Open", "Internet", "Isolated"], *address: str) -> AsyncSandbox:
+                fields["network"], fields["command"] = network, ["python3", "-S", "-c", _SERVE, *address]
+                return await stack.enter_async_context(client.sandbox(prefix="probe", until=None, **fields))
+
+            server, visitor = await start("Open"), await start("Open")
+            for sandbox in (server, visitor):
                 await sandbox.wait(timeout=_START_SECONDS)
             if not await _connects(visitor, server, _PATIENT_SECONDS):
                 text = f"it proves nothing, because even open Sandboxes cannot connect in namespace {server.namespace}"
                 fix = "probe a namespace that has no minimum network and no policy that denies by default"
                 return [error(_CHECK, text, fix)]
+            isolated, internet = (
+                await start("Isolated", server.pod_ip or ""),
+                await start("Internet", server.pod_ip or ""),
+            )
+            await isolated.wait(timeout=_START_SECONDS)
             findings.append(await _try_connections("Isolated", isolated, server, visitor))
             is_allowed = await _wait_unless_forbidden(internet)
             if is_allowed:
@@ -125,6 +143,10 @@ async def _try_connections(network: str, closed: AsyncSandbox, server: AsyncSand
         if network == "Internet" and outgoing:
             fix = f"if {server.pod_ip} is public, add the Pods' range to the operator's --blocked-ranges; or else {fix}"
         return error(_CHECK, f"{subject} {' and '.join(leaks)}", fix)
+    if "True" in (await closed.exec(["python3", "-c", _READ_START], check=True)).stdout:
+        text = f"closed Sandboxes start open: the first connection of {subject} reached an open one, and may last"
+        fix = "start untrusted code with exec, seconds after the start, or use a plugin that closes Pods at once"
+        return warning(_CHECK, text, fix)
     return ok(_CHECK, f"{subject} is cut off from other Pods in both directions, and open ones connect")
 
 

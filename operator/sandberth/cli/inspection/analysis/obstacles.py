@@ -229,7 +229,7 @@ _REMEDIES: Mapping[Rejection, str] = {
     Rejection.CORDONED: "kubectl uncordon {node}",
     Rejection.DISABLED: "remove spec.unschedulable from the NodeCapacity {node}",
     Rejection.NO_ALLOCATABLE_CPU: "its kubelet must report allocatable CPU: kubectl describe node {node}",
-    Rejection.TAINTED: "tolerate the taint in podTemplate.spec.tolerations, or remove it from the node",
+    Rejection.TAINTED: "tolerate the taint in spec.placement.tolerations, or remove it from the node",
     Rejection.NODE_SELECTOR: "add the label to a node, or change spec.placement.nodeSelector",
     Rejection.NODE_AFFINITY: "change the required node affinity of podTemplate.spec.affinity, or label a node to match",
     Rejection.ARCHITECTURE: "add a node of that architecture, or change spec.placement.architecture",

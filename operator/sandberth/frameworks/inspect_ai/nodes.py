@@ -1,0 +1,37 @@
+"""Applies the variables that fit all samples to a cluster's nodes. What a Sandbox manifest sets itself wins."""
+
+from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+from sandberth.client import SandboxFields
+from sandberth.core.quantity import format_bytes
+from sandberth.frameworks.inspect_ai.plan import ConfigError
+from sandberth.frameworks.inspect_ai.section import size_bytes
+from sandberth.kube.shorthand import parse_labels, parse_tolerations
+
+T = TypeVar("T")
+NODE_SELECTOR_VARIABLE = "SANDBERTH_INSPECT_NODE_SELECTOR"
+TOLERATIONS_VARIABLE = "SANDBERTH_INSPECT_TOLERATIONS"
+DISK_VARIABLE = "SANDBERTH_INSPECT_EPHEMERAL_STORAGE"
+
+
+def apply_node_variables(fields: SandboxFields, variables: Mapping[str, str]) -> None:
+    if labels := _parsed(parse_labels, NODE_SELECTOR_VARIABLE, variables):
+        fields["node_selector"] = {**labels, **fields.get("node_selector", {})}
+    if tolerations := _parsed(parse_tolerations, TOLERATIONS_VARIABLE, variables):
+        fields["tolerations"] = [*fields.get("tolerations", ()), *tolerations]
+    disk_bytes = size_bytes(variables.get(DISK_VARIABLE, "").strip(), DISK_VARIABLE)
+    if disk_bytes and "template" not in fields:
+        fields.setdefault("ephemeral_storage", format_bytes(disk_bytes))
+    elif disk_bytes:
+        spec = fields["template"]["spec"]
+        for container in (*spec["containers"], *(spec.get("initContainers") or ())):
+            resources = container["resources"] = container.get("resources") or {}
+            resources["limits"] = {"ephemeral-storage": format_bytes(disk_bytes), **(resources.get("limits") or {})}
+
+
+def _parsed(parse: Callable[[str], T], name: str, variables: Mapping[str, str]) -> T:
+    try:
+        return parse(variables.get(name, ""))
+    except ValueError as error:
+        raise ConfigError(f"{name}: {error}") from error
