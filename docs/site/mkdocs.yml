@@ -8,6 +8,7 @@ use_directory_urls: false  # the pages can be read from a folder, too
 exclude_docs: |
   /site/*.py
   /site/*.yml
+  /examples/harbor/
 extra_css: [site/wide.css]
 hooks: [hooks.py]  # the navigation is docs/README.md; files of the repository that pages link to come along
 strict: true
