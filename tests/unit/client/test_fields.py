@@ -62,7 +62,7 @@ def test_every_sandbox_spec_field_can_be_set_by_a_keyword_argument() -> None:
     assert (spec.resources.cpu, spec.env[0].value, spec.ports[1].protocol) == ("0.500", "b", "UDP")
     annotations = {"a": "1"} | {
         f"sandberth.dev/requires-{name}-field": "true"
-        for name in ("memory-limit", "image-pull-policy", "runtime-class", "allow-privilege-escalation")
+        for name in ("memory-limit", "image-pull-policy", "runtime-class", "allow-privilege-escalation", "tolerations")
     }
     assert body["metadata"] == {"name": "box", "namespace": "lab", "labels": {"l": "1"}, "annotations": annotations}
 

@@ -62,7 +62,7 @@ class Binder:
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
-            if any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
+            if not attempt.node_name and any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
                 self._state.admission.learn_from_quota(attempt.body)
             if is_avoidable(str(error)):
                 self._state.admission.learn_from_rejection(attempt.body["metadata"]["namespace"], str(error))

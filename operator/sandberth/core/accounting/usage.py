@@ -80,7 +80,7 @@ class Usage:
         young, young_burst = _settle(account, report, now_s)
         settled = account.ages.settled
         # An old sample can still include Sandboxes that have just ended.
-        is_empty = report.complete and not (young or settled or account.tombstones)
+        is_empty = (report.complete or account.allocations) and not (young or settled or account.tombstones)
         background = used if is_empty else last.background
         others = account.others.memory if background is None else background
         self._learn(account, report, Resources(report.used.cpu_millicores, used - others), young, now_s)

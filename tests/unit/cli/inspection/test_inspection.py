@@ -155,7 +155,7 @@ def test_explanation_of_a_pending_sandbox_lists_the_node_that_comes_closest_to_f
     assert obstacle.lacking == "n10 lacks 1Gi of memory: 2Gi of 4Gi are taken"
 
 
-def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_was_reserved_since() -> None:
+def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_young_sandboxes_reserve() -> None:
     fleet = a_fleet(a_node(allocatable=an_allocatable(memory_bytes=10 * GIB)))
     fleet.accept_report(a_report(sequence=2, used=a_size(0, 8 * GIB)), NOW_S)
     fleet.ledger.pod_observed(a_pod(requests=Requests(1, GIB, memory_burst_bytes=16 * GIB)))
@@ -164,7 +164,7 @@ def test_explanation_of_the_memory_ceiling_gives_the_use_and_what_was_reserved_s
 
     assert (
         obstacle.lacking
-        == "node-a would use 9Gi of memory, with 1Gi reserved since its report; its ceiling of 8Gi leaves no room"
+        == "node-a would use 9Gi of memory, with 1Gi reserved by young Sandboxes; its ceiling of 8Gi leaves no room"
     )
     assert "best-of-k-memory-ceiling" in obstacle.remedy
 

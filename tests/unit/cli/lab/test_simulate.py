@@ -243,7 +243,7 @@ def test_simulate_replays_a_traces_file_for_each_memory_size(tmp_path):
 
     _, output, _ = run(*arguments.split(), "--traces", str(tmp_path / "traces.json"))
 
-    assert "1Gi 0 0.0% 0.0% 3.9 4 100% optimistic 512Mi 0 100.0% 0.0% 0.0 0 0%" in " ".join(output.split())
+    assert "1Gi 0 0.0% 0.0% 4.0 4 100% optimistic 512Mi 0 100.0% 0.0% 0.0 0 0%" in " ".join(output.split())
 
 
 def test_simulate_memory_scenario_applies_the_ceiling_option_and_repeats_itself_for_a_seed():
