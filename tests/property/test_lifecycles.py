@@ -303,3 +303,23 @@ def test_promises_hold_in_any_order_of_events(half):
     run_state_machine_as_test(
         machine, settings=settings(max_examples=SEQUENCES // 2, stateful_step_count=12, report_multiple_bugs=False)
     )
+
+
+@pytest.mark.parametrize(
+    ("kind", "error", "steps"),
+    [
+        ("cold", None, [("reject", 143)]),
+        ("cold", BUSY, [("remove_pod",), ("change_leader",)]),
+        ("init", None, [("settle",), ("reboot",), ("reconcile", 1, 700)]),
+    ],
+    ids=["rejected after it ran", "deleted before its status was written", "Pending after a reboot"],
+)
+def test_promises_hold_when_the_pod_no_longer_shows_that_it_ran(kind, error, steps):
+    machine = Lifecycle()
+    machine.apply(kind, "Never", error, loses_create=False, runs=True)
+
+    for name, *arguments in steps:
+        getattr(machine, name)(*arguments)
+
+    machine.teardown()
+    assert machine.has_ended == (kind == "cold")

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
+from math import hypot
 from pathlib import Path
 from typing import Any
 
@@ -209,7 +210,7 @@ def test_top_command_shows_the_accounted_resources_and_score_of_each_node(
     assert (row["reported"]["cpu"], row["accounted"]["cpu"], row["used"]["cpu"]) == ("2", "5", "500m")
     assert row["unconfirmed"] == {"cpu": "3", "memory": "1Gi", "count": 1}
     assert (row["sandboxes"], row["freshness"], row["schedulable"]) == (2, "Stale", True)
-    assert row["score"] == round((1 + 5) / (4 * 16), 6), "its report is old, so everything known counts, and no usage"
+    assert row["score"] == round(hypot((1 + 5) / (4 * 16), 3 / 16), 6), "its report is old, so no usage counts"
     assert (answer["nodes"][1]["score"], answer["nodes"][1]["rejection"]) == (None, "Cordoned")
     assert answer["summary"]["sandboxes"] == 2
 

@@ -1,6 +1,7 @@
 """Tests which node reports the operator accepts, in which order, and how they affect a node's score."""
 
 from collections.abc import Callable
+from math import hypot
 
 import pytest
 
@@ -37,7 +38,7 @@ def test_node_score_includes_the_reported_allocation_and_usage(node_group: NodeG
 
     candidate = status["placement"]["candidates"][0]
     assert candidate["accounted"] == "2"
-    assert candidate["score"] == (1 + 2 + 0.5 * 3) / (4 * 4)
+    assert candidate["score"] == round(hypot((1 + 2 + 0.5 * 3) / (4 * 4), 2 / 16), 6)
     assert candidate["reportAgeSeconds"] >= 0
     assert "no fresh report" not in condition(status, "Placed")["message"]
 
@@ -151,7 +152,7 @@ def test_node_without_a_fresh_report_is_chosen_only_if_no_other_node_fits(
     assert "it has no fresh report, and no node that has one was eligible" in condition(last, "Placed")["message"]
 
 
-def test_stale_node_report_is_left_out_of_the_score_until_a_new_one_arrives(
+def test_stale_allocation_is_left_out_of_the_score_until_a_new_one_arrives(
     node_group: NodeGroup, reporter: ManualReporter, objects: Objects
 ) -> None:
     node = node_group.add_node()
@@ -168,6 +169,6 @@ def test_stale_node_report_is_left_out_of_the_score_until_a_new_one_arrives(
 
     # The operator ignores a stale node report and counts only the Pods that it knows from its watch.
     assert candidate["accounted"] == "0"
-    assert candidate["score"] == 1 / (4 * 4)
+    assert candidate["score"] == round(hypot((1 + 0.5 * 4) / (4 * 4), 2 / 16), 6), "its usage counts for longer"
     reporter.report(node, 1, 2, "2")
     assert _candidate(node_group, "again")["accounted"] == "2"

@@ -92,7 +92,7 @@ def test_sandbox_gets_its_node_once_a_scheduling_gate_is_removed(node_group, adm
 
 
 def test_image_locality_uses_the_name_that_admission_gives_the_image(node_group, admission_adds, objects, namespace):
-    image, (node, *_) = f"mirror.example.com/{namespace}:1", node_group.add_nodes(6, cpu="16")
+    image, (node, *_) = f"mirror.example.com/{namespace}:1", node_group.add_nodes(6, cpu="16", memory="64Gi")
     admission_adds("/spec/containers/0/image", image, image)
     node_group.apply("first", an_image_spec() | {"placement": {"preferredNode": node}})
     node_group.running("first")

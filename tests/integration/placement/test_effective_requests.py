@@ -1,6 +1,7 @@
 """Tests how init containers, LimitRanges, RuntimeClasses and extended resources affect a Pod's requests."""
 
 from collections.abc import Callable
+from math import hypot
 from typing import Any
 
 import pytest
@@ -51,7 +52,7 @@ def test_sandbox_with_spec_resources_and_a_pod_template_is_placed_by_spec_resour
     node_group.apply("more", an_image_spec(cpu="1001m"))
 
     assert status["resources"] == {"cpu": "3", "memory": "1Gi"}
-    assert status["placement"]["score"] == 0.75
+    assert status["placement"]["score"] == round(hypot(0.75, 1 / 16), 6)
     assert node_group.container_resources("box")["requests"] == {"cpu": "100m"}
     node_group.refused("more", text="1 OvercommitLimit")
 

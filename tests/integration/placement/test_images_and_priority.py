@@ -36,7 +36,7 @@ def priority_class(objects, namespace, unique_name):
 @pytest.fixture
 def busier_node_with_image(node_group, objects, unique_name):
     """Add two nodes, and return the one that runs a Pod and lists a large image named like the namespace."""
-    node, _ = node_group.add_nodes(2, cpu="16")
+    node, _ = node_group.add_nodes(2, cpu="16", memory="64Gi")
     image = {"names": [f"docker.io/library/{unique_name}:latest"], "sizeBytes": 2 * 10**9}
     objects.patch("Node", node, {"status": {"images": [image]}}, status=True)
     node_group.limit(node)

@@ -22,7 +22,9 @@ Flags = Callable[..., None]
 def test_sandbox_status_records_the_placement_decision_with_flags_candidates_and_scores(
     node_group: NodeGroup, flags: Flags
 ) -> None:
-    flags(best_of_k_sample_size="all", best_of_k_max_overcommit="200", best_of_k_alpha="70")
+    flags(
+        best_of_k_sample_size="all", best_of_k_max_overcommit="200", best_of_k_alpha="0", best_of_k_memory_score="false"
+    )
     light, busy, full = node_group.add_nodes(3, cpu="4")
     node_group.foreign_pod("load", busy, {"cpu": "2"})
     node_group.foreign_pod("filler", full, {"cpu": "4"})
@@ -38,7 +40,7 @@ def test_sandbox_status_records_the_placement_decision_with_flags_candidates_and
         "node": light,
         "score": 0.125,
         "view": "optimistic",
-        "flags": {"k": "all", "overcommitPercent": 200, "alpha": 70, "sampler": "uniform"},
+        "flags": {"k": "all", "overcommitPercent": 200, "alpha": 0, "sampler": "uniform"},
         "sampled": 2,
         "candidates": [
             {"node": light, "score": 0.125, "accounted": "0", "inProgress": 0},
@@ -116,7 +118,7 @@ def test_placed_condition_says_so_if_the_chosen_node_has_no_fresh_report(node_gr
 
     assert placed["status"] == "True"
     assert placed["reason"] == "Placed"
-    assert placed["message"].startswith(f"{node} has the lowest load of 1 compared: score 0.0625, optimistic mode")
+    assert placed["message"].startswith(f"{node} has the lowest load of 1 compared: score 0.0884, optimistic mode")
     assert "no fresh report" in placed["message"]
 
 

@@ -38,6 +38,7 @@ class Kubelets:
         elif fault == "FailedCreatePodSandBox":
             about = {"kind": "Pod", "namespace": namespace, "name": name, "uid": pod["metadata"]["uid"]}
             event = {"apiVersion": "v1", "kind": "Event", "metadata": {"name": about["uid"], "namespace": namespace}}
+            event["count"] = 2  # Once could be a hiccup.
             self._objects.create(event | {"involvedObject": about, "reason": fault, "source": {"component": "kubelet"}})
         else:
             is_final = fault == "StartError"
