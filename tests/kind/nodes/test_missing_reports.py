@@ -101,7 +101,7 @@ def usage_in_the_score(cluster: ClusterDriver, placement: Object, node: str) -> 
 
 
 @pytest.mark.soak
-def test_placement_first_ignores_the_cpu_usage_of_a_node_that_stops_reporting_and_later_avoids_that_node(
+def test_placement_avoids_a_node_that_stops_reporting_and_keeps_its_last_usage(
     cluster: ClusterDriver, namespace: str, flags: FlagsMap, worker: str
 ) -> None:
     (other,) = set(cluster.workers) - {worker}
@@ -109,6 +109,7 @@ def test_placement_first_ignores_the_cpu_usage_of_a_node_that_stops_reporting_an
         {
             "sandbox-placement-id-reconciliation": "true",
             "best-of-k-projected-usage": "false",
+            "best-of-k-memory-score": "false",
             "best-of-k-alpha": str(ALPHA_PERCENT),
             "best-of-k-max-overcommit": str(OVERCOMMIT_PERCENT),
         }
@@ -122,10 +123,8 @@ def test_placement_first_ignores_the_cpu_usage_of_a_node_that_stops_reporting_an
     fresh = place(cluster, namespace)
     signal_processes(cluster, reporter_on(cluster, worker), "STOP")
     try:
-        # Placement ignores the CPU usage in a report that is older than three report intervals.
-        silent = place_when_the_age_is(cluster, namespace, worker, 3 * INTERVAL_SECONDS + 1, 10 * INTERVAL_SECONDS - 1)
-        paused_at = report_of(cluster, worker).version
         cluster.wait(lambda: condition(cluster, worker, "Fresh") == ("False", "Stale"), "a stale report", 120)
+        silent, paused_at = place(cluster, namespace)["placement"], report_of(cluster, worker).version
         cluster.wait(lambda: condition(cluster, worker, "Schedulable") == ("True", "Stale"), "a fallback node", 120)
         stale = [place(cluster, namespace)["placement"] for _ in range(3)]
         wait_for_correct_totals(cluster)
@@ -144,8 +143,8 @@ def test_placement_first_ignores_the_cpu_usage_of_a_node_that_stops_reporting_an
 
     assert fresh["nodeName"] == worker
     assert (usage_in_the_score(cluster, fresh["placement"], worker) or 0) >= 100
-    assert silent["node"] == worker
-    assert usage_in_the_score(cluster, silent, worker) == pytest.approx(0, abs=1)
+    assert silent["node"] == other
+    assert usage_in_the_score(cluster, last_resort["placement"], worker) >= 100
     assert [placement["node"] for placement in stale] == [other] * 3
     assert {each["node"] for placement in stale for each in placement["candidates"]} == {other}
     assert last_resort["nodeName"] == worker
@@ -154,20 +153,6 @@ def test_placement_first_ignores_the_cpu_usage_of_a_node_that_stops_reporting_an
     assert back["nodeName"] == worker
     assert report_of(cluster, worker).version > paused_at
     wait_for_correct_totals(cluster)
-
-
-def place_when_the_age_is(cluster: ClusterDriver, namespace: str, node: str, least: int, most: int) -> Object:
-    """Return the placement of a Sandbox that was placed while the node's report was `least` to `most` seconds old."""
-
-    def decided() -> Object | None:
-        placement: Object = place(cluster, namespace)["placement"]
-        ages = {each["node"]: each.get("reportAgeSeconds", 0) for each in placement["candidates"]}
-        assert ages.get(node, most + 1) <= most, f"no Sandbox was placed in time: {ages}"
-        return placement if ages[node] >= least else None
-
-    found = cluster.wait(decided, f"a placement {least} s after the last report", 60, namespace)
-    assert found is not None
-    return found
 
 
 def delete_pod(cluster: ClusterDriver, pod: Object) -> None:

@@ -44,7 +44,7 @@ def exit_message(pod: PodFacts) -> str:
     """Return how the program of a terminal Pod ended, in words."""
     if pod.phase == "Succeeded":
         return "the program ended with exit code 0"
-    parts = [f"{pod.reason}: {pod.message}".strip(": ")]
+    parts = [f"{pod.reason}: {pod.message}".strip(": ").removesuffix("." if pod.exit_code else "")]
     if pod.exit_code is not None:
         container = f"container {pod.exit_container} ended with " if pod.exit_container else ""
         parts.append(f"{container}exit code {pod.exit_code}")
