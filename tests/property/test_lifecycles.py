@@ -29,6 +29,7 @@ from tests.unit.control.placing.test_claims import SPEC, PoolHarness
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 SEQUENCES = int(os.environ.get("SANDBERTH_SEQUENCES", "400"))
+PARTS = max(2, SEQUENCES // 500)  # Memory grows with the length of a run.
 UID = "uid-box"
 BUSY = ApiError(429, "TooManyRequests", "try again")
 NODES = [a_node(f"node-{letter}", labels={"kubernetes.io/arch": "amd64"}) for letter in "abcd"]
@@ -107,7 +108,7 @@ class Lifecycle(RuleBasedStateMachine):
         self.api.admit = lambda pod: pod["metadata"].update(creationTimestamp=kubelet.BEGAN)
 
     def start_standby(self):
-        self.standby = Harness(a_fleet(*NODES))
+        self.standby = Harness(a_fleet(*NODES), self.leader.state.metrics)
         self.standby.api = self.standby.state.api = self.api
         self.standby.state.rng.seed(0)
         self.deliver()
@@ -295,13 +296,13 @@ class Lifecycle(RuleBasedStateMachine):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(120 + SEQUENCES)
-@pytest.mark.parametrize("half", [0, 1])
-def test_promises_hold_in_any_order_of_events(half):
-    machine = seed(2 * int(os.environ.get("SANDBERTH_SEED", "1")) + half)(Lifecycle)
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("part", range(PARTS))
+def test_promises_hold_in_any_order_of_events(part):
+    machine = seed(PARTS * int(os.environ.get("SANDBERTH_SEED", "1")) + part)(Lifecycle)
 
     run_state_machine_as_test(
-        machine, settings=settings(max_examples=SEQUENCES // 2, stateful_step_count=12, report_multiple_bugs=False)
+        machine, settings=settings(max_examples=SEQUENCES // PARTS, stateful_step_count=12, report_multiple_bugs=False)
     )
 
 

@@ -133,11 +133,11 @@ class FakeApi:
 class Harness:
     """Runs a reconciler on a fake API server. `step` reconciles a Sandbox as one event would."""
 
-    def __init__(self, fleet: Fleet | None = None) -> None:
+    def __init__(self, fleet: Fleet | None = None, metrics: Metrics | None = None) -> None:
         self.api = FakeApi()
         api: Any = self.api
         self.now_s = 1000.0
-        self.state = State(Settings(), api, Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
+        self.state = State(Settings(), api, metrics or Metrics(), fleet=fleet or a_fleet(), now_s=lambda: self.now_s)
         self.handlers = EventHandlers(self.state)
         self.reconciler = SandboxController(self.state, self.handlers)
         self.state.stores.pods.subscribe(self.handlers.apply_pod)
