@@ -58,7 +58,8 @@ def _selector(node_group: NodeGroup, **more: str) -> str:
 
 def _what_if(ask: Ask, node_group: NodeGroup, cpu: str, memory: str, count: int, **labels: str) -> Object:
     size = ("--cpu", cpu, "--memory", memory, "--count", str(count))
-    answer: Object = ask("what-if", *size, "--selector", _selector(node_group, **labels), codes=(0, 1))
+    selectors = (f"--node-selector={label}" for label in _selector(node_group, **labels).split(","))
+    answer: Object = ask("what-if", *size, *selectors, codes=(0, 1))
     assert answer["asked"] == count
     return answer
 

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from sandberth.cli.common.checking import checked_by
-from sandberth.cli.common.labels import Tolerations, labels_of, tolerations_of
+from sandberth.cli.common.labels import NodeSelector, Tolerations, labels_of, tolerations_of
 from sandberth.cli.common.output import Column, Output, OutputOption, print_answer, print_table, printable
 from sandberth.cli.common.question import Context, Kubeconfig, Namespace, OperatorNamespace
 from sandberth.cli.inspection.querying import query_snapshot
+from sandberth.cli.sandboxes.arguments import memory_of
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
 from sandberth.core.wording import counted
 from sandberth.kube import names
@@ -34,7 +35,10 @@ def show_forecast(
     cpu: Annotated[str, typer.Option(help="Nominal CPU of each.")] = "1",
     memory: Annotated[str, typer.Option(help="Memory that each reserves.")] = "1Gi",
     memory_limit: Annotated[str | None, typer.Option(help="Memory that each may use; default: --memory.")] = None,
-    ephemeral_storage: Annotated[str | None, typer.Option(help="Disk that each may fill.")] = None,
+    ephemeral_storage: Annotated[
+        str | None,
+        typer.Option(callback=lambda text: None if text is None else memory_of(text), help="Disk that each may fill."),
+    ] = None,
     tolerations: Tolerations = None,
     runtime_class: Annotated[
         str | None, typer.Option(metavar="NAME", help="Their RuntimeClass, whose overhead and nodes count.")
@@ -43,13 +47,10 @@ def show_forecast(
     selector: Annotated[
         str,
         typer.Option(
-            "--selector",
-            "--node-selector",
-            "-l",
-            callback=checked_by(labels_of),
-            help="Their spec.placement.nodeSelector, KEY=VALUE,...",
+            "--selector", "-l", callback=checked_by(labels_of), help="Their spec.placement.nodeSelector, KEY=VALUE,..."
         ),
     ] = "",
+    node_selector: NodeSelector = None,
     file: Annotated[
         Path | None,
         typer.Option("--filename", "-f", help="A manifest with a Sandbox instead of size and selector; - is stdin."),
@@ -76,7 +77,7 @@ def show_forecast(
         file,
         cpu,
         memory,
-        labels_of(selector),
+        labels_of(selector) | labels_of(",".join(node_selector or ())),
         namespace,
         memory_limit=memory_limit,
         runtime_class=runtime_class,

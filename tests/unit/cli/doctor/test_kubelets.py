@@ -32,3 +32,7 @@ async def test_doctor_names_each_missing_setting_or_says_that_it_could_not_look(
 
     for finding, (severity, fix) in zip(findings, expected, strict=True):
         assert (finding.severity, fix in finding.fix) == (severity, True)
+
+
+async def test_selector_that_matches_no_node_does_not_pass():
+    assert [finding.severity for finding in await check_kubelets(None, [])] == ["skipped"]

@@ -29,6 +29,8 @@ async def check_kubelets(client: Client, nodes: Sequence[Object]) -> list[Findin
         if condition_of(each, "Ready").get("status") == "True"
         and (each["metadata"].get("labels") or {}).get(OS_LABEL, LINUX) == LINUX
     )
+    if not ready:
+        return [Finding(Severity.SKIPPED, _CHECK, "found no ready node to look at", "check --node-selector")]
     asked = ready[:: 1 + len(ready) // _MOST_NODES]
     answers = dict(zip(asked, await asyncio.gather(*(_missing(client, name) for name in asked)), strict=True))
     findings = [
