@@ -43,24 +43,28 @@ def doctor(cluster):
 def test_sandboxes_leave_a_worker_that_cannot_start_them_and_return_after_its_repair(cluster, namespace, what):
     working, bad = cluster.workers
     wish = {"placement": {"preferredNode": bad}, "recovery": "Never"}
+    numbers = itertools.count()
+
+    def node_of_another():
+        name = f"later-{next(numbers)}"
+        cluster.apply(a_sandbox(name, **wish), namespace)
+        node = cluster.wait_for_phase(name, namespace=namespace)["status"]["nodeName"]
+        cluster.kubectl("delete", names.SANDBOXES, name, "--namespace", namespace)
+        return node
+
+    def is_failing():
+        # A missing address may be a hiccup, so it can take further Sandboxes to prove the fault.
+        assert what == "runtime" or node_of_another() == working
+        return condition(cluster, bad, "Schedulable") == ("False", "StartsFailing")
 
     with broken(cluster, bad, what):
         cluster.apply([a_sandbox(f"box-{number}", **wish) for number in range(3)], namespace)
 
         for number in range(3):
             assert cluster.wait_for_phase(f"box-{number}", namespace=namespace)["status"]["nodeName"] == working
-        cluster.wait(lambda: condition(cluster, bad, "Schedulable") == ("False", "StartsFailing"), f"{bad} is failing")
+        cluster.wait(is_failing, f"{bad} is failing")
         assert is_ready(cluster.get("Node", bad))
         assert f"starts fail on {bad};" in doctor(cluster)
 
-    numbers = itertools.count()
-
-    def runs_on_repaired_node():
-        name = f"later-{next(numbers)}"
-        cluster.apply(a_sandbox(name, **wish), namespace)
-        node = cluster.wait_for_phase(name, namespace=namespace)["status"]["nodeName"]
-        cluster.kubectl("delete", names.SANDBOXES, name, "--namespace", namespace)
-        return node == bad
-
-    cluster.wait(runs_on_repaired_node, f"a Sandbox runs on {bad}", 90, namespace)
+    cluster.wait(lambda: node_of_another() == bad, f"a Sandbox runs on {bad}", 90, namespace)
     cluster.wait(lambda: condition(cluster, bad, "Schedulable")[0] == "True", f"{bad} is no longer failing")

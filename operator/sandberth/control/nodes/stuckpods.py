@@ -9,6 +9,7 @@ cluster. So they are listed only while a Pod is waiting, less often as it gets o
 
 import asyncio
 import logging
+import re
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _FAILED = "FailedCreatePodSandBox"
+_ABOUT_NETWORK = re.compile("network|address", re.IGNORECASE)  # Otherwise the container runtime has failed.
 _FIRST_CHECK_SECONDS = 3.0
 _LONGEST_CHECK_SECONDS = 300.0
 _ROUND_SECONDS = 1.0
@@ -92,8 +94,12 @@ class StuckPods:
             or pod.node_uid not in {"", node.facts.uid}
         ):
             return
-        if state.fleet.starts.count_missing_address(node.health, start_of(pod), cause, state.now_s(), times=times):
-            self._waits[pod.uid] = wait._replace(is_counted=True)
+        starts, start = state.fleet.starts, start_of(pod)
+        if not _ABOUT_NETWORK.search(cause):
+            starts.count_failure(node.health, start, cause, state.now_s())
+        elif not starts.count_missing_address(node.health, start, cause, state.now_s(), times=times):
+            return
+        self._waits[pod.uid] = wait._replace(is_counted=True)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if new is not None and new.lacks_network:

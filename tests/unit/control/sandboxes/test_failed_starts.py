@@ -40,13 +40,13 @@ class Cluster(Harness):
 
     def __init__(self, nodes="abcde"):
         super().__init__(a_fleet(*(a_node(name, allocatable=an_allocatable(memory_bytes=GIB)) for name in nodes)))
-        self.events, self.times, self.lists = {}, 1, 0
+        self.events, self.times, self.lists, self.error = {}, 1, 0, "no address"
         self.api.list_pod_events = self.list_pod_events
         self.stuck_pods = StuckPods(self.state)
 
     async def list_pod_events(self, _namespace, reason):
         self.lists += 1
-        return dict.fromkeys(self.events.get(reason, ()), PodEvents("no address", self.times))
+        return dict.fromkeys(self.events.get(reason, ()), PodEvents(self.error, self.times))
 
     async def start(self, name="box", **spec):
         await self.step(self.apply(name, **spec))
@@ -379,6 +379,18 @@ async def test_missing_address_counts_against_a_node_only_if_it_repeats_or_lasts
         cluster.now_s += pause
 
     assert cluster.state.fleet.by_name("a").health.is_failing == is_failing
+
+
+async def test_runtime_that_cannot_set_pods_up_counts_against_its_node_at_once():
+    cluster = Cluster()
+    cluster.error = "failed to create containerd task: runc did not terminate successfully"
+
+    for name in "xy":
+        await cluster.start(name, placement={"preferredNode": "a"})
+        await report_no_address(cluster, name)
+        await cluster.report(RUNS, name)
+
+    assert cluster.state.fleet.by_name("a").health.is_failing
 
 
 def test_node_is_blamed_if_only_init_containers_start_there():
