@@ -117,6 +117,8 @@ def test_chosen_node_fits_and_has_the_lowest_score_of_the_sampled_nodes(
             if node.account.report.used.cpu_millicores * 10 < 9 * node.facts.allocatable.cpu_millicores
         ]
         eligible = idle or eligible
+    large = [node for node in eligible if node.facts.allocatable.cpu_millicores >= requirements.nominal.cpu_millicores]
+    eligible = large or eligible
     line = needed_nodes(fleet, requirements, parameters, NOW_S)
     needed = [node for node in eligible if not line.is_spare(node)]
     eligible = needed or [node for node in line.spare_nodes() if node in eligible][:1]
