@@ -97,7 +97,7 @@ def test_image_locality_uses_the_name_that_admission_gives_the_image(node_group,
     node_group.apply("first", an_image_spec() | {"placement": {"preferredNode": node}})
     node_group.running("first")
 
-    for name in ("a", "b", "c"):
+    for name in ("a", "b"):  # An image of unknown size is worth a lead of two.
         node_group.apply(name)
         assert node_group.running(name)["nodeName"] == node
 
