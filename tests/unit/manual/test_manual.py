@@ -34,7 +34,9 @@ def test_every_source_file_named_in_the_manual_exists() -> None:
 def test_results_in_the_readme_are_those_of_the_performance_page() -> None:
     def results(page: str, columns: tuple[int, int]) -> set[tuple[str, ...]]:
         rows = [line.strip("|").split("|") for line in (ROOT / page).read_text().splitlines() if line.startswith("|")]
-        return {tuple(row[each] for each in columns) for row in rows if len(row) >= 3 and "**" in "".join(row)}
+        return {
+            tuple(row[each].strip(" *") for each in columns) for row in rows if len(row) >= 3 and "**" in "".join(row)
+        }
 
     scorecard, throughput = results("docs/performance.md", (-3, -1)), results("docs/performance.md", (-2, -1))
 
