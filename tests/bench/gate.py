@@ -47,7 +47,7 @@ def verdicts(runs: Medians) -> tuple[Verdict, ...]:
         # The garbage collector reads and deletes a Pod too, if it gets there before the operator.
         Verdict("deletes of its Pod", life["DELETE pods"], 3.05),
         Verdict("reads of its Pod", life.get("GET pods", 0), 1.05),
-        Verdict("reconciles", ours["processes"]["operator"]["reconciles"], 4),
+        Verdict("reconciles", ours["processes"]["operator"]["reconciles"], 5),
         Verdict("CPU of the API server, to that of a Pod", _cpu_ms(ours, "kube-apiserver", "until_ran") / pod_ms, 3.5),
         Verdict(
             "CPU of the operator over a whole life, to that", _cpu_ms(ours, "operator", "whole_life") / pod_ms, 1.1

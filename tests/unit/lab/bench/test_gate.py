@@ -25,7 +25,7 @@ SANDBOX = {
     },
     "processes": {
         "kube-apiserver": {"cpu_ms_until_ran": 10.7},
-        "operator": {"cpu_ms_whole_life": 2.84, "reconciles": 3.1},
+        "operator": {"cpu_ms_whole_life": 2.84, "reconciles": 4.1},
     },
 }
 
@@ -64,7 +64,7 @@ def test_performance_regression_check_accepts_measurements_that_are_within_all_l
         (("requests", "until_ran", "by", "GET sandboxes"), 1, "reads and patches until it runs"),
         (("requests", "whole_life", "by", "DELETE pods"), 3.5, "deletes of its Pod"),
         (("requests", "whole_life", "by", "GET pods"), 1.5, "reads of its Pod"),
-        (("processes", "operator", "reconciles"), 4.1, "reconciles"),
+        (("processes", "operator", "reconciles"), 5.1, "reconciles"),
         (("rates", "placed"), 100.0, "placed a second, to Pods bound"),
     ],
 )
