@@ -50,6 +50,7 @@ class BackgroundLoop:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._process_id = os.getpid()
+        self.generators: set[AsyncGenerator[Any]] = set()  # Those that callers are iterating.
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine and return its result.
@@ -93,6 +94,7 @@ class BackgroundLoop:
         """Cancel running calls, run a last coroutine and end the thread. A later call starts a new thread."""
         with self._lock:
             loop, thread, self._loop, self._thread = self._loop, self._thread, None, None
+            generators, self.generators = self.generators.copy(), set()
         if loop is None or thread is None or self._process_id != os.getpid():
             return
 
@@ -102,6 +104,8 @@ class BackgroundLoop:
                 for task in calls:
                     task.cancel()
                 await asyncio.gather(*calls, return_exceptions=True)
+                # Left to asyncio, nested generators are all closed at once, which logs an error for each.
+                await asyncio.gather(*(each.aclose() for each in generators), return_exceptions=True)
                 await last()
             finally:
                 loop.stop()
@@ -152,6 +156,8 @@ def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S
     async def next_item() -> S:
         return await source.__anext__()
 
+    if isinstance(source, AsyncGenerator):
+        loop.generators.add(source)
     try:
         while True:
             try:
@@ -160,7 +166,8 @@ def iterate(loop: BackgroundLoop, source: AsyncIterator[S], convert: Callable[[S
                 return
             yield convert(item)
     finally:
-        if isinstance(source, AsyncGenerator):
+        if isinstance(source, AsyncGenerator) and source in loop.generators:
+            loop.generators.discard(source)
             loop.call(source.aclose())
 
 

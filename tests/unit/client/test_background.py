@@ -7,12 +7,12 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from pathlib import Path
 
 import pytest
 
-from sandberth.client.background import BackgroundLoop, _Threads
+from sandberth.client.background import BackgroundLoop, _Threads, iterate
 from sandberth.client.blocking import Client
 from sandberth.kube.api.errors import Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess
@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 
 INTERRUPTED = """
 import asyncio, os, signal, sys
-from sandberth.client.background import BackgroundLoop
+from sandberth.client.background import BackgroundLoop, iterate
 
 async def work():
     try:
@@ -41,7 +41,7 @@ except KeyboardInterrupt:
 
 OUTLIVING = """
 import asyncio, threading
-from sandberth.client.background import BackgroundLoop
+from sandberth.client.background import BackgroundLoop, iterate
 
 async def resolve_host():
     return await asyncio.get_running_loop().getaddrinfo("localhost", 443)
@@ -248,3 +248,30 @@ def test_client_raises_an_error_when_used_in_a_forked_child() -> None:
 
     assert child.exitcode == 7
     client.close()
+
+
+def test_closing_the_loop_closes_unfinished_generators_without_errors(caplog):
+    closed = []
+
+    async def inner():
+        try:
+            yield "line"
+        finally:
+            await asyncio.sleep(0)
+            closed.append("stream")
+
+    async def outer():
+        async with aclosing(inner()) as lines:
+            async for line in lines:
+                yield line
+
+    async def last():
+        closed.append("connection")
+
+    loop, threads = BackgroundLoop(), set(threading.enumerate())
+    lines = iterate(loop, outer(), str)
+    assert next(lines) == "line"
+    loop.close(last)
+    lines.close()
+    assert (closed, caplog.text) == (["stream", "connection"], "")
+    assert set(threading.enumerate()) <= threads
