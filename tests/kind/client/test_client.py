@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TypedDict
 
@@ -24,6 +25,7 @@ from sandberth import (
     SandboxNotFound,
     SandboxNotRunning,
 )
+from sandberth.client import SandboxEnded
 from sandberth.kube import names
 from tests.kind.driver import IMAGE, SLEEPING, ClusterDriver
 from tests.kind.resources import a_container
@@ -153,7 +155,8 @@ def test_client_can_follow_sandbox_logs_and_read_them_after_the_sandbox_ends(cli
     with client.sandbox(image=IMAGE, command=["sh", "-c", counting], until="running", **SMALL) as sandbox:
         lines = sandbox.logs(follow=True)
         assert next(lines) == "line 1"
-        sandbox.exec(["touch", "/tmp/go"])
+        with suppress(SandboxEnded):  # On a busy node, the program may end before the exit code arrives.
+            sandbox.exec(["touch", "/tmp/go"])
         assert list(lines) == ["line 2", "line 3", "end"]
         sandbox.wait("finished")
         assert sandbox.logs() == "line 1\nline 2\nline 3\nend"
