@@ -23,6 +23,7 @@ class FakeCluster:
     """Stands in for the client. `leaks` holds the networks, from and to, between which the plugin blocks nothing."""
 
     allows_internet: bool = True
+    has_node: bool = True
     starts_open: str = ""
     leaks: tuple[tuple[str, str], ...] = ()
     dns_server: str = "10.96.0.10"
@@ -46,6 +47,8 @@ class FakeSandbox:
     node = "node-a"
 
     async def wait(self, **_):
+        if not self.cluster.has_node:
+            raise SandboxNotPlaced("team", "probe", "waits", reason=names.PlacedReason.NO_ELIGIBLE_NODE)
         if self.network == "Internet" and not self.cluster.allows_internet:
             raise SandboxNotPlaced("team", "probe", "waits", reason=names.PlacedReason.INTERNET_NOT_ALLOWED)
 
@@ -86,6 +89,7 @@ async def test_probe_passes_both_closed_networks_and_dns_on_a_healthy_cluster():
         (FakeCluster(leaks=(("Internet", "Open"),)), ERROR, "--blocked-ranges"),
         (FakeCluster(leaks=(("Open", "Internet"),)), ERROR, "an Internet Sandbox on node-a was reached"),
         (FakeCluster(starts_open="Isolated"), WARNING, "closed Sandboxes start open"),
+        (FakeCluster(has_node=False), ERROR, "--toleration"),
         (FakeCluster(allows_internet=False), SKIPPED, f"{names.ALLOW_INTERNET_LABEL}=true"),
         (FakeCluster(dns_answers=()), WARNING, "does not answer even an open Sandbox"),
         (FakeCluster(dns_answers=("Open", "Internet", "Isolated")), WARNING, "answers an Isolated Sandbox"),

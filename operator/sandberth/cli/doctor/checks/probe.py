@@ -112,6 +112,8 @@ async def probe_network(client: AsyncClient, image: str, placement: SandboxField
             findings += await _try_dns(visitor, isolated, internet if is_allowed else None)
     except SandberthError as failure:
         fix = "correct that, or choose a --probe-image with python3"
+        if isinstance(failure, SandboxNotPlaced) and failure.reason == PlacedReason.NO_ELIGIBLE_NODE:
+            fix = "compare --node-selector and --toleration with the nodes' labels and taints, or make room"
         findings.append(error(_CHECK, f"it could not run: {failure}", fix))
     return findings
 
