@@ -73,12 +73,12 @@ async def steady(cluster: LocalCluster) -> None:
         print_result(f"at rest, {name}", f"{memory[name] / MIB:.0f} MiB, {share:.1%} of a core")
 
 
-async def restart(cluster: LocalCluster, burst: Burst) -> None:
+async def restart(cluster: LocalCluster, burst: Burst, title: str, *options: str) -> None:
     """Print how long a restarted operator takes to be ready, and then to place Sandboxes."""
     await asyncio.to_thread(services.stop, cluster, services.OPERATOR)
     began = time.monotonic()
-    await asyncio.to_thread(services.start_operator, cluster)
-    print_result("operator restart, until it is ready", f"{time.monotonic() - began:.1f} s")
+    await asyncio.to_thread(services.start_operator, cluster, *options)
+    print_result(f"{title}, until it is ready", f"{time.monotonic() - began:.1f} s")
     waits, end = [], time.monotonic() + AFTER_RESTART_SECONDS
     while (began := time.monotonic()) < end:
         await until_placed(burst, await create_one(burst))
@@ -126,7 +126,8 @@ async def measure(cluster: LocalCluster, many: int) -> None:
                 print_result(f"{many:,} Sandboxes until all run", f"{seconds:.0f} s, {many / seconds:.0f} a second")
                 await steady(cluster)
             print_result("operator, largest memory", f"{max(seen) / MIB:.0f} MiB")
-            await restart(cluster, burst)
+            await restart(cluster, burst, "restart with leader election", "--lease-duration=15s")
+            await restart(cluster, burst, "restart without it")
             seen.clear()
             async with in_background(peak(cluster, seen)):
                 await storm(cluster, burst)
