@@ -312,8 +312,14 @@ def test_promises_hold_in_any_order_of_events(part):
         ("cold", None, [("reject", 143)]),
         ("cold", BUSY, [("remove_pod",), ("change_leader",)]),
         ("init", None, [("settle",), ("reboot",), ("reconcile", 1, 700)]),
+        ("init", None, [("reboot",), *[("change_leader",), ("settle",)] * 2]),
     ],
-    ids=["rejected after it ran", "deleted before its status was written", "Pending after a reboot"],
+    ids=[
+        "rejected after it ran",
+        "deleted before its status was written",
+        "Pending after a reboot",
+        "rebooted before its status was written",
+    ],
 )
 def test_promises_hold_when_the_pod_no_longer_shows_that_it_ran(kind, error, steps):
     machine = Lifecycle()

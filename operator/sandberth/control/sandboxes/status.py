@@ -145,6 +145,8 @@ def pod_status(
         phase = Phase.TERMINATING
     placement, old_node = _placement_of(status, pod, attempt, record), status.node_name
     started_at = moment(pod.started_at) if phase is not Phase.STARTING and pod.ran else None
+    if pod.main_ran and pod.started_at is None:
+        started_at = stamp.now  # After a reboot the Pod no longer shows its start, and later leaders must know of it.
     if status.started_at is not None and status.placement is not None and status.placement.attempt == attempt:
         started_at = status.started_at  # A container's restart does not change when the Sandbox started.
     if pod.ran and started_at is None:
