@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 
 INTERRUPTED = """
 import asyncio, os, signal, sys
-from sandberth.client.background import BackgroundLoop, iterate
+from sandberth.client.background import BackgroundLoop
 
 async def work():
     try:
@@ -41,7 +41,7 @@ except KeyboardInterrupt:
 
 OUTLIVING = """
 import asyncio, threading
-from sandberth.client.background import BackgroundLoop, iterate
+from sandberth.client.background import BackgroundLoop
 
 async def resolve_host():
     return await asyncio.get_running_loop().getaddrinfo("localhost", 443)
