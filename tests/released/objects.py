@@ -170,6 +170,34 @@ def add_unbound_pods(objects):
     wait_for(lambda: reasons() == ["Unschedulable"] * 2)
 
 
+def add_pod_that_was_unbound(objects):
+    """Add a Sandbox whose Pod was bound after it had asked for a node, and so still avoids full nodes."""
+    sandboxes = a_home(objects, "bound-late")
+    labels = {"arrived": "true"}
+    sandboxes.apply(placement={"nodeSelector": labels})
+    wait_for(sandboxes.pod, what="an unbound Pod")
+    objects.patch("Node", NODE, {"metadata": {"labels": labels}})
+    sandboxes.has_phase("Running")
+
+
+def add_evictions(objects):
+    """Add a Sandbox that was evicted four times because its node ran short."""
+    sandboxes = a_home(objects, "evicted")
+    sandboxes.apply(placement=on(NODE))
+    for _ in range(4):
+        sandboxes.has_phase("Running")
+        evicted = evict(sandboxes)
+        sandboxes.has_new_pod(evicted, seconds=90)
+    sandboxes.has_phase("Running")
+
+
+def evict(sandboxes):
+    """Write the status of a Pod that its kubelet has evicted, and return the Pod's UID."""
+    status = {"phase": "Failed", "reason": "Evicted", "message": "The node was low on resource: memory."}
+    pod = sandboxes.objects.patch("Pod", "box", {"status": status}, sandboxes.namespace, status=True)
+    return pod["metadata"]["uid"]
+
+
 def _add_pool(sandboxes, fields, *, start):
     objects, namespace = sandboxes.objects, sandboxes.namespace
     spec = SMALL | {"command": ["run"], "placement": on(NODE)} | fields
@@ -204,8 +232,10 @@ def record(folder):
             add_runtime_class(objects)
             add_failing_node(cluster, objects)
             add_unbound_pods(objects)
+            add_pod_that_was_unbound(objects)
+            add_evictions(objects)
             reporter.process.send_signal(signal.SIGUSR1)
-            node_is_seen_as(objects, sandboxes=15, unconfirmed=0)
+            node_is_seen_as(objects, sandboxes=17, unconfirmed=0)
         finally:
             reporter.kill()
             operator.kill()

@@ -175,6 +175,12 @@ def assert_unbound_pods_run_once_their_node_arrives(upgrade_cluster):
     wait_for(lambda: pods("Running") == unbound, what="the stored Pods run")
 
 
+def assert_fifth_eviction_fails_the_sandbox(sandboxes):
+    assert sandboxes.status()["placement"]["evictions"] == 4
+    released.evict(sandboxes)
+    sandboxes.has_phase("Failed")
+
+
 def pools_and_suspension_still_work(sandboxes):
     """Check that a stored warm Pod can be claimed, a claimed Pod is deleted with its Sandbox, and resuming works."""
     for namespace in released.POOLS:
@@ -220,6 +226,8 @@ def test_operator_manages_objects_stored_by_an_earlier_release_without_rewriting
             assert_runtime_class_is_kept(Sandboxes(upgrade_cluster.objects, "runtime"))
         if has_unbound_pods:
             assert_unbound_pods_run_once_their_node_arrives(upgrade_cluster)
+        if upgrade_cluster.objects.get("Namespace", "evicted"):
+            assert_fifth_eviction_fails_the_sandbox(Sandboxes(upgrade_cluster.objects, "evicted"))
     finally:
         program.kill()
 
