@@ -12,6 +12,9 @@ import codecs
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from difflib import get_close_matches
+from fractions import Fraction
+from functools import cache
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
@@ -31,7 +34,11 @@ OVERCOMMIT = "best-of-k-max-overcommit"
 _LOW_PERCENT = 50
 _SHOWN_LIMIT = 200
 _STAYS = "; it stays at "
+_SIMILARITY = 0.8
+_DECIMAL = re.compile(r"(?P<number>[0-9]{0,9}\.?[0-9]{1,9}) ?(?P<unit>[%x]?)")
+_MAX_FACTOR = 10  # A number with a point is taken for a factor up to this size, and for a percentage above it.
 
+_IN_PERCENT = object()  # Marks a field's type.
 _TRUE = frozenset({"true", "1", "yes", "on"})
 _FALSE = frozenset({"false", "0", "no", "off"})
 
@@ -55,7 +62,7 @@ def _boolean(value: Any) -> bool:
         return True
     if text in _FALSE:
         return False
-    raise ValueError("must be one of true, false, 1, 0, yes, no, on, off")
+    raise ValueError(text)
 
 
 def _integer(value: Any) -> int:
@@ -63,21 +70,16 @@ def _integer(value: Any) -> int:
         return value
     text = _text(value)
     if not re.fullmatch(r"[+-]?[0-9]{1,100}", text):
-        raise ValueError("must be a whole number")
+        raise ValueError(text)
     return int(text)
 
 
 def _sample_size(value: Any) -> Any:
-    if _word(value) == "all":
-        return "all"
-    try:
-        return _integer(value)
-    except ValueError:
-        raise ValueError('must be a whole number from 1, or "all"') from None
+    return "all" if _word(value) == "all" else _integer(value)
 
 
 Switch = Annotated[bool, BeforeValidator(_boolean)]
-Percent = Annotated[int, BeforeValidator(_integer)]
+Percent = Annotated[int, BeforeValidator(_integer), _IN_PERCENT]
 Count = Annotated[int, BeforeValidator(_integer)]
 
 
@@ -151,6 +153,9 @@ class Flags(BaseModel):
 
 
 KEYS = frozenset(_key(name) for name in Flags.model_fields)
+_PERCENT_KEYS = frozenset(_key(name) for name, field in Flags.model_fields.items() if _IN_PERCENT in field.metadata)
+# People leave out a key's first words, as in `sample-size`.
+_KEYS_BY_ENDING = {key.split("-", skipped)[-1]: key for key in sorted(KEYS) for skipped in range(key.count("-") + 1)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +178,9 @@ class Problem:
     def last_good(self, event_message: str) -> str | None:
         """Return the value in force from the Event of an operator before 0.2.0, or None for an unrelated Event."""
         claim, stays, value = event_message.rpartition(_STAYS)
-        return value if stays and claim == self.claim else None
+        # That operator may describe the error in other words.
+        is_about_this = claim.startswith(f"{self.key}={short(self.value)}: ")
+        return value if stays and is_about_this else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +209,18 @@ def low_overcommit(name: str, percent: int | None) -> str | None:
         return None
     fix = f"For a factor of {percent}, set {percent * 100}"
     return f"{name}={percent} is in percent: only {percent} % of a node's CPU is used. {fix}"
+
+
+def nearest_key(unknown: str) -> str | None:
+    """Return the flag that an unknown key probably means."""
+    endings = get_close_matches(_key(unknown.lower()), _KEYS_BY_ENDING, n=1, cutoff=_SIMILARITY)
+    return _KEYS_BY_ENDING[endings[0]] if endings else None
+
+
+def suggestion(unknown: str) -> str:
+    """Return the words that follow an unknown key in a message, or "" if no flag resembles it."""
+    key = nearest_key(unknown)
+    return f" (did you mean {key}?)" if key else ""
 
 
 def short(text: str | None) -> str:
@@ -273,5 +292,46 @@ def _bad_values(values: Mapping[str, str]) -> dict[str, str]:
     try:
         Flags.model_validate(values)
     except ValidationError as error:
-        return {str(item["loc"][0]): item["msg"].removeprefix("Value error, ") for item in reversed(error.errors())}
+        keys = {str(item["loc"][0]) for item in error.errors()}
+        return {key: _requirement(key, values[key]) for key in keys}
     return {}
+
+
+@cache
+def _schemas() -> Mapping[str, Mapping[str, Any]]:
+    schemas: Mapping[str, Mapping[str, Any]] = Flags.model_json_schema()["properties"]
+    return schemas
+
+
+def _requirement(key: str, rejected: str) -> str:
+    """Return the message that says which values a flag takes."""
+    schema = _schemas()[key]
+    choices = ", or ".join(_valid_values(choice) for choice in schema.get("anyOf", [schema]))
+    if key not in _PERCENT_KEYS:
+        return f"must be {choices}"
+    meant = _meant_percent(rejected)
+    is_valid = meant is not None and schema["minimum"] <= meant <= schema["maximum"]
+    advice = f", so write {meant}" if is_valid else ""
+    return f"must be {choices}, in percent{advice}"
+
+
+def _valid_values(schema: Mapping[str, Any]) -> str:
+    if schema["type"] == "boolean":
+        return "one of true, false, 1, 0, yes, no, on, off"
+    if schema["type"] == "integer":
+        return f"a whole number from {schema['minimum']} to {schema['maximum']}"
+    if "const" in schema:
+        return f'"{schema["const"]}"'
+    return f"one of {', '.join(schema['enum'])}"
+
+
+def _meant_percent(rejected: str) -> int | None:
+    """Return the whole percentage that a value such as 0.5, 4x or 50% stands for."""
+    found = _DECIMAL.fullmatch(_word(rejected))
+    if found is None:
+        return None
+    number = Fraction(found["number"])
+    has_point_only = "." in found["number"] and not found["unit"]
+    is_factor = found["unit"] == "x" or (has_point_only and number <= _MAX_FACTOR)
+    percent = number * 100 if is_factor else number
+    return int(percent) if percent.denominator == 1 else None

@@ -10,7 +10,7 @@ import yaml
 from sandberth.core.accounting.modes import AccountingMode
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.sampling import Sampler
-from sandberth.flags import KEYS, Flags, read, read_configmap
+from sandberth.flags import KEYS, Flags, nearest_key, read, read_configmap
 from tests.wrongflags import WRONG
 
 OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
@@ -155,8 +155,10 @@ def test_invalid_flag_keeps_its_last_valid_value_and_is_reported_once(key: str, 
     [
         (OPTIMISTIC, "maybe", "one of true, false"),
         (K, "many", '"all"'),
-        (K, "0", "greater than or equal to 1"),
-        (R, "99999999999", "less than or equal to 10000"),
+        (K, "0", 'must be a whole number from 1 to 1000000, or "all"'),
+        (R, "99999999999", "must be a whole number from 1 to 10000, in percent"),
+        (CAP, "0", "must be a whole number from 1 to 1000000"),
+        (SAMPLER, "dice", "must be one of uniform, deck"),
         (ALPHA, "half", "whole number"),
     ],
 )
@@ -164,6 +166,59 @@ def test_invalid_flag_message_describes_the_valid_values(flags: Flags, key: str,
     (problem,) = read({key: text}, flags).problems
 
     assert said in problem.message
+
+
+@pytest.mark.parametrize(("value", "keys"), WRONG.values(), ids=WRONG.keys())
+def test_message_about_any_invalid_value_is_in_our_words(flags: Flags, value: str, keys: frozenset[str]) -> None:
+    for problem in read(dict.fromkeys(keys, value), flags).problems:
+        assert problem.message.startswith(("must be a whole number from", "must be one of"))
+        assert ("in percent" in problem.message) == (problem.key in {R, ALPHA, TARGET, CEILING})
+
+
+@pytest.mark.parametrize(
+    ("key", "text", "ending"),
+    [
+        *((key, text, ", so write 50") for key in (R, ALPHA, TARGET, CEILING) for text in ("0.5", ".5", "50%", "50 %")),
+        (ALPHA, "50.0", ", so write 50"),
+        (ALPHA, "0.07", ", so write 7"),
+        (R, "4x", ", so write 400"),
+        (R, "1.5", ", so write 150"),
+        (CEILING, "1.5", ""),
+        (CEILING, "120%", ""),
+        (CEILING, "0.5%", ""),
+    ],
+)
+def test_factor_or_percent_sign_is_answered_with_the_percentage_if_that_is_valid(flags, key, text, ending):
+    (problem,) = read({key: text}, flags).problems
+
+    assert problem.message.endswith(f"in percent{ending}")
+
+
+def test_last_good_value_is_read_from_the_event_of_an_operator_with_other_wording(flags: Flags) -> None:
+    (problem,) = read({ALPHA: "lots"}, flags).problems
+
+    assert problem.last_good(f"{ALPHA}=lots: must be a whole number; it stays at 70") == "70"
+    assert problem.last_good(f"{ALPHA}=lotsa: must be a whole number; it stays at 70") is None
+
+
+@pytest.mark.parametrize("key", sorted(KEYS))
+def test_key_without_its_prefix_leads_to_its_flag(key: str) -> None:
+    assert nearest_key(re.sub("^(best-of-k|sandbox-placement|max)-", "", key)) == key
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("best-of-k-sampel-size", K),
+        ("SAMPLE_SIZE", K),
+        ("overcomit", R),
+        ("optimistic-accounting", OPTIMISTIC),
+        ("best-of-k-can-fit", None),
+        ("", None),
+    ],
+)
+def test_misspelt_key_leads_to_a_flag_only_if_one_resembles_it(typed: str, meant: str | None) -> None:
+    assert nearest_key(typed) == meant
 
 
 @pytest.mark.parametrize(("value", "keys"), WRONG.values(), ids=WRONG.keys())

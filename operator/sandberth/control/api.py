@@ -132,7 +132,10 @@ class Api:
             await self._write("create", "configmaps", self._post(configmap_path(namespace), body))
 
     async def patch_configmap(
-        self, body: Mapping[str, Any], annotations: Mapping[str, str], data: Mapping[str, str | None] | None = None
+        self,
+        body: Mapping[str, Any],
+        annotations: Mapping[str, str | None],
+        data: Mapping[str, str | None] | None = None,
     ) -> dict[str, Any]:
         """Change annotations and keys of a ConfigMap. Fails with a conflict unless this version is current."""
         metadata = body["metadata"]

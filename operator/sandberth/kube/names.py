@@ -59,6 +59,8 @@ PROGRAM_ANNOTATION: Final = f"{PREFIX}program"
 RESYNC_ANNOTATION: Final = f"{PREFIX}resync"
 # On the status ConfigMap, this annotation holds the resourceVersion of the flags ConfigMap that was last applied.
 OBSERVED_VERSION_ANNOTATION: Final = f"{PREFIX}observed-version"
+# On the status ConfigMap, this annotation lists the invalid values and unknown keys of the flags ConfigMap, if any.
+IGNORED_FLAGS_ANNOTATION: Final = f"{PREFIX}ignored-flags"
 # An annotation on the operator's namespace allows host features, such as hostPath, in Sandboxes.
 HOST_FEATURES_ANNOTATION: Final = f"{PREFIX}allowed-host-features"
 # This label marks the Pod of a closed Sandbox. Its value is Internet or Isolated, and Sandberth's

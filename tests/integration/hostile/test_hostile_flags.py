@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from hack.generate.flags import installed
-from sandberth.flags import KEYS
+from sandberth.flags import KEYS, suggestion
 from sandberth.flags import Flags as FlagValues
 from sandberth.kube import names
 from tests.integration.support.applying import Kubectl
@@ -134,7 +134,7 @@ def test_misspelt_flag_key_is_ignored_and_named_in_an_event(
     configmap(data={key: "7", "best-of-k-max-overcommit": "350"})
 
     wait_for(lambda: events.messages("UnknownFlag"), what="the Event")
-    assert events.messages("UnknownFlag") == [f"unknown flags are ignored: {key}"]
+    assert events.messages("UnknownFlag") == [f"unknown flags are ignored: {key}{suggestion(key)}"]
     wait_for(lambda: _in_force(operator) == before | {"best-of-k-max-overcommit": "350"}, what="the other key applies")
 
 

@@ -64,6 +64,7 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
     moment["stale"] = {"count": 1, "names": [text]}
     moment["view"] = text
     moment["flags"] = [{"key": text, "value": text, "default": text, "meaning": text}]
+    moment["ignoredFlags"] = [text]
     candidates = [[text, 0.1, text, 1, 3]]
     moment["placements"] = [
         a_placement(2, namespace=text, name=text, node=text, message=text, view=text, candidates=candidates),
@@ -81,6 +82,7 @@ def test_dashboard_renders_markup_and_scripts_in_its_data_as_plain_text(
             shown = visitor.page.locator("body").inner_text()
             # The injected markup must appear as plain text in the nodes, the leader, decisions, candidates and flags.
             assert shown.count(text) >= 12
+            assert text in visitor.page.locator("#ignored-flags:visible").inner_text()
             assert visitor.page.evaluate("window.pwned") is None
             assert visitor.page.locator("img, script[src], iframe, a[href^=javascript]").count() == 0
             assert visitor.page.locator("script").count() == 1

@@ -192,7 +192,9 @@ def test_unknown_flag_key_causes_only_one_warning_event(
         _set(objects, {"best-of-k-alpha": "bad"})
         wait_for(lambda: events.messages("InvalidFlag"), what="a later warning")
 
-        assert events.messages("UnknownFlag") == ["unknown flags are ignored: best-of-k-sampel-size"]
+        assert events.messages("UnknownFlag") == [
+            "unknown flags are ignored: best-of-k-sampel-size (did you mean best-of-k-sample-size?)"
+        ]
     finally:
         _set(objects, {"best-of-k-sampel-size": None})
 
@@ -279,6 +281,22 @@ def test_flags_missing_from_a_replaced_configmap_keep_the_values_set_at_installa
         objects.patch("ConfigMap", names.FLAGS_CONFIGMAP, {"metadata": metadata}, names.NAMESPACE)
 
 
+def test_status_configmap_shows_a_rejected_value_until_it_is_corrected(objects: Objects, flags: Flags) -> None:
+    def ignored() -> str | None:
+        status = objects.get("ConfigMap", names.FLAGS_STATUS_CONFIGMAP, names.NAMESPACE)
+        return status["metadata"]["annotations"].get(names.IGNORED_FLAGS_ANNOTATION)
+
+    flags(best_of_k_memory_score="false")
+
+    _set(objects, {"best-of-k-memory-score": "enabled"})
+
+    message = "best-of-k-memory-score=enabled: must be one of true, false, 1, 0, yes, no, on, off; it stays at false"
+    wait_for(lambda: ignored() == message, what="the rejected value")
+    assert _published(objects) == installed() | {"best-of-k-memory-score": "false"}
+    flags(best_of_k_memory_score="true")
+    wait_for(lambda: ignored() is None, what="the annotation is removed")
+
+
 def _published(objects):
     return objects.get("ConfigMap", names.FLAGS_STATUS_CONFIGMAP, names.NAMESPACE).get("data")
 
@@ -334,7 +352,10 @@ def test_flags_command_shows_each_value_its_source_and_any_problem(
     shown = {flag["key"]: flag for flag in document["flags"]}
     assert {key: flag["default"] for key, flag in shown.items()} == FlagValues().by_key()
     assert {key: flag["value"] for key, flag in shown.items()} == _in_force(operator)
-    assert shown["best-of-k-max-overcommit"]["problem"] == {"value": "lots", "message": "must be a whole number"}
+    assert shown["best-of-k-max-overcommit"]["problem"] == {
+        "value": "lots",
+        "message": "must be a whole number from 1 to 10000, in percent",
+    }
     assert document["unknown"] == {"best-of-k-sampel-size": "5"}
     for result in (table, as_json):
         assert result.returncode == 0

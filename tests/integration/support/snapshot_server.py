@@ -79,6 +79,7 @@ def a_snapshot(*rows: list[Any], **fields: Any) -> Snapshot:
             for key, value in Flags().by_key().items()
         ],
         "nodes": {"fields": list(FIELDS), "rows": list(rows)},
+        "ignoredFlags": [],
         "pools": [],
         "placements": [],
         **fields,

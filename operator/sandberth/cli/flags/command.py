@@ -1,6 +1,5 @@
 """`sandberth flags`: shows, validates and changes the feature flags."""
 
-import difflib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -104,6 +103,8 @@ def show_flags(
 
     Example: sandberth flags set best-of-k-sample-size=5
     """
+    from sandberth.flags import suggestion  # noqa: PLC0415
+
     if call.invoked_subcommand is not None:
         _reject_options_before(call)
         return
@@ -116,7 +117,7 @@ def show_flags(
     for problem in reading.problems:
         typer.echo(f"sandberth: {printable(problem.claim)}; the operator keeps the last good value", err=True)
     for key in reading.unknown:
-        typer.echo(f"sandberth: {printable(key)} is not a known flag{_suggestion(key)}", err=True)
+        typer.echo(f"sandberth: {printable(key)} is not a known flag{suggestion(key)}", err=True)
     for warning in filter(None, (reading.warning, *state.warnings)):
         typer.echo(f"sandberth: {warning}", err=True)
     flags = described(state, reading)
@@ -209,7 +210,7 @@ def unset_flags(
 
 def checked(settings: Iterable[str]) -> dict[str, str]:
     """Parse KEY=VALUE texts into normalised flags. Raises BadParameter for an invalid one."""
-    from sandberth.flags import Flags, read  # noqa: PLC0415
+    from sandberth.flags import Flags, read, suggestion  # noqa: PLC0415
 
     changes = {}
     for text in settings:
@@ -219,20 +220,13 @@ def checked(settings: Iterable[str]) -> dict[str, str]:
         changes[key] = value
     reading = read(changes, Flags())
     for key in reading.unknown:
-        raise typer.BadParameter(f"{key!r} is not a known flag{_suggestion(key)}. `sandberth flags` shows all")
+        raise typer.BadParameter(f"{key!r} is not a known flag{suggestion(key)}. `sandberth flags` shows all")
     for problem in reading.problems:
         raise typer.BadParameter(problem.claim)
     if reading.warning:
         typer.echo(f"sandberth: warning: {reading.warning}", err=True)
     normalised = reading.flags.by_key()
     return {key: normalised[key] for key in changes}
-
-
-def _suggestion(key: str) -> str:
-    from sandberth.flags import KEYS  # noqa: PLC0415
-
-    close = difflib.get_close_matches(key, sorted(KEYS), n=1, cutoff=0.8)
-    return f" (did you mean {close[0]}?)" if close else ""
 
 
 def _apply(

@@ -7,7 +7,7 @@ import typer
 
 from sandberth.cli.common.checking import checked_by
 from sandberth.cli.common.labels import labels_of
-from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, print_answer, table_lines
+from sandberth.cli.common.output import Cell, Column, Output, OutputOption, Styled, one_line, print_answer, table_lines
 from sandberth.cli.common.question import Context, Kubeconfig, OperatorNamespace
 from sandberth.cli.inspection.querying import query_snapshot
 from sandberth.core.quantity import bytes_text, cores_text, format_bytes, format_cpu
@@ -113,7 +113,7 @@ def show_top(
         if watch:
             from sandberth.cli.inspection.live import show_live  # noqa: PLC0415
 
-            await show_live(snapshot, interval, lambda: node_table.lines(snapshot))
+            await show_live(snapshot, interval, lambda: node_table.live_lines(snapshot))
         else:
             node_table.print(snapshot)
 
@@ -153,6 +153,10 @@ class NodeTable:
             "flags": snapshot.state.flags.by_key(),
         }
         print_answer(self._output, (), (), document, (f"node/{row.name}" for row in rows))
+
+    def live_lines(self, snapshot: "ClusterSnapshot") -> list[str]:
+        """Return the table with the flags' problems, which stderr would show only when the command ends."""
+        return [*self.lines(snapshot), *map(one_line, snapshot.flag_problems)]
 
     def lines(self, snapshot: "ClusterSnapshot") -> list[str]:
         rows = self._rows(snapshot)

@@ -18,6 +18,7 @@ from sandberth.flags import (
     annotations_of,
     read_configmap,
     short,
+    suggestion,
 )
 from sandberth.kube import names
 from sandberth.kube.api.installedflags import read_installed_flags
@@ -105,10 +106,11 @@ class FlagSource:
             for problem in reading.problems
         ]
         if reading.unknown:
-            shown = ", ".join(short(key) for key in reading.unknown[:_UNKNOWN_SHOWN])
+            shown = ", ".join(short(key) + suggestion(key) for key in reading.unknown[:_UNKNOWN_SHOWN])
             more = len(reading.unknown) - _UNKNOWN_SHOWN
             text = f"{shown} and {more} more" if more > 0 else shown
             problems.append((_UNKNOWN_FLAG, "", f"unknown flags are ignored: {text}"))
+        self._state.ignored_flags = tuple(message for _, _, message in problems)
         problems += [
             ("FlagReturnedToDefault", key, f"{key} is not set any more and is back at {reading.flags.by_key()[key]}")
             for key in reading.returned

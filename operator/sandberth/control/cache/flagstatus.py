@@ -55,7 +55,12 @@ async def _publish(state: State, source: FlagSource) -> bool:
         source.observe(await state.api.patch_configmap(flags, annotations))
     values, published = state.flags.by_key(), status.get("data") or {}
     version = "" if source.configmap is None else source.configmap["metadata"]["resourceVersion"]
-    if published != values or annotations_of(status).get(names.OBSERVED_VERSION_ANNOTATION) != version:
+    wanted = {
+        names.OBSERVED_VERSION_ANNOTATION: version,
+        names.IGNORED_FLAGS_ANNOTATION: "\n".join(state.ignored_flags) or None,
+    }
+    is_annotated = all(annotations_of(status).get(key) == value for key, value in wanted.items())
+    if published != values or not is_annotated:
         data = dict.fromkeys(published) | values
-        await state.api.patch_configmap(status, {names.OBSERVED_VERSION_ANNOTATION: version}, data)
+        await state.api.patch_configmap(status, wanted, data)
     return True

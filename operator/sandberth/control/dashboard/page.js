@@ -180,7 +180,9 @@ $("newer").addEventListener("click", () => { for (const d of $("entries").queryS
 $("older").addEventListener("click", () => { $("entries").classList.add("all"); drawEntries(); $("entries").children[8]?.querySelector("summary").focus(); });
 
 // --- flags, figures ---
-function drawFlags(flags, view) {
+function drawFlags(flags, ignored, view) {
+  put($("ignored-flags"), ignored.join("\n"));
+  $("ignored-flags").hidden = ignored.length === 0;
   const key = JSON.stringify(flags);
   put($("view"), `The score uses the ${view} mode`);
   if ($("flag-rows").dataset.key === key) return;
@@ -225,7 +227,7 @@ function draw(s) {
   put($("role"), scoring ? "Scores for kube-scheduler" : role === "leading" ? "Leads" : role === "starting" ? "Starting" : `Stands by; ${s.process.leader || "nobody"} leads`);
   put($("no-entries"), scoring ? "None yet. Create a Pod with schedulerName: sandberth, and it shows here." : role === "standby" ? "This process stands by: the leader decides." : "None yet. Apply a Sandbox, and it shows here.");
   put($("about"), `Read-only. Sandberth ${s.process.version}, up for ${duration(s.process.upSeconds)}.`);
-  drawNodes(); drawPools(s.pools); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.view);
+  drawNodes(); drawPools(s.pools); drawSpread(s.spread); drawEntries(); drawFlags(s.flags, s.ignoredFlags, s.view);
 }
 
 // --- the connection ---

@@ -55,6 +55,7 @@ class Page:
                 spread=spread_of(shares_of(state.fleet)),
                 history=self._history.values(),
                 flags=state.flags,
+                ignored_flags=state.ignored_flags,
                 entries=state.decisions.newest_first(),
                 history_interval_seconds=INTERVAL_SECONDS,
             )

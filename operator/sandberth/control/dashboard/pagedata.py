@@ -58,6 +58,7 @@ def snapshot(
     entries: Iterable[Entry],
     history_interval_seconds: float,
     pools: Iterable[PoolRow] = (),
+    ignored_flags: Iterable[str] = (),
 ) -> dict[str, Any]:
     """Return a snapshot. Only `stale.names` is truncated, after twenty names."""
     stale = [row.name for row in rows if row.fresh != FreshReason.REPORTED]
@@ -87,6 +88,7 @@ def snapshot(
         },
         "view": flags.mode.value,
         "flags": _flags(flags.by_key()),
+        "ignoredFlags": list(ignored_flags),
         "nodes": {"fields": FIELDS, "rows": [tuple(row) for row in rows]},
         "pools": [pool._asdict() for pool in pools],
         "placements": [_placement(entry) for entry in entries],

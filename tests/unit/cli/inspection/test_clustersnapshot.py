@@ -222,3 +222,11 @@ def test_cli_does_not_count_finished_or_deleted_sandboxes_as_waiting_for_a_pod(s
         snapshot.state.stores.observe_sandbox({"metadata": metadata, "status": {"phase": phase} if phase else {}})
 
     assert snapshot.without_pod() == 2
+
+
+def test_top_watch_shows_an_invalid_flag_under_the_flags_in_force(snapshot: ClusterSnapshot) -> None:
+    snapshot.reading = read({"best-of-k-memory-score": "enabled"}, Flags())
+
+    lines = NodeTable(SANDBOX, {}, Sorting.NAME, Bars.NONE, Output.TABLE).live_lines(snapshot)
+
+    assert lines[-1].startswith("flag best-of-k-memory-score=enabled: must be one of true")

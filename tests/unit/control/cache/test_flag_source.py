@@ -1,10 +1,13 @@
 """Tests how the operator handles late, repeated and reordered events of the flags ConfigMap."""
 
+import json
 from typing import Any, cast
 
 import pytest
 
 from sandberth.control.cache.flags import FlagSource
+from sandberth.control.dashboard.page import Page
+from sandberth.control.dashboard.pagedata import Queues
 from sandberth.kube import names
 from sandberth.kube.api.errors import ApiError
 from tests.unit.fake_api import Harness
@@ -121,3 +124,19 @@ async def test_operator_counts_invalid_and_unknown_keys_of_the_flags_configmap_u
 
     assert wrong == {"InvalidFlag": 1, "UnknownFlag": 3}
     assert source.wrong == {"InvalidFlag": 0, "UnknownFlag": 0}
+
+
+async def test_dashboard_shows_invalid_values_and_unknown_keys_until_they_are_corrected(
+    harness: Harness, source: FlagSource
+) -> None:
+    page = Page(harness.state, role=str, leader=str, queues=lambda: Queues(0, 0))
+
+    source.observe(a_map(5, best_of_k_memory_score="enabled", alpha="70"))
+    shown = json.loads(page.compose())["ignoredFlags"]
+    source.observe(a_map(6, best_of_k_memory_score="true"))
+
+    assert shown == [
+        "best-of-k-memory-score=enabled: must be one of true, false, 1, 0, yes, no, on, off; it stays at false",
+        "unknown flags are ignored: alpha (did you mean best-of-k-alpha?)",
+    ]
+    assert json.loads(page.compose())["ignoredFlags"] == []
