@@ -218,6 +218,31 @@ def test_placement_explanation_never_advises_tolerating_a_taint_of_an_autoscaler
     assert obstacle.remedy.startswith(remedy)
 
 
+def a_tainted_node(name: str, *keys: str, **fields):
+    return a_node(name, taints=tuple(Taint(key, "", "NoSchedule") for key in keys), **fields)
+
+
+@pytest.mark.parametrize("condition", ["disk-pressure", "memory-pressure", "pid-pressure", "network-unavailable"])
+def test_placement_explanation_advises_repairing_the_condition_behind_a_taint(condition: str) -> None:
+    control_plane = a_tainted_node("control", "node-role.kubernetes.io/control-plane")
+    worker = a_tainted_node("worker", f"node.kubernetes.io/{condition}")
+
+    obstacle = obstacle_for(a_fleet(control_plane, worker))
+
+    assert obstacle.lacking == f"worker has the taint node.kubernetes.io/{condition}:NoSchedule"
+    assert obstacle.remedy == "repair the condition that the taint stands for: kubectl describe node worker"
+
+
+def test_advice_to_tolerate_names_neither_a_condition_nor_a_node_that_does_not_match() -> None:
+    dedicated = a_tainted_node("dedicated", "team", "node.kubernetes.io/disk-pressure")
+    windows = a_tainted_node("a", "node.kubernetes.io/disk-pressure", labels={"kubernetes.io/os": "windows"})
+
+    obstacle = obstacle_for(a_fleet(dedicated, windows))
+
+    assert obstacle.lacking == "dedicated has the taint team:NoSchedule"
+    assert obstacle.remedy.startswith("tolerate")
+
+
 def test_placement_explanation_does_not_advise_to_uncordon_a_node_that_is_being_removed() -> None:
     leaving = a_node(taints=(Taint("karpenter.sh/disrupted", "", "NoSchedule"),))
 

@@ -1,7 +1,7 @@
 """Explains why nodes cannot take a Sandbox and what must change, grouped by reason."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple
 
@@ -22,6 +22,8 @@ _STARTING_TAINTS = (
     "startup-taint.cluster-autoscaler.kubernetes.io/",
     "ignore-taint.cluster-autoscaler.kubernetes.io/",
 )
+# Kubernetes sets these taints while a node is in a bad state. A Pod that tolerates them would fail there.
+_CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/shutdown")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,7 @@ def obstacles(
     for reason, nodes in rejected.items():
         lack = _LACKS.get(reason, _no_lack)
         lacks = [(lack(node, requirements, parameters), natural(node.facts.name), node.facts.name) for node in nodes]
-        lacks.sort(key=lambda each: (each[0].never_fits, bool(each[0].remedy), each[0].amount, each[1]))
+        lacks.sort(key=lambda each: (each[0].distance, each[1]))
         nearest, _, name = lacks[0]
         remedy = nearest.remedy or _REMEDIES[reason].format(node=name)
         if nearest.amount == inf:
@@ -71,6 +73,12 @@ class Lack(NamedTuple):
     # A version of `text` with rounded CPU and byte amounts. If it is empty, `text` is shown instead.
     rounded_text: str = ""
     remedy: str = ""  # Replaces the usual remedy if that would not help on this node.
+    is_mismatch: bool = False  # True if the node's labels would still keep the Sandbox off it.
+
+    @property
+    def distance(self) -> tuple[bool, bool, bool, float]:
+        """A sort key that is lowest for the node that is closest to taking the Sandbox."""
+        return self.never_fits, self.is_mismatch, bool(self.remedy), self.amount
 
 
 class _Formats(NamedTuple):
@@ -174,9 +182,17 @@ def _tainted(node: Node, requirements: Requirements, _parameters: Parameters) ->
         if taint.effect != "PreferNoSchedule"
         and not any(each.tolerates(taint) for each in requirements.constraints.tolerations)
     ]
-    lasting = [each for each in taints if not each.startswith(_STARTING_TAINTS) and "/agent-not-ready" not in each]
-    remedy = "" if lasting else "the node is still starting: wait until the taint is removed, or check its drivers"
-    return Lack(len(lasting or taints), f"has the taint {', '.join(lasting or taints)}", remedy=remedy)
+    starting = [each for each in taints if each.startswith(_STARTING_TAINTS) or "/agent-not-ready" in each]
+    lasting = [each for each in taints if each not in starting and not each.startswith(_CONDITION_TAINTS)]
+    if lasting:
+        remedy = _REMEDIES[Rejection.TAINTED]
+    elif starting:
+        remedy = "the node is still starting: wait until the taint is removed, or check its drivers"
+    else:
+        remedy = f"repair the condition that the taint stands for: kubectl describe node {node.facts.name}"
+    is_mismatch = requirements.constraints.rejection(replace(node.facts, taints=())) is not None
+    # Only lasting taints count, so that a tainted control plane does not hide a worker that needs repair.
+    return Lack(len(lasting), f"has the taint {', '.join(lasting or taints)}", remedy=remedy, is_mismatch=is_mismatch)
 
 
 def _cordoned(node: Node, _requirements: Requirements, _parameters: Parameters) -> Lack:
