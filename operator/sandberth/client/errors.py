@@ -48,6 +48,10 @@ _FIELD = re.compile(r"((?:spec|metadata)[\w.\[\]]*): (.*)", re.DOTALL)
 # prints no value, and a rule on a quantity always prints "".
 _INVALID_VALUE = re.compile(r'^Invalid value: (?:"": |(?!"))')
 _SHOWN_OUTPUT = 2_000
+_SIMULATED = (
+    "is on a node without an address, which is usually a simulated one. Simulated nodes run nothing; "
+    "`make kind` starts a cluster with real ones"
+)
 _UPGRADE = "upgrade Sandberth's CRDs, RBAC, admission policies and operator to this version (docs/upgrade.md)"
 OUTDATED_OPERATOR = f"the operator does not know this field; {_UPGRADE}"
 OUTDATED_POLICY = f"the cluster's admission policies do not know this field; {_UPGRADE}"
@@ -270,7 +274,7 @@ def fields_of(error: ApiError) -> dict[str, str]:
     denial = denial_of(error)
     if denial is not None:
         named = _FIELD.match(denial)
-        return {named[1]: named[2]} if named else {"": denial}
+        return {named[1]: _INVALID_VALUE.sub("", named[2])} if named else {"": denial}
     causes: list[Mapping[str, Any]] = [cause for cause in error.details.get("causes") or () if isinstance(cause, dict)]
     found: dict[str, str] = {}
     for cause in causes:
@@ -302,6 +306,8 @@ def about_the_pod(error: SandberthError, namespace: str, name: str) -> Sandberth
     if isinstance(error, ApiError) and error.not_found:
         text = f"has no Pod: {error.message}"
         return SandboxNotFound(namespace, name, text, reason="NotFound", message=error.message)
+    if isinstance(error, ApiError) and error.node_lacks_address:
+        return SandboxNotRunning(namespace, name, _SIMULATED, message=error.message)
     if isinstance(error, ApiError) and error.status == 400:
         return SandboxNotRunning(namespace, name, f"has no running container: {error.message}", message=error.message)
     return error

@@ -71,13 +71,13 @@ class Sockets:
         try:
             await connection.get(f"{pod.path}/{subresource}")
         except ApiError as error:
-            # This GET always fails, because it has no websocket upgrade. Only 403 and 404 show a real problem.
-            if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+            # This GET always fails, because it has no websocket upgrade. Only these errors show a real problem.
+            if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND} or error.node_lacks_address:
                 raise self._rejection(error, subresource) from error
 
     def _rejection(self, error: ApiError, subresource: str) -> SandberthError:
         # If the container is not running, the kubelet answers 500 without a reason.
-        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR:
+        if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and not error.node_lacks_address:
             text = "has no running container, or its node does not respond"
             return SandboxNotRunning(self.namespace, self.name, text, message=error.message)
         translated = self.requests.translated(error, "create and get", f"pods/{subresource}", self.namespace, self.name)

@@ -12,6 +12,7 @@ from sandberth.client.errors import Forbidden, SandboxEnded, SandboxNotFound, Sa
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.sockets import Sockets
 from sandberth.core.errors import SandberthError
+from sandberth.kube.api.errors import NO_NODE_ADDRESS
 from sandberth.kube.api.websocket import PingingWebSocket
 
 _SCRIPT_SECONDS = 30.0
@@ -43,6 +44,8 @@ class Container:
         try:
             return await open_socket(stack, self.pod, "exec", self._query(words, stdin=stdin, tty=tty))
         except SandboxNotRunning as error:
+            if error.message == NO_NODE_ADDRESS:
+                raise
             raise await self.not_running(error.message) from error
 
     def _query(self, words: Sequence[str], *, stdin: bool = False, tty: bool = False) -> list[tuple[str, str]]:

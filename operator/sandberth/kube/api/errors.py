@@ -37,6 +37,7 @@ _TRANSIENT = frozenset(
 )
 _TRANSIENT_CODES = frozenset({401, 408, 409, 425, 429})
 _TEXT_LIMIT = 500
+NO_NODE_ADDRESS = "no preferred addresses found; known addresses: []"
 # The API server's words for a webhook that cannot be called, does not finish, or returns a patch that does not fit.
 _WEBHOOK_FAILURE = re.compile("failed calling webhook|admission plugin .* failed to complete|operation does not apply")
 
@@ -129,10 +130,17 @@ class ApiError(SandberthError):
         return self.status >= 500 and _WEBHOOK_FAILURE.search(self.message) is not None
 
     @property
+    def node_lacks_address(self) -> bool:
+        """Whether the API server could not pass the request to a kubelet, as is the case with simulated nodes."""
+        return self.message == NO_NODE_ADDRESS
+
+    @property
     def is_definite_refusal(self) -> bool:
         """Whether the request was not executed and would be rejected again."""
         # A webhook can deny with any reason and code.
         if self.reason in _REFUSALS or (self.message.startswith("admission webhook") and not self.conflict):
+            return True
+        if self.node_lacks_address:
             return True
         if self.reason in _TRANSIENT:
             return False

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from sandberth.cli.sandboxes.shell import streams
 from sandberth.client import AsyncProcess, AsyncSandbox, ExecError, Exit, SandboxNotRunning
 from sandberth.client.tasks import cancel
+from sandberth.kube.api.errors import NO_NODE_ADDRESS
 
 LOG = logging.getLogger(__name__)
 _EXIT_SECONDS = 15.0  # If a container has no log, wait this long for the Pod's status to show how its program exited.
@@ -39,6 +40,8 @@ async def _follow_log(sandbox: AsyncSandbox) -> Exit:
     try:
         await _show_log(sandbox)
     except SandboxNotRunning as error:
+        if error.message == NO_NODE_ADDRESS:
+            raise
         # A container whose program could not start has no log, so look for its exit code instead.
         try:
             return await sandbox.wait_exit(timeout=_EXIT_SECONDS)
