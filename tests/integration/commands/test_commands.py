@@ -152,6 +152,32 @@ def test_cli_names_a_missing_permission_and_prints_a_kubectl_command_that_grants
     assert "in the whole cluster" in nobody("list", "-A").stderr
 
 
+@pytest.mark.usefixtures("operator")
+def test_commands_that_need_a_container_say_that_simulated_nodes_run_nothing(
+    cluster: LocalCluster, objects: Objects, namespace: str, tmp_path: Path
+) -> None:
+    sandboxes = Sandboxes(objects, namespace)
+    sandboxes.apply("box")
+    sandboxes.has_phase("Running", "box")
+    commands = (
+        ("run", "busybox", "true"),
+        ("run", "--exec", "busybox", "true"),
+        ("logs", "box"),
+        ("logs", "--follow", "box"),
+        ("exec", "box", "--", "true"),
+        ("cp", "box:/etc/hosts", str(tmp_path)),
+        ("port-forward", "box", ":80"),
+    )
+
+    for command, *arguments in commands:
+        # These commands handle signals, so each needs a process of its own.
+        argv = [sys.executable, "-m", "sandberth", command, "--kubeconfig", cluster.kubeconfig, "-n", namespace]
+        result = subprocess.run([*argv, *arguments], capture_output=True, text=True, check=False, timeout=25)
+
+        assert result.returncode != 0, command
+        assert "Simulated nodes run nothing; `make kind`" in result.stderr, command
+
+
 # --- doctor ---
 
 
@@ -173,6 +199,30 @@ def test_doctor_reports_ok_for_an_unmodified_installation(sandberth: Command) ->
 
     assert severities(result, "kubernetes", "crds", "admission", "rights", "flags") == {"ok"}, result.stdout
     assert "sandberth-operator has all of its" in finding(result, "rights")[0]["message"]
+
+
+def test_doctor_names_the_short_name_if_agent_sandbox_is_installed_too(sandberth: Command, kubectl: Kubectl) -> None:
+    name = "sandboxes.agents.x-k8s.io"
+    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object"}}}
+    definition = {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": name},
+        "spec": {
+            "group": "agents.x-k8s.io",
+            "names": {"kind": "Sandbox", "plural": "sandboxes"},
+            "scope": "Namespaced",
+            "versions": [version],
+        },
+    }
+    kubectl("create", "-f", "-", input=json.dumps(definition))
+    try:
+        result = sandberth("doctor", "-o", "json")
+    finally:
+        kubectl("delete", "crd", name)
+
+    (clash,) = [each for each in finding(result, "crds") if name in each["message"]]
+    assert "kubectl get sb" in clash["fix"]
 
 
 @pytest.mark.usefixtures("flags")

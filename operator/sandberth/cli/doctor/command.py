@@ -41,6 +41,7 @@ def examine_installation(
 
     Checks that you lack permissions for are skipped. The ClusterRole sandberth-inspector grants all but the one to read
     the kubelets' settings. --node-selector limits that check to some nodes, and with --toleration it places the probe.
+    Nodes that are tainted for the control plane or for system Pods are checked only with a matching --toleration.
 
     Example: sandberth doctor
 
@@ -68,7 +69,7 @@ def examine_installation(
         if isinstance(nodes, Unread):
             return [*found, skipped("kubelets", nodes)]
         selected = [each for each in nodes if labels.items() <= (each["metadata"].get("labels") or {}).items()]
-        return found + await check_kubelets(client, selected)
+        return found + await check_kubelets(client, selected, tolerated)
 
     findings = ask(kubeconfig, context, question)
     if probe_namespace is not None:

@@ -72,6 +72,7 @@ def an_installation(**changes: Any) -> Installation:
         namespace=NAMESPACE,
         server={"major": "1", "minor": "36+", "gitVersion": "v1.36.3"},
         definitions={name: established(each) for name, each in SHIPPED.of("CustomResourceDefinition").items()},
+        definition_names=list(SHIPPED.of("CustomResourceDefinition")),
         policies=SHIPPED.of("ValidatingAdmissionPolicy"),
         bindings=SHIPPED.of("ValidatingAdmissionPolicyBinding"),
         operator=a_workload(),
@@ -104,6 +105,12 @@ def test_doctor_reports_every_check_as_ok_for_a_healthy_installation() -> None:
 
 def test_doctor_finds_no_problem_on_a_local_cluster_whose_programs_run_as_processes() -> None:
     assert findings(**LOCAL, local_pids={"etcd": 1, "operator": 2, "reporter": 3}) == []
+
+
+def test_doctor_accepts_id_reconciliation_as_accounting() -> None:
+    data = {"sandbox-placement-optimistic-resource-accounting": "off", "sandbox-placement-id-reconciliation": "on"}
+
+    assert findings(flags=SHIPPED_FLAGS | {"data": data}) == []
 
 
 def without(mapping: Any, name: str, value: Any) -> dict[str, Any]:
@@ -188,6 +195,28 @@ FEWER_RIGHTS = {right: right.text != "create pods" for right in RIGHTS}
             "flags unset bar",
         ),
         ({"flags": {"data": {}}}, "warning", "flags", "accounting is off", "accounting=true"),
+        (
+            {"flags": SHIPPED_FLAGS | {"data": {"sandbox-placement-optimistic-resource-accounting": "false"}}},
+            "warning",
+            "flags",
+            "the memory ceiling is off too",
+            "flags set sandbox-placement-optimistic-resource-accounting=true",
+        ),
+        ({"flags": ABSENT}, "warning", "flags", "accounting is off", "accounting=true"),
+        (
+            {"flags": SHIPPED_FLAGS | {"data": {"alpha": "70"}}},
+            "warning",
+            "flags",
+            "did you mean best-of-k-alpha?",
+            "flags unset alpha",
+        ),
+        (
+            {"definition_names": [BOXES, "sandboxes.agents.x-k8s.io", "sandboxclaims.extensions.agents.x-k8s.io"]},
+            "warning",
+            "crds",
+            "also has sandboxes.agents.x-k8s.io, so",
+            "kubectl get sb",
+        ),
         ({"nodes": [a_node(n) for n in "abc"]}, "error", "nodes", "1 node without a NodeCapacity: c", "operator"),
         ({"nodes": [a_node("a")]}, "warning", "nodes", "1 NodeCapacity without a node: b", "kubectl delete"),
         (

@@ -6,7 +6,13 @@ from sandberth.cli.doctor.checks.coverage import check_coverage, check_zombies
 from sandberth.cli.doctor.checks.finding import Finding
 from sandberth.cli.doctor.checks.installation import Installation
 from sandberth.cli.doctor.checks.network import check_network
-from sandberth.cli.doctor.checks.objects import check_definitions, check_policies, check_rights, check_server
+from sandberth.cli.doctor.checks.objects import (
+    check_definitions,
+    check_name_clashes,
+    check_policies,
+    check_rights,
+    check_server,
+)
 from sandberth.cli.doctor.checks.ownerless import check_ownerless_pods
 from sandberth.cli.doctor.checks.pools import check_pools
 from sandberth.cli.doctor.checks.programs import check_operator, check_reporters
@@ -20,6 +26,7 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
     return [
         *check_server(installation),
         *check_definitions(installation, shipped),
+        *check_name_clashes(installation),
         *check_policies(installation, shipped),
         *check_rights(installation),
         *check_operator(installation, now),

@@ -59,6 +59,7 @@ class Installation:
     sandboxes: Sequence[Object] | Unread
     rights: Mapping[Right, bool] | Unread
     local_pids: Mapping[str, int] = field(default_factory=dict)  # The running programs of a local cluster, by name.
+    definition_names: Sequence[str] | Unread = ()  # The names of all CRDs in the cluster.
     stray_flags: Sequence[str] = ()  # Namespaces other than the operator's that contain a flags ConfigMap.
     installed_flags: str = ""  # The flag values chosen at installation, as lines of KEY=VALUE.
     namespaces: Sequence[Object] = ()

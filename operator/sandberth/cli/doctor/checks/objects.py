@@ -67,6 +67,20 @@ def check_definitions(installation: Installation, shipped: Shipped) -> Iterator[
             yield ok(check, f"{name} is installed, as in this version")
 
 
+def check_name_clashes(installation: Installation) -> Iterator[Finding]:
+    """Warn if another project, such as agent-sandbox, also has a resource called sandboxes."""
+    if isinstance(installation.definition_names, Unread):
+        return
+    ours = f"{names.SANDBOXES}.{names.GROUP}"
+    namesakes = [name for name in installation.definition_names if name.startswith(f"{names.SANDBOXES}.")]
+    if others := sorted(set(namesakes) - {ours}):
+        yield warning(
+            "crds",
+            f"the cluster also has {some(others)}, so `kubectl get sandboxes` may not show Sandberth's",
+            f"use `kubectl get sb`, or the full name {ours}",
+        )
+
+
 def _schemas(definition: Object) -> Mapping[str, object]:
     return {version["name"]: version.get("schema") for version in definition["spec"]["versions"]}
 

@@ -41,6 +41,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
 
     reads: dict[str, Awaitable[Any]] = {
         "definitions": by_name("apiextensions.k8s.io", "customresourcedefinitions", "CustomResourceDefinition"),
+        "definition_names": _definition_names(client),
         "policies": by_name(_ADMISSION, "validatingadmissionpolicies", "ValidatingAdmissionPolicy"),
         "bindings": by_name(_ADMISSION, "validatingadmissionpolicybindings", "ValidatingAdmissionPolicyBinding"),
         "lease": client.get(lease_path(namespace, names.OPERATOR_LEASE)),
@@ -80,6 +81,11 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         live_pods=() if isinstance(found["vpc_cni"], Unread) else await _or_unread(_pod_metadata(client, _LIVE)),
         **found,
     )
+
+
+async def _definition_names(client: Client) -> list[str]:
+    listed = pages(client, path_of("apiextensions.k8s.io", "v1", "customresourcedefinitions"), {}, METADATA_LIST)
+    return [decoded(bytes(raw))["metadata"]["name"] async for page in listed for raw in page.items or ()]
 
 
 async def _ownerless_pods(client: Client) -> list[Object]:

@@ -7,12 +7,13 @@ from sandberth.cli.doctor.checks.finding import Finding, error, ok, warning
 from sandberth.cli.doctor.checks.installation import Installation, Object, Unread
 from sandberth.cli.doctor.checks.objects import skipped
 from sandberth.core.accounting.modes import AccountingMode
-from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, low_overcommit, read_configmap, short
+from sandberth.flags import INSTALLED_ANNOTATION, OVERCOMMIT, Reading, low_overcommit, read_configmap, short, suggestion
 from sandberth.kube.names import FLAGS_CONFIGMAP, HOST_FEATURES_ANNOTATION
 from sandberth.kube.podbuilding.template import HOST_FEATURES, parse_host_features
 
 WITHOUT_CONFIGMAP = "all flags have their installed values or defaults"
 _OPTIMISTIC = "sandbox-placement-optimistic-resource-accounting"
+_ACCOUNTING_OFF = "accounting is off, so bursts pile up on few nodes, and the memory ceiling is off too"
 
 
 def check_flags(installation: Installation) -> Iterator[Finding]:
@@ -30,18 +31,23 @@ def check_flags(installation: Installation) -> Iterator[Finding]:
         )
     if reading.warning:
         yield warning(check, reading.warning, f"sandberth flags set {OVERCOMMIT}=PERCENT")
-    yield from lost_annotation(body, installation.installed_flags)
+    lost = list(lost_annotation(body, installation.installed_flags))
+    yield from lost or _accounting_off(reading)
     for namespace in installation.stray_flags:
         yield stray_flags(namespace, installation.namespace)
     for key in reading.unknown:
-        yield warning(
-            check, f"{short(key)} is not a known flag and has no effect", f"sandberth flags unset {short(key)}"
-        )
+        message = f"{short(key)} is not a known flag and has no effect{suggestion(key)}"
+        yield warning(check, message, f"sandberth flags unset {short(key)}")
     if not reading.problems and not reading.unknown:
         yield ok(
             check,
             "all values are valid" if body is not None else f"there is no ConfigMap: {WITHOUT_CONFIGMAP}",
         )
+
+
+def _accounting_off(reading: Reading) -> Iterator[Finding]:
+    if reading.flags.mode is AccountingMode.METRICS:
+        yield warning("flags", _ACCOUNTING_OFF, f"sandberth flags set {_OPTIMISTIC}=true")
 
 
 def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Finding]:
@@ -52,7 +58,7 @@ def lost_annotation(body: Object | None, installed_lines: str) -> Iterator[Findi
     if reading.flags.mode is AccountingMode.METRICS and not reading.installed:
         yield warning(
             "flags",
-            f"accounting is off, so bursts pile up on few nodes: the ConfigMap lacks {INSTALLED_ANNOTATION}",
+            f"{_ACCOUNTING_OFF}: the ConfigMap lacks {INSTALLED_ANNOTATION}",
             f"sandberth flags set {_OPTIMISTIC}=true best-of-k-projected-usage=true",
         )
 
