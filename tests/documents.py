@@ -2,12 +2,13 @@
 
 A block is fenced and marked sh. A block marked text right after it is its output: numbers and the lengths of bars may
 differ, and a line of three dots stands for any lines. `<!-- not run: why -->` above a block keeps it from being run.
+Where the text explains the numbers, `explained_numbers` picks those that must not differ.
 """
 
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,10 @@ FENCE = re.compile(
 NUMBER = re.compile(r"(?:\d+(?:\.\d+)?(?:e[-+]\d+)?(?:[KMGT]i|ms|[dhms%](?![a-z]))?)+")
 BAR = re.compile("#{2,}")  # BAR matches one bar of a text histogram.
 ANY_LINES = "..."
-# The README and the tutorial need no test cluster, because their commands start one.
+SCORE_OR_CV = re.compile(r"\b(score|CV) (\d+\.\d+)")
+# These columns of a table with scores depend neither on the time nor on how a tie was broken.
+EXPLAINED_COLUMNS = ("SCORE", "SANDBOXES", "ACCOUNTED", "REPORTED", "UNCONFIRMED")
+# The README starts a cluster, and the tutorial goes on with it.
 PAGES_FROM_A_CHECKOUT = ("README.md", "docs/tutorial.md")
 PAGES_ON_A_CLUSTER = ("docs/configuration.md", "docs/nodes.md", "docs/pools.md", "docs/troubleshooting.md")
 
@@ -66,6 +70,21 @@ def difference(shown: str, printed: str) -> str | None:
     """Return how an output differs from the page, ignoring numbers and white space, or None if it matches."""
     wanted, present = _lines(shown), _lines(printed)
     return None if _match(wanted, present) else f"the page shows:\n{shown}\nand this was printed:\n{printed}"
+
+
+def explained_numbers(output: str) -> list[tuple[str, str]]:
+    """Return the scores and CVs in an output's sentences, and the counts in its first table with scores, by name."""
+    in_table = [(name, row[name]) for row in _table_with_scores(output) for name in EXPLAINED_COLUMNS if name in row]
+    return SCORE_OR_CV.findall(output) + in_table
+
+
+def _table_with_scores(output: str) -> list[dict[str, str]]:
+    lines = [re.split(r" {2,}", line.strip()) for line in output.splitlines()]
+    for number, header in enumerate(lines):
+        if "SCORE" in header:
+            rows = takewhile(lambda cells: len(cells) > 1, lines[number + 1 :])
+            return [dict(zip(header, cells, strict=False)) for cells in rows]  # An empty bar leaves no last cell.
+    return []
 
 
 def _lines(text: str) -> list[str]:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from sandberth.lab.cluster.places import cache_directory
-from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference, objects
+from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, difference, explained_numbers, objects
 
 pytestmark = pytest.mark.integration
 
@@ -114,18 +114,24 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         subprocess.run(command, env=environment, check=True, capture_output=True, timeout=120)
 
 
-def run_all(shell: Shell, page: str) -> None:
+def run_all(shell: Shell, page: str, *, check_numbers: bool = False) -> None:
     for block in blocks(ROOT / page):
-        if block.not_run is None:
-            answer = shell.run(block.text)
-            assert answer.code == 0, f"{page}:{block.line}: exit code {answer.code}\n{answer.output}\n{answer.errors}"
-            differs = difference(block.output, answer.output) if block.output is not None else None
-            assert differs is None, f"{page}:{block.line}: {differs}"
+        if block.not_run is not None:
+            continue
+        place = f"{page}:{block.line}"
+        answer = shell.run(block.text)
+        assert answer.code == 0, f"{place}: exit code {answer.code}\n{answer.output}\n{answer.errors}"
+        if block.output is None:
+            continue
+        differs = difference(block.output, answer.output)
+        assert differs is None, f"{place}: {differs}"
+        if check_numbers:
+            assert explained_numbers(answer.output) == explained_numbers(block.output), f"{place}:\n{answer.output}"
 
 
-@pytest.mark.parametrize("page", PAGES_FROM_A_CHECKOUT)
-def test_commands_in_the_documentation_work_in_a_fresh_checkout(shell: Shell, page: str) -> None:
-    run_all(shell, page)
+def test_readme_and_then_tutorial_work_on_one_cluster_and_print_the_explained_numbers(shell: Shell) -> None:
+    for page in PAGES_FROM_A_CHECKOUT:
+        run_all(shell, page, check_numbers=True)
 
 
 def test_documentation_examples_that_need_a_running_cluster_print_the_documented_output(shell: Shell) -> None:

@@ -1,10 +1,11 @@
 """Tests that no example in the manual escapes the tests that run them."""
 
+import shlex
 from pathlib import Path
 
 import pytest
 
-from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks
+from tests.documents import PAGES_FROM_A_CHECKOUT, PAGES_ON_A_CLUSTER, blocks, explained_numbers
 
 ROOT = Path(__file__).parents[3]
 PAGES = (*PAGES_FROM_A_CHECKOUT, *PAGES_ON_A_CLUSTER)
@@ -29,3 +30,21 @@ def test_every_doc_page_with_shell_blocks_is_covered_by_the_doc_tests() -> None:
     pages = (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
 
     assert {str(page.relative_to(ROOT)) for page in pages if blocks(page)} == set(PAGES)
+
+
+def test_tutorial_starts_its_cluster_with_the_commands_of_the_readme() -> None:
+    """The tutorial runs only after the README. This keeps it working for a reader who starts there."""
+    readme = next(block for block in blocks(ROOT / "README.md") if block.text.startswith("make cluster "))
+    tutorial = blocks(ROOT / "docs/tutorial.md")[0]
+
+    start = shlex.split(readme.text, comments=True)
+
+    assert shlex.split(tutorial.text, comments=True)[: len(start)] == start
+
+
+def test_every_output_with_scores_in_the_tutorial_has_numbers_that_the_doc_tests_compare() -> None:
+    outputs = [block.output for block in blocks(ROOT / "docs/tutorial.md") if block.output]
+    compared = [output for output in outputs if "SCORE" in dict(explained_numbers(output))]
+
+    assert compared
+    assert len(compared) == (ROOT / "docs/tutorial.md").read_text().count(" SCORE")
