@@ -27,7 +27,7 @@ spec:
     - {name: Memory, type: string, jsonPath: .status.resources.memory, description: Effective nominal memory}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
     # The first condition that says more than "Placed": why it has no node, else how it ended, else whether it is ready.
-    - {name: Reason, type: string, priority: 1, jsonPath: '.status.conditions[?(@.reason!="Placed")].reason', description: Why it is in this state}
+    - {name: Reason, type: string, jsonPath: '.status.conditions[?(@.reason!="Placed")].reason', description: Why it is in this state}
     - {name: Pod IP, type: string, priority: 1, jsonPath: .status.podIP, description: Address of its Pod}
     - {name: Score, type: number, priority: 1, jsonPath: .status.placement.score, description: Score of its node when it was chosen; lower is less loaded}
     schema:
@@ -50,7 +50,7 @@ spec:
             x-kubernetes-validations:
             - rule: >-
                 has(self.image)
-                ? !has(self.podTemplate) && self.?resources.optMap(size, has(size.cpu) && has(size.memory)).orValue(false)
+                ? !has(self.podTemplate) && self.?resources.optMap(size, has(size.memory)).orValue(false)
                 : has(self.podTemplate) && !(has(self.command) || has(self.args) || has(self.env) || has(self.ports) ||
                 has(self.imagePullSecrets) || has(self.serviceAccountName))
               message: >-
@@ -259,14 +259,11 @@ spec:
                   messageExpression: "'memoryLimit must be at least memory, which is %s'.format([self.memory])"
                 properties:
                   cpu:
-                    description: CPUs, from 1m to 99999, such as 2, 500m or "0.5" (fractions in quotes). CPU may be overcommitted.
-                    x-kubernetes-int-or-string: true
+                    description: CPUs, from 1m to 99999, such as 2, 0.5 or 500m. CPU may be overcommitted.
+                    # No CRD type takes both 0.5 and 500m. Rules cannot see a field without a type, so the admission
+                    # policy sandboxes.sandberth.dev checks this one.
+                    x-kubernetes-preserve-unknown-fields: true
                     maxLength: 64
-                    x-kubernetes-validations:
-                    - rule: >-
-                        isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1m')) >= 0 &&
-                        quantity(string(self)).isLessThan(quantity('100k'))
-                      message: cpu must be a quantity from 1m to 99999, such as 2, 500m or "0.5"
                   memory:
                     description: Bytes of memory that are reserved on the node, from 1Mi to less than 1Pi, such as 512Mi or 2Gi.
                     x-kubernetes-int-or-string: true

@@ -54,6 +54,8 @@ def _rows(schema: Schema, prefix: str) -> Iterator[tuple[str, str, str]]:
 def _type(field: Schema) -> str:
     if "x-kubernetes-int-or-string" in field:
         return "whole number or string"
+    if "type" not in field:
+        return "number or string"
     if "items" in field:
         return f"list of {_type(field['items'])}s"
     if "additionalProperties" in field:

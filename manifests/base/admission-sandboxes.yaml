@@ -1,5 +1,5 @@
-# Checks metadata and the pod spec, which CRD rules cannot see. Also keeps a placed spec immutable, because a CRD rule
-# would run on every status write too.
+# Checks metadata, the CPU size and the pod spec, which CRD rules cannot see. Also keeps a placed spec immutable, because
+# a CRD rule would run on every status write too.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -14,6 +14,8 @@ spec:
     expression: >-
       oldObject != null || object.kind == 'SandboxPool' ||
       type(object.?spec.orValue('')) != map || has(object.spec.podTemplate) ||
+      !object.spec.?resources.?cpu.optMap(cpu,
+      (type(cpu) == int || type(cpu) == string) && string(cpu).matches('^[1-9][0-9]{0,4}m?$')).orValue(false) ||
       (has(object.metadata.labels) && object.metadata.labels.exists(key, key.startsWith('sandberth.dev/'))) ||
       (has(object.metadata.annotations) && object.metadata.annotations.exists(key, key.startsWith('sandberth.dev/')))
   # Types are checked, because a stored Sandbox may violate the schema and an error here would block all updates.
@@ -32,7 +34,23 @@ spec:
     expression: >-
       !variables.deleting && type(variables.spec.?podTemplate.orValue('')) == map &&
       type(variables.spec.podTemplate.?spec.orValue('')) == map ? variables.spec.podTemplate.spec : {}
+  - {name: specPath, expression: "object.kind == 'SandboxPool' ? 'spec.template.spec' : 'spec'"}
+  - {name: size, expression: "type(variables.spec.?resources.orValue('')) == map ? variables.spec.resources : {}"}
+  - name: cpu
+    expression: "variables.size.?cpu.optMap(cpu, type(cpu) == map || type(cpu) == list ? '' : string(cpu)).orValue('')"
+  # As with the CRD's rules, a wrong size that is already stored does not block other changes.
+  - name: keepsSize
+    expression: >-
+      variables.deleting ||
+      (oldObject != null && ['image', 'resources'].all(key, variables.spec[?key] == variables.oldSpec[?key]))
   validations:
+  - expression: "variables.keepsSize || !has(variables.spec.image) || has(variables.size.cpu)"
+    messageExpression: "variables.specPath + ': resources.cpu and resources.memory are required with image'"
+  - expression: >-
+      variables.keepsSize || !has(variables.size.cpu) || (isQuantity(variables.cpu) &&
+      quantity(variables.cpu).compareTo(quantity('1m')) >= 0 && quantity(variables.cpu).isLessThan(quantity('100k')))
+    messageExpression: >-
+      variables.specPath + '.resources.cpu: Invalid value: cpu must be a quantity from 1m to 99999, such as 2, 0.5 or 500m'
   - expression: "variables.deleting || variables.labels.all(key, !key.startsWith('sandberth.dev/'))"
     message: "metadata.labels: keys that start with sandberth.dev/ belong to Sandberth"
   # The excepted annotations keep an operator from starting a Sandbox with a field that it does not know.

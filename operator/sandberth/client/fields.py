@@ -240,7 +240,7 @@ def _spec(namespace: str, name: str, fields: SandboxFields, now: datetime) -> di
             value = _size(value)
         if value is not None:
             section = spec.setdefault(part, {}) if part else spec
-            # Send a float, such as cpu=0.5, as a string, because the Sandbox CRD accepts no floats.
+            # Send a float, such as cpu=0.5, as a string, because older CRDs accept no floats.
             section[key] = f"{value:.3f}" if isinstance(value, float) else value
     if fields.get("allow_privilege_escalation"):  # An older CRD would reject even the value false.
         spec["allowPrivilegeEscalation"] = True

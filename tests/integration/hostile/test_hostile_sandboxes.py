@@ -197,6 +197,8 @@ STORED_SPECS: dict[str, tuple[object, str]] = {
     "cpu-nan": ({**IMAGE, "resources": {"cpu": "NaN", "memory": "1Gi"}}, "spec.resources.cpu: cpu must be"),
     "cpu-negative": ({**IMAGE, "resources": {"cpu": -1, "memory": "1Gi"}}, "spec.resources.cpu: cpu must be"),
     "cpu-boolean": ({**IMAGE, "resources": {"cpu": True, "memory": "1Gi"}}, "spec.resources.cpu: "),
+    "cpu-map": ({**IMAGE, "resources": {"cpu": {"cores": 1}, "memory": "1Gi"}}, "spec.resources.cpu: "),
+    "cpu-missing": ({**IMAGE, "resources": {"memory": "1Gi"}}, "spec: resources.cpu and resources.memory"),
     "memory-null": ({**IMAGE, "resources": {"cpu": 1, "memory": None}}, "spec: resources.cpu and resources.memory"),
     "env-text": ({**IMAGE, "env": "A=1"}, "spec.env: "),
     "env-nameless": ({**IMAGE, "env": [{"value": "1"}]}, "spec.env.0.name: "),
@@ -234,7 +236,7 @@ STORED_STATUSES: dict[str, tuple[object, str]] = {
 REPAIRED = {"status-text", "conditions", "condition-number", "condition-typeless"}
 REPAIRED |= {"attempt", "view"}  # The operator treats an unreadable `status.placement` as absent.
 # UNWRITABLE names Sandboxes whose spec breaks the CRD's validation rules, so the API server rejects status writes.
-UNWRITABLE = {"spec-text", "image-number", "cpu-boolean"}
+UNWRITABLE = {"spec-text", "image-number"}
 
 
 def _stored(namespace: str, name: str, fields: Mapping[str, object]) -> str:

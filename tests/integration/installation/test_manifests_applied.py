@@ -191,10 +191,20 @@ def test_kubectl_get_wide_shows_the_columns_of_a_running_sandbox(
     assert float(score) > 0
 
 
+def test_kubectl_get_shows_why_a_sandbox_waits_in_its_last_column(kubectl, namespace, operator):
+    spec = an_image_spec(placement={"nodeSelector": {"test/nowhere": "true"}})
+    kubectl("create", "-f", "-", input=a_sandbox(namespace, spec))
+    kubectl("-n", namespace, "wait", "--for=condition=Placed=False", "sb/box", "--timeout=50s")
+
+    header, row = kubectl("-n", namespace, "get", "sb").stdout.splitlines()
+
+    assert (header.split()[-1], row.split()[-1]) == ("REASON", "NoEligibleNode")
+
+
 def test_kubectl_explain_describes_the_valid_cpu_range_of_a_sandbox(kubectl: Kubectl, namespace: str) -> None:
     text = " ".join(kubectl("explain", "sandboxes.spec.resources", "--api-version", API_VERSION).stdout.split())
 
-    assert 'CPUs, from 1m to 99999, such as 2, 500m or "0.5" (fractions in quotes)' in text
+    assert "CPUs, from 1m to 99999, such as 2, 0.5 or 500m" in text
 
 
 def test_reapplying_the_manifests_keeps_changed_flags_and_the_annotation_that_allows_host_access(

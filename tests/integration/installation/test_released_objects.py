@@ -16,6 +16,7 @@ from sandberth import Client, InvalidSandbox, SandboxNotPlaced
 from sandberth.kube import names
 from sandberth.lab.cluster import services
 from sandberth.lab.cluster.kubectl import run_kubectl
+from tests.integration.support.applying import an_image_spec, refusal, refusal_of
 from tests.integration.support.harness import AuditLog, Objects, operator_program, wait_for
 from tests.integration.support.pools import SMALL, Pool, pods_of, settled_pod
 from tests.integration.support.sandboxes import Sandboxes
@@ -251,6 +252,40 @@ def test_earlier_release_manages_objects_stored_by_this_version_after_a_rollback
     finally:
         now.kill()
         then.kill()
+
+
+def test_sandbox_and_pool_with_a_fractional_cpu_run_and_are_still_managed_after_a_rollback(upgrade_cluster, source_of):
+    cluster, objects = upgrade_cluster.cluster, upgrade_cluster.objects
+    source = source_of("0325cd4d")
+    now = upgrade_cluster.operator("now")
+    then = upgrade_cluster.operator("then", PYTHONPATH=str(source / "operator"))
+    sandboxes = released.a_home(objects, "fraction")
+    half = an_image_spec(cpu=0.5)
+    with ExitStack() as stack:
+        stack.callback(now.kill)
+        stack.callback(then.kill)
+        now.restart()
+        sandboxes.apply("cold", half)
+        assert sandboxes.has_phase("Running", "cold")["resources"]["cpu"] == "500m"
+        pool = Pool(objects, "fraction", half).full()
+        sandboxes.apply("warm", an_image_spec(cpu="500m"))
+        assert sandboxes.has_phase("Running", "warm")["placement"]["pool"] == "pool"
+
+        now.stop()
+        run_kubectl(cluster, "apply", "-k", str(source / "manifests/overlays/local"))
+        wait_for(lambda: "must be of type" in refusal_of(objects, "fraction", half), what="the old CRD is in force")
+        then.restart()
+        run_kubectl(cluster, "apply", "-k", str(ROOT / "crds"))  # This is the step that upgrade.md gives.
+        wait_for(lambda: not refusal_of(objects, "fraction", half), what="the new CRD is in force")
+        wait_for(lambda: not refusal(lambda: pool.patch(ready=2)), what="the pool can be changed")
+
+        sandboxes.patch("cold", spec={"lifetime": released.LIFETIME})  # This is the write that keep-alive makes.
+        sandboxes.delete_pod("cold")
+        wait_for(lambda: sandboxes.status("cold")["placement"]["attempt"] == 2, what="a status write")
+        settled_pod(sandboxes, "cold")
+        pool.shows(ready=2)
+        sandboxes.delete("cold")
+        sandboxes.is_gone("cold")
 
 
 def test_operator_runs_without_the_pool_crd_and_enables_pools_once_the_manifests_are_upgraded(

@@ -55,7 +55,9 @@ def test_kubectl_apply_can_remove_any_label_or_annotation_of_a_sandbox_including
     assert {name for name in found if name.startswith("example.com/")} == set(left.get(key) or ())
 
 
-@pytest.mark.parametrize("cpu", [1, "1", "0.5", "1e3", "1E3", "12e-3", "500m", ".5", "+2", "99999", "1m"])
+@pytest.mark.parametrize(
+    "cpu", [1, 0.5, 0.001, 99999.5, "1", "0.5", "1e3", "1E3", "12e-3", "500m", ".5", "+2", "99999", "1m"]
+)
 def test_api_server_accepts_every_valid_cpu_quantity_format(objects: Objects, cpu: object) -> None:
     assert refusal_of(objects, "default", an_image_spec(cpu=cpu)) == ""
 
@@ -69,12 +71,30 @@ def test_api_server_accepts_every_valid_memory_quantity_format(objects: Objects,
     assert refusal_of(objects, "default", an_image_spec(memory=memory)) == ""
 
 
-@pytest.mark.parametrize("cpu", ["", "-1", -1, 0, "0", "1GiB", "1.5e", "abc", "1E", "1n", "100k", "129e6"])
-def test_invalid_cpu_is_rejected_with_the_field_name_and_valid_range(objects: Objects, cpu: object) -> None:
-    message = refusal_of(objects, "default", an_image_spec(cpu=cpu))
+INVALID_CPUS = [
+    *("", "-1", "0", "0m", "1GiB", "1.5e", "abc", "1E", "1n", "100k", "100000", "129e6", "1\n"),
+    *(-1, 0, 100_000, -0.5, 0.0001, 1e21, True, [1], {"cores": 1}),
+]
 
-    assert "spec.resources.cpu: Invalid value" in message
-    assert "cpu must be a quantity from 1m to 99999" in message
+
+@pytest.mark.parametrize("cpu", INVALID_CPUS, ids=repr)
+def test_invalid_cpu_is_rejected_with_the_field_name_and_valid_range(objects: Objects, cpu: object) -> None:
+    spec = an_image_spec(cpu=cpu)
+    complaint = "resources.cpu: Invalid value: cpu must be a quantity from 1m to 99999"
+
+    assert f"spec.{complaint}" in refusal_of(objects, "default", spec)
+    assert f"spec.{complaint}" in refusal_of(objects, "default", a_template_spec() | {"resources": {"cpu": cpu}})
+    assert f"spec.template.spec.{complaint}" in refusal(lambda: objects.create(pool_body("default", spec)))
+
+
+@pytest.mark.parametrize(("cpu", "complaint"), [(None, "are required with image"), (0.0001, "cpu must be a quantity")])
+def test_cpu_of_a_waiting_sandbox_or_a_pool_cannot_be_removed_or_made_invalid(objects, namespace, cpu, complaint):
+    objects.create(sandbox_body(namespace, an_image_spec()))
+    objects.create(pool_body(namespace))
+    change = {"spec": {"resources": {"cpu": cpu}}}
+
+    assert complaint in patch(objects, namespace, change)
+    assert complaint in refusal(lambda: objects.patch("SandboxPool", "pool", {"spec": {"template": change}}, namespace))
 
 
 @pytest.mark.parametrize("memory", ["", "-1", 0, "1GiB", "1.5e", "1E", "1Pi", 1000, "1023Ki"])
@@ -83,13 +103,6 @@ def test_invalid_memory_is_rejected_with_the_field_name_and_valid_range(objects:
 
     assert "spec.resources.memory: Invalid value" in message
     assert "memory must be a quantity from 1Mi to less than 1Pi" in message
-
-
-@pytest.mark.parametrize("cpu", [0.5, True])
-def test_cpu_given_as_a_float_or_boolean_is_rejected_with_the_field_name(objects: Objects, cpu: object) -> None:
-    message = refusal_of(objects, "default", an_image_spec(cpu=cpu))
-
-    assert "spec.resources.cpu in body must be of type integer,string" in message
 
 
 def _with_resources(**fields: Any) -> dict[str, Any]:
@@ -108,6 +121,8 @@ def test_api_server_accepts_a_memory_limit_that_is_at_least_the_memory(objects: 
         ({**an_image_spec(), **a_template_spec()}, "exactly one of image and podTemplate must be set"),
         ({"image": "busybox:1.36"}, "resources.cpu and resources.memory are required with image"),
         ({"image": "b", "resources": {"cpu": 1}}, "resources.cpu and resources.memory are required with image"),
+        ({"image": "b", "resources": {"memory": "1Gi"}}, "resources.cpu and resources.memory are required with image"),
+        (an_image_spec(cpu="1." + "0" * 63), "spec.resources.cpu: Too long"),
         (an_image_spec() | {"image": ""}, "image must be the name of a container image"),
         (an_image_spec() | {"image": "a b"}, "image must be the name of a container image"),
         ({**a_template_spec(), "args": ["x"]}, "serviceAccountName belong to image; with podTemplate they stand in"),

@@ -27,6 +27,7 @@ COMPARED = ("type", "format", "enum", "minimum", "maximum", "default")
 COMPARED_WHEN_IN_MODEL = ("minItems", "maxItems", "minLength", "maxLength", "pattern")
 INTEGER_WIDTHS = ("int32", "int64")
 INT_OR_STRING = "x-kubernetes-int-or-string"
+OPEN = "x-kubernetes-preserve-unknown-fields"
 # UNCHECKED lists the fields that the CRD does not validate, so the pydantic model may be stricter for them.
 UNCHECKED = ("status.placement",)
 
@@ -79,8 +80,9 @@ def differences(crd: Schema, model: Schema, definitions: Schema, path: str) -> I
             continue
         if ours.get(key) != theirs.get(key):
             yield f"{path}: {key} is {theirs.get(key)!r} in the CRD, {ours.get(key)!r} in the model"
-    if crd.get("x-kubernetes-preserve-unknown-fields"):
-        if model.get("additionalProperties") is not True and path not in UNCHECKED:
+    if crd.get(OPEN):
+        is_open = model.get(OPEN) or model.get("additionalProperties") is True
+        if not is_open and path not in UNCHECKED:
             yield f"{path}: open in the CRD, closed in the model"
         return
     crd_required, model_required = set(crd.get("required", [])), set(model.get("required", []))
@@ -137,7 +139,7 @@ def _edit(schema: dict[str, Any], path: str) -> dict[str, Any]:
         ("spec.lifetime.startDeadlineSeconds", "minimum", 0, "spec.lifetime.startDeadlineSeconds: minimum"),
         ("spec.lifetime.shutdownTime", "format", "date", "format is 'date'"),
         ("spec.lifetime", "properties", {}, "spec.lifetime.shutdownTime: in the model only"),
-        ("spec.resources.cpu", INT_OR_STRING, False, "spec.resources.cpu: type"),
+        ("spec.resources.memory", INT_OR_STRING, False, "spec.resources.memory: type"),
         ("spec.podTemplate.spec", "x-kubernetes-preserve-unknown-fields", False, "containers: in the CRD only"),
         ("status", "properties", {"surprise": {"type": "string"}}, "status.surprise: in the CRD only"),
     ],

@@ -26,6 +26,7 @@ from sandberth.core.quantity import QuantityError
 MAX_MESSAGE_LENGTH = 32_768
 
 INT_OR_STRING = {"x-kubernetes-int-or-string": True}
+ANY_TYPE = {"x-kubernetes-preserve-unknown-fields": True}
 
 
 class ApiModel(BaseModel):

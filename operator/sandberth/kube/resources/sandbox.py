@@ -15,6 +15,7 @@ from pydantic import (
     ValidationError,
     ValidationInfo,
     ValidatorFunctionWrapHandler,
+    WithJsonSchema,
     WrapValidator,
     field_validator,
     model_validator,
@@ -22,14 +23,14 @@ from pydantic import (
 
 from sandberth.core.quantity import cpu_millicores, whole_bytes
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
-from sandberth.kube.resources.objects import AnyQuantity, ApiModel, ApiObject, Condition, Timestamp, bounded
+from sandberth.kube.resources.objects import ANY_TYPE, AnyQuantity, ApiModel, ApiObject, Condition, Timestamp, bounded
 
 MAX_CANDIDATES = 10
 _YEAR_SECONDS = 31_536_000
 _MEBIBYTE = 2**20
 _PEBIBYTE = 2**50
 
-CPU_RANGE = 'cpu must be a quantity from 1m to 99999, such as 2, 500m or "0.5"'
+CPU_RANGE = "cpu must be a quantity from 1m to 99999, such as 2, 0.5 or 500m"
 MEMORY_RANGE = "memory must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi"
 MEMORY_LIMIT_RANGE = "memoryLimit must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi"
 STORAGE_RANGE = "ephemeralStorage must be a quantity from 1Mi to less than 1Pi, such as 512Mi or 2Gi"
@@ -37,7 +38,9 @@ EXTENDED_RANGE = "an extended resource must be a whole number from 1 to 10000000
 EXTENDED_NAME = "an extended resource needs a name with a domain other than kubernetes.io, such as nvidia.com/gpu"
 
 # CPU is limited to below 100,000 cores, so that a memory size entered by mistake is rejected.
-CpuQuantity = Annotated[AnyQuantity, AfterValidator(bounded(cpu_millicores, 1, 100_000_000, CPU_RANGE))]
+CpuQuantity = Annotated[
+    AnyQuantity, AfterValidator(bounded(cpu_millicores, 1, 100_000_000, CPU_RANGE)), WithJsonSchema(ANY_TYPE)
+]
 MemoryQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, MEMORY_RANGE))]
 LimitQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, MEMORY_LIMIT_RANGE))]
 StorageQuantity = Annotated[AnyQuantity, AfterValidator(bounded(whole_bytes, _MEBIBYTE, _PEBIBYTE, STORAGE_RANGE))]
