@@ -103,8 +103,14 @@ reporter:
     # Tolerations; by default all taints, because a node without a report is a fallback node.
     tolerations:
     - {operator: Exists}
-    # Affinity of its Pods.
-    affinity: {}
+    # Affinity of its Pods; by default not on virtual nodes such as Fargate's, which run no DaemonSets.
+    affinity:
+      nodeAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+          nodeSelectorTerms:
+          - matchExpressions:
+            - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+            - {key: type, operator: NotIn, values: [virtual-kubelet]}
     # Its PriorityClass.
     priorityClassName: system-node-critical
     # Extra annotations of its Pods.

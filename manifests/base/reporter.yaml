@@ -21,6 +21,13 @@ spec:
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 10
       nodeSelector: {kubernetes.io/os: linux}
+      affinity:  # virtual nodes run no DaemonSets, so the rollout would never end
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
       tolerations:
       - {operator: Exists}
       securityContext:

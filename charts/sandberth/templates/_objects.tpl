@@ -5,7 +5,11 @@ They are in the namespace of the release and carry Helm's labels. Arguments: the
 */}}
 {{- define "sandberth.objects" -}}
 {{- $root := index . 0 -}}
-{{- $text := $root.Files.Get (index . 1) | replace "sandberth-system" $root.Release.Namespace -}}
+{{- $path := index . 1 -}}
+{{- $text := $root.Files.Get $path | replace "\r\n" "\n" | replace "sandberth-system" $root.Release.Namespace -}}
+{{- if not $text -}}
+{{- fail (printf "%s is missing. The folders in files/ are symbolic links, which this checkout seems to lack: clone it with `git clone -c core.symlinks=true` (on Windows in Developer Mode, or in WSL), or install the chart's package" $path) -}}
+{{- end -}}
 {{- $labels := include "sandberth.labels" $root | fromYaml -}}
 {{- $objects := list -}}
 {{- range regexSplit "(?m)^---$" $text -1 -}}

@@ -29,5 +29,5 @@ metadata:
   annotations: {{ toYaml . | nindent 4 }}
   {{- end }}
 data:
-  sandberth.json: {{ .Files.Get "files/monitoring/dashboard.json" | replace "sandberth-system" .Release.Namespace | toJson }}
+  sandberth.json: {{ .Files.Get "files/monitoring/dashboard.json" | replace "\r\n" "\n" | replace "sandberth-system" .Release.Namespace | toJson }}
 {{- end }}

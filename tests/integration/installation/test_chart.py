@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
@@ -104,6 +105,29 @@ def test_chart_package_has_no_symlinks_and_renders_the_same_objects_as_its_sourc
     assert "sandberth/files/base/operator.yaml" in members
     assert "sandberth/files/base/kustomization.yaml" not in members
     assert by_name(helm.render({}, chart=package)) == by_name(helm.render({}))
+
+
+def test_chart_with_crlf_line_ends_renders_the_same_objects(helm, tmp_path):
+    chart = shutil.copytree(CHART, tmp_path / "sandberth")
+    for file in chart.rglob("*"):
+        if file.is_file():
+            file.write_text(file.read_text(), newline="\r\n")
+    values = CERTIFICATE | MONITORING | SCHEDULER | AUTOSCALER
+
+    assert helm.render(values, chart=chart) == helm.render(values)
+
+
+def test_chart_from_a_checkout_without_symbolic_links_fails_with_the_cause(helm, tmp_path):
+    chart = shutil.copytree(CHART, tmp_path / "sandberth", symlinks=True)
+    for link in (chart / "files").iterdir():
+        target = str(link.readlink())
+        link.unlink()
+        link.write_text(target)  # This is what git writes instead.
+
+    done = helm("template", str(chart), check=False)
+
+    assert done.returncode != 0
+    assert "git clone -c core.symlinks=true" in done.stderr
 
 
 # --- values ---

@@ -13,6 +13,7 @@ from sandberth.kube.names import SchedulableReason
 _CHECK = "nodes"
 _OUTDATED_INTERVALS = 10
 _REPORTER = "see the reporter's Pod on that node and its log (docs/reporter.md, When something is wrong)"
+_VIRTUAL_NODE_LABELS = {("eks.amazonaws.com/compute-type", "fargate"), ("type", "virtual-kubelet")}
 
 
 def check_coverage(installation: Installation, now: datetime) -> Iterator[Finding]:
@@ -28,10 +29,12 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
         return
     uids = {node["metadata"]["uid"]: node["metadata"]["name"] for node in nodes}
     owned = {uid: capacity for capacity in capacities for uid in _owners(capacity) if uid in uids}
+    virtual = {node["metadata"]["uid"] for node in nodes if _is_virtual(node)}
+    with_reporter = {uid: name for uid, name in uids.items() if uid not in virtual}
     findings = [
         *_missing(uids, owned),
         *_left_over(capacities, uids),
-        *_unreported(owned, uids),
+        *_unreported(owned, with_reporter),
         *_outdated(list(owned.values()), now),
         *_failing(list(owned.values())),
         *_unschedulable(list(owned.values())),
@@ -39,7 +42,14 @@ def check_coverage(installation: Installation, now: datetime) -> Iterator[Findin
     yield from findings
     if not findings:
         taking = sum(condition_of(capacity, "Schedulable").get("status") == "True" for capacity in owned.values())
-        yield ok(_CHECK, f"{counted(len(nodes), 'node')}, all reported; Sandboxes can go to {taking}")
+        reported = "all but the virtual ones" if virtual else "all"
+        yield ok(_CHECK, f"{counted(len(nodes), 'node')}, {reported} reported; Sandboxes can go to {taking}")
+
+
+def _is_virtual(node: Object) -> bool:
+    """Return whether the reporter's DaemonSet leaves a node out."""
+    labels = node["metadata"].get("labels") or {}
+    return not _VIRTUAL_NODE_LABELS.isdisjoint(labels.items())
 
 
 def check_zombies(installation: Installation) -> Iterator[Finding]:
@@ -106,7 +116,7 @@ def _unreported(owned: dict[str, Object], uids: dict[str, str]) -> Iterator[Find
     by_reason: dict[str, list[str]] = defaultdict(list)
     for uid, capacity in owned.items():
         fresh = condition_of(capacity, "Fresh")
-        if fresh.get("status") != "True":
+        if uid in uids and fresh.get("status") != "True":
             by_reason[str(fresh.get("reason") or "NoReport")].append(uids[uid])
     finding = error if sum(map(len, by_reason.values())) == len(uids) else warning
     for reason, nodes in sorted(by_reason.items()):
