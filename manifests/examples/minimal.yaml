@@ -7,5 +7,5 @@ spec:
   image: busybox:1.36
   command: [sleep, "3600"]
   resources:
-    cpu: "0.5" # fractions in quotes, or 500m
+    cpu: 0.5
     memory: 256Mi
