@@ -13,6 +13,7 @@ S = TypeVar("S")
 
 _CLEANUP_SECONDS = 30.0
 _SIGNAL_SECONDS = 0.25
+_CLOSED = "the Client was closed by another thread"
 _CALL = "sandberth-call"  # The name of every asyncio task that a blocking caller waits for.
 
 
@@ -58,6 +59,33 @@ class BackgroundLoop:
         An interruption such as Ctrl-C cancels the coroutine and waits for its cleanup. A second one does not wait.
         Raises RuntimeError if another thread closes the loop.
         """
+        outcome, cancel = self._submit(coroutine)
+        try:
+            return _result(outcome)
+        except CancelledError as error:
+            raise RuntimeError(_CLOSED) from error
+        except BaseException:
+            if not outcome.done():
+                cancel()
+                _wait(outcome)
+            raise
+
+    async def call_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Do what `call` does, from another event loop. Cancelling this is like an interruption."""
+        outcome, cancel = self._submit(coroutine)
+        waiting = asyncio.wrap_future(outcome)
+        try:
+            await asyncio.wait([waiting])
+        except asyncio.CancelledError:
+            cancel()
+            await asyncio.wait([waiting], timeout=_CLEANUP_SECONDS)
+            raise
+        if waiting.cancelled():
+            raise RuntimeError(_CLOSED)
+        return waiting.result()
+
+    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> "tuple[Future[T], Callable[[], None]]":
+        """Start a coroutine in the loop. Return its outcome, and a function that cancels it."""
         try:
             loop = self._started()
         except BaseException:
@@ -72,23 +100,16 @@ class BackgroundLoop:
             task.add_done_callback(lambda done: _settle(outcome, done))
 
         def cancel() -> None:
-            tasks[0].cancel()
+            with suppress(RuntimeError):  # The loop was closed, which has cancelled the task.
+                loop.call_soon_threadsafe(lambda: tasks[0].cancel())  # noqa: PLW0108 - The task may not exist yet.
 
-        try:
-            with self._lock:
-                if self._loop is loop:
-                    loop.call_soon_threadsafe(start)
-                else:  # Another thread closed the event loop before this call could start.
-                    coroutine.close()
-                    outcome.cancel()
-            return _result(outcome)
-        except CancelledError as error:
-            raise RuntimeError("the Client was closed by another thread") from error
-        except BaseException:
-            if not outcome.done():
-                loop.call_soon_threadsafe(cancel)
-                _wait(outcome)
-            raise
+        with self._lock:
+            if self._loop is loop:
+                loop.call_soon_threadsafe(start)
+            else:  # Another thread closed the event loop before this call could start.
+                coroutine.close()
+                outcome.cancel()
+        return outcome, cancel
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Cancel running calls, run a last coroutine and end the thread. A later call starts a new thread."""

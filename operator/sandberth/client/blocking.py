@@ -98,7 +98,7 @@ class Client:
         if isinstance(value, Coroutine):
             value = self._loop.call(value)
         if isinstance(value, AsyncSandbox):
-            return Sandbox(value, self._blocking)
+            return Sandbox(value, self._loop, self._blocking)
         if isinstance(value, AsyncProcess):
             return Process(value, self._loop, self._blocking)
         if isinstance(value, AsyncFiles):
@@ -116,7 +116,7 @@ class Client:
 
         def call(sandbox: AsyncSandbox, item: T) -> Any:
             try:
-                return function(Sandbox(sandbox, self._blocking), item)
+                return function(Sandbox(sandbox, self._loop, self._blocking), item)
             except (SystemExit, KeyboardInterrupt, StopIteration) as error:
                 # An asyncio future cannot deliver these exceptions to the code that awaits it.
                 raise RuntimeError(f"the function raised {error!r}") from error
@@ -252,12 +252,17 @@ class Client:
 class Sandbox:
     """One Sandbox. Properties show the state last read by `wait`, `refresh` or the call that returned it."""
 
-    def __init__(self, sandbox: AsyncSandbox, blocking: Callable[[object], object]) -> None:
+    def __init__(self, sandbox: AsyncSandbox, loop: BackgroundLoop, blocking: Callable[[object], object]) -> None:
         self._async = sandbox
+        self._loop = loop
         self._blocking = blocking  # This method of the Client keeps the Client from being garbage-collected.
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.namespace}/{self.name} {self.phase}>"
+
+    async def call_async(self, function: Callable[[AsyncSandbox], Coroutine[Any, Any, T]]) -> T:
+        """Await `function` with this Sandbox as an `AsyncSandbox`, from any event loop. It can be cancelled."""
+        return await self._loop.call_async(function(self._async))
 
     @property
     def name(self) -> str:
@@ -373,6 +378,7 @@ class Sandbox:
         max_output_bytes: int = MAX_OUTPUT_BYTES,
         truncate: bool = False,
         detach: bool = False,
+        resumable: bool | None = None,
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
 
@@ -384,6 +390,9 @@ class Sandbox:
 
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
+
+        A `resumable` command goes on after a broken connection, and the call returns its whole output. That is the
+        default without a timeout, or with one of more than a minute. Any other command is killed then.
 
         Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, SandboxEnded, ExecInterrupted, CwdUnavailable,
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.
@@ -403,6 +412,7 @@ class Sandbox:
                     max_output_bytes=max_output_bytes,
                     truncate=truncate,
                     detach=detach,
+                    resumable=resumable,
                 )
             ),
         )
@@ -423,10 +433,7 @@ class Sandbox:
         """Run a command as `exec` does, but during a `with` block, with streaming input and output.
 
         At most a few hundred KiB of output are buffered. Leaving the block kills a running command.
-        `tty` gives the command a terminal, which has only stdout.
-
-        If you close stdin and then read slowly, Kubernetes can drop the end of the output, which raises
-        ExecInterrupted. `lossless` prevents that, at the cost of one more request.
+        `tty` gives the command a terminal, which has only stdout. `lossless` has no effect, because no output is lost.
         """
         return cast(
             "AbstractContextManager[Process]",
@@ -533,7 +540,11 @@ class Process:
         return cast("int", self._blocking(self._async.wait()))
 
     def write(self, data: bytes | str) -> None:
-        """Send input without waiting for it to be read. The command must have been started with `stdin=True`."""
+        """Send input. The command must have been started with `stdin=True`.
+
+        This blocks while the command reads nothing, as one does whose own output is unread. So for more than about
+        100 kB, read the output from another task or thread meanwhile.
+        """
         self._blocking(self._async.write(data))
 
     def close_stdin(self) -> None:
@@ -591,7 +602,10 @@ class Files:
         user: User = None,
         timeout: Timeout = None,
     ) -> None:
-        """Create or replace a file, and create missing folders. Text is UTF-8. `mode` is a number such as 0o755."""
+        """Create or replace a file, and create missing folders. Text is UTF-8. `mode` is a number such as 0o755.
+
+        The file changes only once all of the content has arrived.
+        """
         self._blocking(self._async.write(path, content, mode=mode, user=user, timeout=timeout))
 
     def list(self, path: AnyPath = ".", *, user: User = None, timeout: Timeout = None) -> FileInfos:
@@ -601,7 +615,7 @@ class Files:
     def upload(
         self, source: AnyPath, destination: AnyPath = ".", *, user: User = None, timeout: Timeout = None
     ) -> None:
-        """Copy a local file or folder into the Sandbox, as `docker cp` does. The image needs `tar`.
+        """Copy a local file or folder into the Sandbox, as `docker cp` does. A folder needs `tar` in the image.
 
         The copy goes into `destination` if that is a folder or ends with "/". Otherwise it gets that name. A source
         that ends with "/." copies only the folder's contents.

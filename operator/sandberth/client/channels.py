@@ -83,6 +83,17 @@ def exit_code_of(content: bytes) -> int:
     raise ExecError(message)
 
 
+def cause_in(content: bytes) -> str:
+    """Return why a shell has ended that was not meant to, from the Status on the error channel."""
+    try:
+        exit_code = exit_code_of(content)
+    except ExecError as error:
+        return str(error)
+    if exit_code == 0:
+        return "the connection to its node broke, as it does when a kubelet restarts"
+    return f"the shell around it ended with exit code {exit_code}, perhaps because it was killed"
+
+
 def is_missing(program: str, message: str) -> bool:
     """Return whether a message of the container runtime says that it cannot start this program."""
     # The runtimes runc, crun, youki and gVisor each quote the program's name differently.

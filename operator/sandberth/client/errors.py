@@ -34,7 +34,7 @@ SandberthError
 import errno
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Self
 
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
@@ -118,7 +118,10 @@ class InvalidSandbox(SandboxError, ValueError):  # noqa: N818
 
 
 class ExecError(SandberthError):
-    """A command could not be run, or its result is unknown."""
+    """A command could not be run, or its result is unknown. `exec` sets the output that had arrived until then."""
+
+    stdout = ""
+    stderr = ""
 
 
 class CommandFailed(ExecError):  # noqa: N818
@@ -142,17 +145,10 @@ class ExecTimeout(ExecError, TimeoutError):  # noqa: N818
         self.command = command
         self.seconds = seconds
         self.killed = killed
-        # The `exec` method later sets `stdout` and `stderr` to what the command printed before it timed out.
-        self.stdout = ""
-        self.stderr = ""
 
 
 class OutputTooLarge(ExecError):  # noqa: N818
     """A command exceeded the output limit. It was killed if possible."""
-
-    # The `exec` method sets `stdout` and `stderr` to what the command printed before it reached the output limit.
-    stdout = ""
-    stderr = ""
 
 
 class UserUnavailable(ExecError):  # noqa: N818
@@ -164,7 +160,17 @@ class CwdUnavailable(ExecError):  # noqa: N818
 
 
 class ExecInterrupted(ExecError):  # noqa: N818
-    """The command's result is unknown. It may have had effects, and the message says whether it may still run."""
+    """The command's result is unknown. It may have had effects, and unless `killed` is set it may still run."""
+
+    killed = False
+
+    @classmethod
+    def with_fate(cls, symptom: str, *, killed: bool) -> Self:
+        """Return an error whose message says what went wrong, and what has become of the command."""
+        fate = "it was killed" if killed else "it may still be running in the Sandbox"
+        error = cls(f"{symptom}; {fate}")
+        error.killed = killed
+        return error
 
 
 class SandboxEnded(SandboxNotRunning, ExecInterrupted):

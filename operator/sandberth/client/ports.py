@@ -7,7 +7,6 @@ Source: k8s.io/cri-streaming, package portforward.
 import asyncio
 import logging
 import math
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
@@ -21,6 +20,7 @@ from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import Tasks, cancel
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.websocket import PingingWebSocket
+from sandberth.kube.defaults import GVISOR_CLASS
 
 LOG = logging.getLogger(__name__)
 _DATA = b"\x00"
@@ -29,7 +29,6 @@ _PIECE_BYTES = 65_536
 _LINGER_SECONDS = 2.0
 # The time limit for diagnosing a failed port forward. It is short, because the local connection stays open meanwhile.
 _EXPLAIN_SECONDS = 2.0
-_GVISOR = re.compile("gvisor|runsc")  # The usual names of its RuntimeClass, which few users may read.
 
 
 class Address(NamedTuple):
@@ -65,7 +64,7 @@ class Ports:
         server = self._servers.get((port, local))
         if server is None or not server.is_serving():
             await self._locator.with_pod(lambda pod: self._sockets.check_access(pod, "portforward"))
-            if _GVISOR.search(await self._read_runtime_class()):
+            if GVISOR_CLASS.search(await self._read_runtime_class()):
                 await self._probe(port)
             server = self._servers[port, local] = await self._listen(port, local)
         return Address(*server.sockets[0].getsockname()[:2])

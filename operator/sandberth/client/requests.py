@@ -42,6 +42,8 @@ LOG = logging.getLogger(__name__)
 # throughput and delays the operator (docs/performance.md).
 _AT_ONCE = 16
 _LOGIN_SECONDS = 3.0  # Retry rejected credentials only briefly, because retries rarely fix them.
+# After a change of network the open connections fall silent, while new ones work. So the first try gets only this long.
+_FIRST_TRY_SECONDS = 5.0
 _PAGE_SIZE = 500
 _INVALID = frozenset({"Invalid", "BadRequest"})
 
@@ -190,16 +192,24 @@ class Requests:
         if not self._has_logged_in:
             await connection.login()
             self._has_logged_in = True
-        loop, failures, began_at = asyncio.get_running_loop(), 0, inf
+        loop = asyncio.get_running_loop()
+        failures = 0
+        began_at = inf
+        try_seconds = _FIRST_TRY_SECONDS if self.timeout_seconds > 2 * _FIRST_TRY_SECONDS else inf
         while True:
             try:
                 async with self._slots if needs_slot else nullcontext():
                     began_at = min(began_at, loop.time())
                     deadline = began_at + self.timeout_seconds
-                    async with asyncio.timeout_at(deadline):
+                    try_ends_at = min(deadline, loop.time() + try_seconds)
+                    async with asyncio.timeout_at(try_ends_at):
                         return await request(connection)
             except TimeoutError as error:
-                raise Unreachable(verb, f"{resource} in namespace {namespace}", error) from error
+                connection.retire_connections()
+                if try_ends_at == deadline:
+                    raise Unreachable(verb, f"{resource} in namespace {namespace}", error) from error
+                try_seconds = inf
+                wait = 0.0
             except (ApiError, Unreachable) as error:
                 failures += 1
                 wait = client_pause(error, failures)

@@ -222,6 +222,7 @@ class AsyncSandbox:
         max_output_bytes: int = MAX_OUTPUT_BYTES,
         truncate: bool = False,
         detach: bool = False,
+        resumable: bool | None = None,
     ) -> ExecResult:
         """Run a command in the Sandbox and return its exit code and output. Its background processes keep running.
 
@@ -234,6 +235,9 @@ class AsyncSandbox:
         `detach` only starts the command, as `docker exec --detach` does. It gets no input, and prints to the
         container's log if its user may.
 
+        A `resumable` command goes on after a broken connection, and the call returns its whole output. That is the
+        default without a timeout, or with one of more than a minute. Any other command is killed then.
+
         Raises CommandFailed (with `check`), ExecTimeout, OutputTooLarge, SandboxEnded, ExecInterrupted, CwdUnavailable,
         UserUnavailable, SandboxNotRunning, SandboxNotFound and Forbidden.
         """
@@ -242,7 +246,9 @@ class AsyncSandbox:
             raise ValueError("stdin cannot be combined with detach; write the input to a file")
         content = None if stdin is None else bytes_of("stdin", stdin)
         checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        checked = replace(checked, stdin=content is not None, input=content, detach=detach)
+        if resumable is None:
+            resumable = checked.timeout_seconds is None or checked.timeout_seconds > EXEC_SECONDS
+        checked = replace(checked, stdin=content is not None, input=content, detach=detach, is_resumable=resumable)
         result = await self._executor.run(checked, max_output_bytes, truncate=truncate)
         return result.check() if check else result
 
@@ -252,7 +258,7 @@ class AsyncSandbox:
         *,
         stdin: bool = False,
         tty: bool = False,
-        lossless: bool = False,
+        lossless: bool = False,  # noqa: ARG002
         env: Env = None,
         cwd: AnyPath | None = None,
         user: User = None,
@@ -262,13 +268,10 @@ class AsyncSandbox:
         """Run a command as `exec` does, but during an `async with` block, with streaming input and output.
 
         At most a few hundred KiB of output are buffered. Leaving the block kills a running command.
-        `tty` gives the command a terminal, which has only stdout.
-
-        If you close stdin and then read slowly, Kubernetes can drop the end of the output, which raises
-        ExecInterrupted. `lossless` prevents that, at the cost of one more request.
+        `tty` gives the command a terminal, which has only stdout. `lossless` has no effect, because no output is lost.
         """
         checked = command_of(command, self._container(container), env=env, cwd=cwd, user=user, timeout=timeout)
-        return self._executor.process(replace(checked, stdin=stdin, tty=tty, lossless=lossless))
+        return self._executor.process(replace(checked, stdin=stdin, tty=tty))
 
     def _container(self, name: str | None) -> str:
         return self._snapshot.container if name is None else name

@@ -18,6 +18,10 @@ from sandberth.kube.api.websocket import PingingWebSocket
 _BUSY_CODES = frozenset({429, 503})
 
 
+class NodeError(SandboxNotRunning):
+    """The API server has answered 500, which can mean a stopped container or a kubelet that it cannot reach."""
+
+
 @dataclass(frozen=True, slots=True)
 class Sockets:
     """Opens websockets to the Pod of one Sandbox. Errors name the Sandbox instead of the Pod."""
@@ -76,9 +80,8 @@ class Sockets:
                 raise self._rejection(error, subresource) from error
 
     def _rejection(self, error: ApiError, subresource: str) -> SandberthError:
-        # If the container is not running, the kubelet answers 500 without a reason.
         if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and not error.node_lacks_address:
             text = "has no running container, or its node does not respond"
-            return SandboxNotRunning(self.namespace, self.name, text, message=error.message)
+            return NodeError(self.namespace, self.name, text, message=error.message)
         translated = self.requests.translated(error, "create and get", f"pods/{subresource}", self.namespace, self.name)
         return about_the_pod(translated, self.namespace, self.name)

@@ -1,10 +1,18 @@
 """A sandbox backend for deepagents, which builds its file tools on `execute`. See docs/deepagents.md."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
 from deepagents.backends.protocol import ExecuteResponse, FileDownloadResponse, FileUploadResponse
 from deepagents.backends.sandbox import BaseSandbox
 
 from sandberth.client import (
+    AsyncSandbox,
+    ExecError,
+    ExecResult,
     ExecTimeout,
+    FileError,
     FileNotFound,
     IsADirectory,
     NotADirectory,
@@ -48,48 +56,97 @@ class SandberthBackend(BaseSandbox):
 
     def execute(self, command: str, *, timeout: int | None = None) -> ExecuteResponse:
         """Run a shell command and return stdout and stderr in the order written. A timeout has exit code 124."""
-        seconds = self._timeout_seconds if timeout is None else timeout
         try:
-            done = self._sandbox.exec(
-                ["/bin/sh", "-c", f"exec 2>&1; {command}"],
-                cwd=self._cwd,
-                user=self._user,
-                timeout=seconds or None,
-                max_output_bytes=_MAX_OUTPUT_BYTES,
-            )
-        except ExecTimeout as error:
-            return ExecuteResponse(f"{error.stdout}\nError: {error}".lstrip(), exit_code=_TIMEOUT_EXIT_CODE)
-        except OutputTooLarge as error:
-            return ExecuteResponse(
-                f"{error.stdout}\nError: the command printed too much and was killed", truncated=True
-            )
+            return _response_to(self._sandbox.exec(**self._arguments(command, timeout)))
         except (SandberthError, ValueError) as error:
-            # An exception would end the agent, which could instead shorten its command or repeat an interrupted one.
-            return ExecuteResponse(f"Error: {error}", exit_code=1)
-        return ExecuteResponse(done.stdout + done.stderr, exit_code=done.exit_code)
+            return _response_to_error(error)
+
+    async def aexecute(self, command: str, *, timeout: int | None = None) -> ExecuteResponse:  # noqa: ASYNC109
+        """Do what `execute` does. Cancelling kills the command."""
+        arguments = self._arguments(command, timeout)
+        try:
+            return _response_to(await self._sandbox.call_async(lambda sandbox: sandbox.exec(**arguments)))
+        except (SandberthError, ValueError) as error:
+            return _response_to_error(error)
 
     def upload_files(self, files: list[tuple[str, bytes]]) -> list[FileUploadResponse]:
         """Write files, and create missing folders. An error is part of its file's response."""
-        return [self._upload(path, content) for path, content in files]
+        responses = [FileUploadResponse(path) for path, _ in files]
+        for response, (path, content) in zip(responses, files, strict=True):
+            with _errors_into(response):
+                self._sandbox.files.write(_absolute(path), content, user=self._user)
+        return responses
+
+    async def aupload_files(self, files: list[tuple[str, bytes]]) -> list[FileUploadResponse]:
+        """Do what `upload_files` does, in a way that can be cancelled."""
+
+        async def upload(sandbox: AsyncSandbox) -> list[FileUploadResponse]:
+            responses = [FileUploadResponse(path) for path, _ in files]
+            for response, (path, content) in zip(responses, files, strict=True):
+                with _errors_into(response):
+                    await sandbox.files.write(_absolute(path), content, user=self._user)
+            return responses
+
+        return await self._sandbox.call_async(upload)
 
     def download_files(self, paths: list[str]) -> list[FileDownloadResponse]:
         """Read files. An error is part of its file's response."""
-        return [self._download(path) for path in paths]
+        responses = [FileDownloadResponse(path) for path in paths]
+        for response in responses:
+            with _errors_into(response):
+                path = _absolute(response.path)
+                response.content = self._sandbox.files.read_bytes(path, max_bytes=_MAX_DOWNLOAD_BYTES, user=self._user)
+        return responses
 
-    def _upload(self, path: str, content: bytes) -> FileUploadResponse:
-        if not path.startswith("/"):
-            return FileUploadResponse(path, error=_INVALID_PATH)
-        try:
-            self._sandbox.files.write(path, content, user=self._user)
-        except SandberthError as error:
-            return FileUploadResponse(path, error=_ERROR_CODES.get(type(error), str(error)))
-        return FileUploadResponse(path)
+    async def adownload_files(self, paths: list[str]) -> list[FileDownloadResponse]:
+        """Do what `download_files` does, in a way that can be cancelled."""
 
-    def _download(self, path: str) -> FileDownloadResponse:
-        if not path.startswith("/"):
-            return FileDownloadResponse(path, error=_INVALID_PATH)
-        try:
-            content = self._sandbox.files.read_bytes(path, max_bytes=_MAX_DOWNLOAD_BYTES, user=self._user)
-        except SandberthError as error:
-            return FileDownloadResponse(path, error=_ERROR_CODES.get(type(error), str(error)))
-        return FileDownloadResponse(path, content=content)
+        async def download(sandbox: AsyncSandbox) -> list[FileDownloadResponse]:
+            responses = [FileDownloadResponse(path) for path in paths]
+            for response in responses:
+                with _errors_into(response):
+                    path = _absolute(response.path)
+                    response.content = await sandbox.files.read_bytes(
+                        path, max_bytes=_MAX_DOWNLOAD_BYTES, user=self._user
+                    )
+            return responses
+
+        return await self._sandbox.call_async(download)
+
+    def _arguments(self, command: str, timeout: int | None) -> dict[str, Any]:
+        seconds = self._timeout_seconds if timeout is None else timeout
+        return {
+            "command": ["/bin/sh", "-c", f"exec 2>&1; {command}"],
+            "cwd": self._cwd,
+            "user": self._user,
+            "timeout": seconds or None,
+            "max_output_bytes": _MAX_OUTPUT_BYTES,
+            "resumable": True,
+        }
+
+
+def _response_to(done: ExecResult) -> ExecuteResponse:
+    return ExecuteResponse(done.stdout + done.stderr, exit_code=done.exit_code)
+
+
+def _response_to_error(error: Exception) -> ExecuteResponse:
+    """An exception would end the agent, which could instead shorten its command or repeat an interrupted one."""
+    if isinstance(error, OutputTooLarge):
+        return ExecuteResponse(f"{error.stdout}\nError: the command printed too much and was killed", truncated=True)
+    output = error.stdout if isinstance(error, ExecError) else ""
+    exit_code = _TIMEOUT_EXIT_CODE if isinstance(error, ExecTimeout) else 1
+    return ExecuteResponse(f"{output}\nError: {error}".lstrip(), exit_code=exit_code)
+
+
+def _absolute(path: str) -> str:
+    if not path.startswith("/"):
+        raise FileError(_INVALID_PATH)
+    return path
+
+
+@contextmanager
+def _errors_into(response: FileUploadResponse | FileDownloadResponse) -> Iterator[None]:
+    try:
+        yield
+    except SandberthError as error:
+        response.error = _ERROR_CODES.get(type(error), str(error))

@@ -1,11 +1,13 @@
 """Defaults that the Python client's `open` and `sandberth run` share."""
 
+import re
 from typing import Final
 
 CPU: Final = "1"
 MEMORY: Final = "512Mi"
 KEEP_ALIVE_SECONDS: Final = 120
 SHORTEST_KEEP_ALIVE_SECONDS: Final = 3
+GVISOR_CLASS: Final = re.compile("gvisor|runsc")  # The usual names of its RuntimeClass, which few users may read.
 # This script is process 1 of an idle Sandbox's container. It sleeps, and reaps orphaned processes.
 #
 # It must exit on the kubelet's SIGTERM, so that a deletion is quick, but survive a user's `pkill sh`. To tell the two

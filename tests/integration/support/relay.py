@@ -1,9 +1,10 @@
 """A TCP relay that simulates a network partition, broken connections, or a load balancer with an idle timeout."""
 
 import asyncio
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread
 
 import yaml
 
@@ -19,6 +20,7 @@ class Relay:
         self.idle_closes = 0
         self._idle_seconds = idle_seconds
         self._writers: set[asyncio.StreamWriter] = set()
+        self._silent: set[asyncio.StreamWriter] = set()
         self._target_port = target_port
         self._loop = asyncio.new_event_loop()
         self._passes = True
@@ -30,9 +32,32 @@ class Relay:
         """Drop all data from now on, without closing the connections."""
         self._passes = False
 
+    def silence(self) -> None:
+        """Stop forwarding on the open connections, without closing them. New connections work."""
+        self._silent |= self._writers
+
     def disconnect(self) -> None:
         """Break the open connections. New connections work."""
         asyncio.run_coroutine_threadsafe(self._disconnect(), self._loop).result(10)
+
+    @contextmanager
+    def disconnecting(self, pause_seconds: Callable[[], float]) -> Iterator[list[float]]:
+        """Break the connections after each pause during a `with` block. Yield the list of the pauses so far."""
+        pauses: list[float] = []
+        is_over = Event()
+
+        def repeat() -> None:
+            while not is_over.wait(pause := pause_seconds()):
+                self.disconnect()
+                pauses.append(pause)
+
+        thread = Thread(target=repeat, daemon=True)
+        thread.start()
+        try:
+            yield pauses
+        finally:
+            is_over.set()
+            thread.join(20)
 
     def close(self) -> None:
         asyncio.run_coroutine_threadsafe(self._end(), self._loop).result(10)
@@ -71,10 +96,12 @@ class Relay:
         while chunk := await source.read(65536):
             if self._idle_seconds is not None:
                 idle.reschedule(self._loop.time() + self._idle_seconds)
+            if target in self._silent:
+                await asyncio.Event().wait()
             if self._passes:
                 target.write(chunk)
                 await target.drain()
-        if self._passes:
+        if self._passes and target not in self._silent:
             target.close()
 
 

@@ -12,6 +12,7 @@ from aiohttp.test_utils import TestServer
 
 from sandberth import AsyncClient
 from sandberth.kube.api.kubeconfig import ClusterAccess
+from tests.integration.support.relay import Relay
 from tests.scripted_server import status
 from tests.unit.client.test_requests import a_sandbox
 
@@ -25,16 +26,18 @@ class LocalNode:
         self.sandbox = a_sandbox(phase="Running")
         owners = [{"uid": self.sandbox["metadata"]["uid"]}]
         self.pod = {"metadata": self.sandbox["metadata"] | {"ownerReferences": owners}, "status": {"phase": "Running"}}
+        self.pod["spec"] = {"containers": [{"name": "sandbox"}]}
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(folder)}
         self.protocol = "v5.channel.k8s.io"
         # If `rejection` is set, the fake node fails every exec with that message and starts no process.
         self.rejection = None
+        self.refused_execs = 0  # So many requests get a 500, as while the API server cannot reach the kubelet.
         self.commands = []
         self.streams = []
         self.processes = []
         self._shell = shell
         self.folder = folder
-        self.client = self.runner = self.site = self.port = None  # `local_sandbox` sets them.
+        self.client = self.runner = self.site = self.port = self.relay = None  # `local_sandbox` sets them.
 
     async def refuse_connections(self):
         """Stop listening, but keep serving open connections. Return the function that listens again."""
@@ -45,10 +48,17 @@ class LocalNode:
         """End an exec stream as a restarting kubelet does: with success, although the process still runs."""
         await self.streams[index].send_bytes(b"\x03" + json.dumps(SUCCESS).encode())
 
+    def before_input(self, _data):
+        """A test can replace this, and return False to lose a message."""
+        return True
+
     async def handle(self, request):
         if not request.path.endswith("/exec"):
             body = self.pod if "/pods/" in request.path else self.sandbox
             return web.json_response(body or status(404, "NotFound", name="box"), status=200 if body else 404)
+        if self.refused_execs:
+            self.refused_execs -= 1
+            return web.json_response(status(500, "", "error dialing backend"), status=500)
         socket = web.WebSocketResponse(protocols=[self.protocol])
         await socket.prepare(request)
         words = request.query.getall("command")
@@ -70,7 +80,7 @@ class LocalNode:
             *words, stdin=PIPE, stdout=PIPE, stderr=PIPE, cwd=self.folder, env=self.environment, start_new_session=True
         )
         self.processes.append(process)
-        feeding = asyncio.create_task(_feed(socket, process))
+        feeding = asyncio.create_task(_feed(socket, process, self))
         await asyncio.gather(_copy(process.stdout, b"\x01", socket), _copy(process.stderr, b"\x02", socket))
         code = await process.wait()
         feeding.cancel()
@@ -78,13 +88,13 @@ class LocalNode:
         return {"reason": "NonZeroExitCode", "details": {"causes": causes}} if code else SUCCESS
 
 
-async def _feed(socket, process):
+async def _feed(socket, process, node):
     with suppress(ConnectionError):
         async for message in socket:
-            if message.data[0] == 0:
+            if message.data[:1] == b"\0" and node.before_input(message.data[1:]):
                 process.stdin.write(message.data[1:])
                 await process.stdin.drain()
-            elif message.data[0] == 255:
+            elif message.data[:1] == b"\xff":
                 process.stdin.close()
     process.stdin.close()
 
@@ -93,22 +103,27 @@ async def _copy(stream, channel, socket):
     with suppress(ConnectionError):
         while data := await stream.read(32_768):
             await socket.send_bytes(channel + data)
-    stream._transport.close()  # A real node also closes a command's output pipe once the client has disconnected.
+        stream._transport.close()
+    # After a lost connection, containerd keeps the pipe open and no longer reads it.
 
 
 @asynccontextmanager
-async def local_sandbox(node, **client_options):
+async def local_sandbox(node, *, relayed=False, **client_options):
     """Yield the Sandbox of a LocalNode, and afterwards kill the process groups that it started."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", node.handle)
     server = TestServer(app, host="127.0.0.1")
     await server.start_server(shutdown_timeout=1)
     node.runner, (node.site,), node.port = server.runner, server.runner.sites, server.port
+    node.relay = Relay(server.port) if relayed else None
+    access = ClusterAccess(f"http://127.0.0.1:{node.relay.port if relayed else server.port}")
     try:
-        async with AsyncClient(access=ClusterAccess(str(server.make_url("")).rstrip("/")), **client_options) as client:
+        async with AsyncClient(access=access, **client_options) as client:
             node.client = client
             yield await client.get("box")
     finally:
+        if relayed:
+            node.relay.close()
         for process in node.processes:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)

@@ -416,3 +416,13 @@ async def test_cli_error_explains_that_credentials_are_not_sent_without_tls(tmp_
 
         with pytest.raises(NoAnswer, match="never sent without TLS"):
             await asyncio.to_thread(ask, file, None, lambda client: client.get("/api"))
+
+
+@pytest.mark.parametrize(("server", "token"), [("https://127.0.0.1:8001/", "new"), ("https://other.test", "old")])
+def test_token_in_the_kubeconfig_is_read_again_after_a_rejection_unless_the_server_has_changed(tmp_path, server, token):
+    access = cluster_access(a_kubeconfig(tmp_path, user={"token": "old"}))
+    rejected = access.login()
+
+    a_kubeconfig(tmp_path, cluster={"server": server}, user={"token": "new"})
+
+    assert access.renewed(rejected).headers == (("Authorization", f"Bearer {token}"),)

@@ -133,3 +133,11 @@ async def test_websocket_answers_the_pings_of_the_peer() -> None:
         while (message := await peer.receive(5)).type is WSMsgType.PING:
             pass
         assert (message.type, message.data) == (WSMsgType.PONG, b"there?")
+
+
+async def test_idle_websocket_sends_an_empty_message_now_and_then(monkeypatch) -> None:
+    monkeypatch.setattr(websocket, "_PINGS_PER_EMPTY_MESSAGE", 3)
+    async with connected() as (_, peer):
+        messages = [await peer.receive(5) for _ in range(3)]
+
+    assert (messages[-1].type, messages[-1].data) == (WSMsgType.BINARY, b"")

@@ -30,7 +30,7 @@ class Command:
     stdin: bool = False
     input: bytes | None = None  # With `stdin`, all of the input if it is known in advance.
     tty: bool = False
-    lossless: bool = False
+    is_resumable: bool = False  # Whether it goes on after a lost connection.
     detach: bool = False
     # If the command is one of the client's internal scripts, `purpose` describes it in error messages in place of its
     # text. Such a script looks for programs in the standard folders, whatever the container's PATH is.

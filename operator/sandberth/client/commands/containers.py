@@ -1,26 +1,44 @@
 """Opens exec connections to one container, runs the client's short scripts in it, and finds out why it has ended."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import TypeVar
 
 from sandberth.client import channels, endings
 from sandberth.client.commands import wrapper
 from sandberth.client.commands.process import AsyncProcess
-from sandberth.client.errors import Forbidden, SandboxEnded, SandboxNotFound, SandboxNotRunning
+from sandberth.client.commands.shells import NoAnswer, Place, Shell
+from sandberth.client.errors import (
+    ExecError,
+    ExecInterrupted,
+    Forbidden,
+    SandboxEnded,
+    SandboxNotFound,
+    SandboxNotRunning,
+)
 from sandberth.client.locating import Locator, Pod
-from sandberth.client.sockets import Sockets
+from sandberth.client.sockets import NodeError, Sockets
 from sandberth.core.errors import SandberthError
-from sandberth.kube.api.errors import NO_NODE_ADDRESS
+from sandberth.kube.api.errors import NO_NODE_ADDRESS, ApiError, NoWebsockets, Unreachable
+from sandberth.kube.api.retries import client_pause
 from sandberth.kube.api.websocket import PingingWebSocket
 
-_SCRIPT_SECONDS = 30.0
+T = TypeVar("T")
+
+SCRIPT_SECONDS = 30.0
 _STATUS_SECONDS = 10.0  # How long to wait for the Pod's or the Sandbox's status to show that a container has ended.
 # Once a Pod's status shows that a container has ended, wait this long for the Sandbox's more detailed status.
 _SANDBOX_STATUS_SECONDS = 2.0
 _POLL_SECONDS = 0.25
 _MAX_SCRIPT_OUTPUT_BYTES = 10_000
+
+
+class NoShell(ExecError):  # noqa: N818
+    """The wrapper did not start, because the image lacks the shell that was tried."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,45 +51,94 @@ class Container:
     name: str
     shell: str | None
 
-    async def exec(
-        self, stack: AsyncExitStack, words: Sequence[str], *, stdin: bool, tty: bool = False, is_idle: bool = False
-    ) -> PingingWebSocket:
-        """Start a program, and return its websocket, which closes with `stack`.
+    @property
+    def place(self) -> Place:
+        return Place(self.locator.last_read().uid, self.pod.identity, self.name)
 
-        `is_idle` says that the program does nothing until it gets input, so its Pod can be confirmed first.
-        """
-        open_socket = self.sockets.open_confirmed if is_idle else self.sockets.open
-        try:
-            return await open_socket(stack, self.pod, "exec", self._query(words, stdin=stdin, tty=tty))
-        except SandboxNotRunning as error:
-            if error.message == NO_NODE_ADDRESS:
-                raise
-            raise await self.not_running(error.message) from error
+    async def open_shell(self, wrapped: wrapper.Wrapper, seconds: float) -> Shell:
+        """Return a new shell that is ready for the command. Raises NoShell."""
+        program = self.shell or wrapper.SHELLS[0]
+        query = self._query(wrapped.shell_command(program), stdin=True)
+
+        async def open_once() -> Shell:
+            async with AsyncExitStack() as connection:
+                socket = await self.sockets.open_confirmed(connection, self.pod, "exec", query)
+                shell = Shell(self.place, program, socket, connection)
+                try:
+                    await shell.prepare(wrapped)
+                except NoAnswer as error:
+                    if channels.is_missing(program, str(error)):
+                        raise NoShell(str(error)) from None
+                    raise
+                shell.connection = connection.pop_all()
+                return shell
+
+        return await self._reach(open_once, seconds, is_repeatable=True)
+
+    async def exec(self, stack: AsyncExitStack, words: Sequence[str], *, stdin: bool, tty: bool) -> PingingWebSocket:
+        """Start a program with the request itself, and return its websocket, which closes with `stack`."""
+        start = partial(self.sockets.open, stack, self.pod, "exec", self._query(words, stdin=stdin, tty=tty))
+        return await self._reach(start, self.sockets.requests.timeout_seconds, is_repeatable=False)
 
     def _query(self, words: Sequence[str], *, stdin: bool = False, tty: bool = False) -> list[tuple[str, str]]:
         return channels.query_of(self.pod.command(words, self.name), self.name, stdin=stdin, tty=tty)
 
-    async def run_script(self, text: str) -> bool:
-        """Run a script of wrapper.py and return whether it succeeded. It does not wait in the queue of commands."""
-        return await self._output_of(text) == wrapper.DONE
+    async def _reach(self, attempt: Callable[[], Awaitable[T]], seconds: float, *, is_repeatable: bool) -> T:
+        """Try for `seconds` to get through to the container, unless a status shows that it has ended.
 
-    async def is_running(self) -> bool:
-        output = await self._output_of(wrapper.probing())
-        # A "shell not found" error also proves that the container runs, because the runtime looks for the shell only in
-        # a running container.
-        return output == wrapper.DONE or channels.is_missing(wrapper.SHELLS[0], output.decode("utf-8", "replace"))
+        An attempt that is not repeatable is tried again only if it cannot have arrived.
+        """
+        failure: SandberthError | None = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                for failures in count(1):
+                    try:
+                        return await attempt()
+                    except SandberthError as error:
+                        failure = error
+                    if not _may_pass(failure, is_repeatable=is_repeatable):
+                        break
+                    if ending := await self._find_ending(wait=False):
+                        raise self._not_running(ending, _text_of(failure)) from failure
+                    await asyncio.sleep(client_pause(failure, failures))
+        raise await self._error_for(failure, seconds)
 
-    async def _output_of(self, script: str) -> bytes:
-        words, output = (self.shell or wrapper.SHELLS[0], "-c", script), b""
-        with suppress(SandberthError, TimeoutError):
-            async with asyncio.timeout(_SCRIPT_SECONDS), AsyncExitStack() as stack:
+    async def _error_for(self, failure: SandberthError | None, seconds: float) -> SandberthError:
+        """Return the error for the caller, from that of the last attempt. There is none if the first took too long."""
+        if isinstance(failure, NodeError) or "container not found" in str(failure):
+            return self._not_running(None, _text_of(failure))
+        if isinstance(failure, SandboxNotRunning) and failure.message != NO_NODE_ADDRESS:
+            return await self.not_running(failure.message)
+        if failure is None or isinstance(failure, NoAnswer | ExecInterrupted):
+            cause = f": {failure}" if failure else ""
+            return ExecInterrupted(f"the container did not answer within {seconds:g} s{cause}")
+        return failure
+
+    async def run_script(self, script: str, seconds: float = SCRIPT_SECONDS) -> bytes:
+        """Return what a script of wrapper.py prints, or nothing if it cannot be run. It bypasses the command queue."""
+        words = (self.shell or wrapper.SHELLS[0], "-c", script)
+
+        async def run_once() -> bytes:
+            output = b""
+            async with AsyncExitStack() as stack:
                 # The Pod was found when the command started, which may be hours ago.
                 await self.locator.confirm(self.pod)
                 socket = await self.sockets.open(stack, self.pod, "exec", self._query(words))
-                async for chunk in AsyncProcess(socket, words, seconds=None):
+                async for chunk in AsyncProcess(socket, words):
                     if chunk.stream == "stdout" or self.shell is None:
                         output = (output + chunk.data)[:_MAX_SCRIPT_OUTPUT_BYTES]
-        return output
+            return output
+
+        try:
+            return await self._reach(run_once, seconds, is_repeatable=True)
+        except SandberthError:
+            return b""
+
+    async def is_running(self) -> bool:
+        output = await self.run_script(wrapper.probing())
+        # A "shell not found" error also proves that the container runs, because the runtime looks for the shell only in
+        # a running container.
+        return output == wrapper.DONE or channels.is_missing(wrapper.SHELLS[0], output.decode("utf-8", "replace"))
 
     async def ending(self, program: str, *, wait: bool) -> SandboxEnded | None:
         """Return the error for a program that ended with this container, or None if no status shows such an end.
@@ -86,7 +153,9 @@ class Container:
 
     async def not_running(self, message: str) -> SandboxNotRunning:
         """Return the error for a command that found this container not running. `message` is what the node said."""
-        found = await self._find_ending(wait=True)
+        return self._not_running(await self._find_ending(wait=True), message)
+
+    def _not_running(self, found: endings.Ending | None, message: str) -> SandboxNotRunning:
         cause = f": {found.text}" if found else f", or its node does not respond: {message}"
         return SandboxNotRunning(
             self.sockets.namespace,
@@ -121,3 +190,18 @@ class Container:
             return endings.of_pod(await self.locator.body_of(self.pod), self.name)
         except Forbidden:
             return None
+
+
+def _may_pass(error: SandberthError, *, is_repeatable: bool) -> bool:
+    """Return whether an attempt that has failed this way is worth repeating."""
+    if isinstance(error, NodeError):
+        return True
+    if not is_repeatable or isinstance(error, NoWebsockets):
+        return False
+    if isinstance(error, ApiError):
+        return not error.is_definite_refusal
+    return isinstance(error, Unreachable | NoAnswer | ExecInterrupted)
+
+
+def _text_of(failure: SandberthError | None) -> str:
+    return failure.message if isinstance(failure, SandboxNotRunning) else str(failure)

@@ -2,19 +2,20 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Self
 
 from sandberth.client import channels
-from sandberth.client.commands import wrapper
+from sandberth.client.commands import storage, wrapper
 from sandberth.client.commands.arguments import Command
-from sandberth.client.commands.containers import Container
+from sandberth.client.commands.containers import Container, NoShell
 from sandberth.client.commands.process import AsyncProcess
 from sandberth.client.commands.queues import CommandQueues
-from sandberth.client.commands.shells import IdleShells, Place, Shell
-from sandberth.client.commands.supervising import NoShell, SupervisedProcess, WrappedProcess
-from sandberth.client.errors import CommandFailed, ExecError, ExecTimeout, OutputTooLarge
+from sandberth.client.commands.resuming import ResumableProcess, Withdrawn
+from sandberth.client.commands.shells import IdleShells, Shell
+from sandberth.client.commands.supervising import SupervisedProcess, WrappedProcess
+from sandberth.client.errors import CommandFailed, ExecError, OutputTooLarge
 from sandberth.client.locating import Locator, Pod
 from sandberth.client.sockets import Sockets
 from sandberth.client.tasks import cancel
@@ -25,6 +26,7 @@ _QUEUE_SECONDS = 300.0
 # With a terminal, the command and its wrapper script must fit into the exec URL. They cannot be sent on stdin, because
 # the terminal would echo and alter them.
 _MAX_TERMINAL_SCRIPT_BYTES = 100_000
+_MAX_STARTS = 5
 _CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
 
 
@@ -60,8 +62,7 @@ class Executor:
         self._sockets = sockets
         self._locator = locator
         self._queues = queues
-        # The pairs (container, shell) for which the container is known to lack the shell.
-        self._missing_shells: set[tuple[str, str]] = set()
+        self._missing_shells: set[tuple[str, str, str]] = set()  # Each is a Pod's identity, a container and a shell.
 
     async def run(self, command: Command, max_output_bytes: int, *, truncate: bool = False) -> ExecResult:
         printed = {"stdout": bytearray(), "stderr": bytearray()}
@@ -69,8 +70,9 @@ class Executor:
             async with self.queued(command) as process:
                 await (_collect_ends if truncate else _collect_output)(process, printed, max_output_bytes)
                 exit_code = await process.wait()
-        except (ExecTimeout, OutputTooLarge) as error:
-            error.stdout, error.stderr = (output.decode("utf-8", "replace") for output in printed.values())
+        except ExecError as error:
+            error.stdout = printed["stdout"].decode("utf-8", "replace")
+            error.stderr = printed["stderr"].decode("utf-8", "replace")
             raise
         return ExecResult(command.words, exit_code, bytes(printed["stdout"]), bytes(printed["stderr"]))
 
@@ -97,37 +99,58 @@ class Executor:
         query = channels.query_of((), container, stdin=stdin, tty=tty)
         async with AsyncExitStack() as stack:
             socket = await self._locator.with_pod(lambda pod: self._sockets.open_confirmed(stack, pod, "attach", query))
-            yield AsyncProcess(socket, ("the program",), seconds=None)
+            yield AsyncProcess(socket, ("the program",))
 
     async def _start(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
-        """Start a command in an idle shell, or with the first shell that the image has, or else without one."""
-        wrapped = wrapper.Wrapper(command, self._shells.may_reuse)
-        place = Place(self._locator.last_read().uid, pod.identity, command.container)
-        idle = None if command.tty or pod.ending else await self._shells.take(place)
-        for program in wrapper.SHELLS if idle is None else (idle.program,):
-            if idle is not None or (command.container, program) not in self._missing_shells:
-                container = Container(self._sockets, self._locator, pod, command.container, program)
-                try:
-                    shell = idle or await _open_shell(place, container, program, wrapped)
-                    return await self._start_wrapped(stack, shell, container, wrapped)
-                except NoShell:
-                    self._missing_shells.add((command.container, program))
-                    await stack.aclose()
-        container = Container(self._sockets, self._locator, pod, command.container, None)
+        for _ in range(_MAX_STARTS - 1):
+            with suppress(Withdrawn):
+                return await self._start_once(stack, pod, command)
+            await stack.aclose()
+        return await self._start_once(stack, pod, command)
+
+    async def _start_once(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
+        """Start a command with the first shell that the image has, or else without one."""
+        wrapped = wrapper.Wrapper(command, self._shells.may_reuse, self._places_for(pod, command))
+        for program in wrapper.SHELLS:
+            if (pod.identity, command.container, program) in self._missing_shells:
+                continue
+            container = Container(self._sockets, self._locator, pod, command.container, program)
+            try:
+                return await self._start_wrapped(stack, container, wrapped)
+            except NoShell:
+                self._missing_shells.add((pod.identity, command.container, program))
+                await stack.aclose()
         if command.purpose:
             raise NoShell("the image has no sh")
+        container = Container(self._sockets, self._locator, pod, command.container, None)
         socket = await container.exec(stack, wrapper.without_shell(command), stdin=command.stdin, tty=command.tty)
-        return SupervisedProcess(socket, command, container)
+        process = SupervisedProcess(socket, command, container)
+        stack.push_async_callback(process.abandon)
+        await process.start()
+        return process
+
+    def _places_for(self, pod: Pod, command: Command) -> tuple[str, ...]:
+        if not command.is_resumable:
+            return ()
+        pod_spec = pod.body["spec"] if pod.body else storage.pod_spec_of(self._locator.last_read().manifest)
+        return storage.places_for(pod_spec, command.container)
 
     async def _start_wrapped(
-        self, stack: AsyncExitStack, shell: Shell, container: Container, wrapped: wrapper.Wrapper
+        self, stack: AsyncExitStack, container: Container, wrapped: wrapper.Wrapper
     ) -> WrappedProcess:
-        process = WrappedProcess(shell, wrapped, container)
+        shell = await self._shell_for(container, wrapped)
+        kind = ResumableProcess if shell.preparation.folder else WrappedProcess
+        process = kind(shell, wrapped, container)
         stack.push_async_callback(self._release, shell, process)
         stack.push_async_callback(process.abandon)
-        script = "" if wrapped.command.tty else wrapped.script(is_first=shell.pid is None)
-        await process.start(script.encode("utf-8", "surrogateescape"), self._sockets.requests.timeout_seconds)
+        await process.start()
         return process
+
+    async def _shell_for(self, container: Container, wrapped: wrapper.Wrapper) -> Shell:
+        if wrapped.command.tty:
+            return await _open_terminal(container, wrapped)
+        idle = None if container.pod.ending else await self._shells.take(container.place, wrapped)
+        return idle or await container.open_shell(wrapped, self._sockets.requests.timeout_seconds)
 
     async def _release(self, shell: Shell, process: WrappedProcess) -> None:
         if process.has_left_shell_idle:
@@ -136,18 +159,16 @@ class Executor:
             await shell.connection.aclose()
 
 
-async def _open_shell(place: Place, container: Container, program: str, wrapped: wrapper.Wrapper) -> Shell:
-    """Open a shell that waits for its script. With a terminal, the script is part of the request and runs at once."""
+async def _open_terminal(container: Container, wrapped: wrapper.Wrapper) -> Shell:
+    """Open a shell whose script is part of the request, and runs at once."""
+    script = wrapped.running_in_terminal().encode("utf-8", "surrogateescape")
+    if len(script) > _MAX_TERMINAL_SCRIPT_BYTES:
+        raise ExecError(f"with tty, command and env must have less than {_MAX_TERMINAL_SCRIPT_BYTES} bytes")
+    program = container.shell or wrapper.SHELLS[0]
+    words = [program, "-c", script.decode("utf-8", "replace")]
     async with AsyncExitStack() as connection:
-        if wrapped.command.tty:
-            script = wrapped.script(is_first=True).encode("utf-8", "surrogateescape")
-            if len(script) > _MAX_TERMINAL_SCRIPT_BYTES:
-                raise ExecError(f"with tty, command and env must have less than {_MAX_TERMINAL_SCRIPT_BYTES} bytes")
-            words = [program, "-c", script.decode("utf-8", "replace")]
-            socket = await container.exec(connection, words, stdin=wrapped.command.stdin, tty=True)
-        else:
-            socket = await container.exec(connection, wrapped.shell_command(program), stdin=True, is_idle=True)
-        return Shell(place, program, socket, connection.pop_all())
+        socket = await container.exec(connection, words, stdin=wrapped.command.stdin, tty=True)
+        return Shell(container.place, program, socket, connection.pop_all())
 
 
 async def _collect_output(process: AsyncProcess, printed: dict[str, bytearray], max_bytes: int) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal, NoReturn, Self
 
@@ -10,11 +11,11 @@ import aiohttp
 from sandberth.client import channels
 from sandberth.client.channels import Channel, NotStarted
 from sandberth.client.commands.arguments import bytes_of
-from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout
+from sandberth.client.errors import ExecError, ExecInterrupted
 from sandberth.kube.api.websocket import PingingWebSocket
 
 Stream = Literal["stdout", "stderr"]
-_STREAMS: dict[int, Stream] = {Channel.STDOUT: "stdout", Channel.STDERR: "stderr"}
+STREAMS: dict[int, Stream] = {Channel.STDOUT: "stdout", Channel.STDERR: "stderr"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,13 +32,12 @@ class AsyncProcess:
     Output is read only as fast as you iterate. A command that prints faster blocks.
     """
 
-    def __init__(self, socket: PingingWebSocket, command: tuple[str, ...], *, seconds: float | None) -> None:
+    def __init__(self, socket: PingingWebSocket, command: tuple[str, ...]) -> None:
         self.command = command
         self.exit_code: int | None = None
         self._socket = socket
-        self._seconds = seconds
-        self._deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
         self._unread: deque[Chunk] = deque()
+        self._reading = asyncio.Lock()
         self._is_over = False
         self._error: ExecError | None = None
 
@@ -45,18 +45,12 @@ class AsyncProcess:
         return self
 
     async def __anext__(self) -> Chunk:
-        while not self._unread:
-            if self._error is not None:
-                raise self._error
-            if self._is_over:
-                raise StopAsyncIteration
-            try:
-                async with asyncio.timeout_at(self._deadline):
-                    message = await self._socket.receive()
-            except TimeoutError:
-                await self._time_out()
-            await self._handle(message)
-        return self._unread.popleft()
+        await self._read_until(lambda: bool(self._unread))
+        if self._unread:
+            return self._unread.popleft()
+        if self._error is not None:
+            raise self._error
+        raise StopAsyncIteration
 
     async def wait(self) -> int:
         """Wait for the command to end and return its exit code. Unread output is discarded."""
@@ -67,14 +61,13 @@ class AsyncProcess:
         return self.exit_code
 
     async def write(self, data: bytes | str) -> None:
-        """Send input without waiting for it to be read. The command must have been started with `stdin=True`."""
-        content = bytes_of("data", data)
-        try:
-            async with asyncio.timeout_at(self._deadline):
-                for message in channels.input_messages(content):
-                    await self._send(message)
-        except TimeoutError:
-            await self._time_out()
+        """Send input. The command must have been started with `stdin=True`.
+
+        This blocks while the command reads nothing, as one does whose own output is unread. So for more than about
+        100 kB, read the output from another task or thread meanwhile.
+        """
+        for message in channels.input_messages(bytes_of("data", data)):
+            await self._send(message)
 
     @property
     def can_close_stdin(self) -> bool:
@@ -105,12 +98,23 @@ class AsyncProcess:
         except (aiohttp.ClientError, OSError) as error:
             raise ExecInterrupted(f"{self.command[0]} takes no more input: {error}") from error
 
+    async def _read_until(self, is_enough: Callable[[], bool]) -> None:
+        while not self._is_over and not is_enough():
+            async with self._reading:
+                if not self._is_over and not is_enough():  # Another task may have read meanwhile.
+                    await self._read()
+
+    async def _read(self) -> None:
+        await self._handle(await self._socket.receive())
+
     async def _handle(self, message: aiohttp.WSMessage) -> None:
         if message.type is not aiohttp.WSMsgType.BINARY:
-            await self._interrupt(f"the connection broke before {self.command[0]} returned an exit code")
-        channel, content = message.data[0], message.data[1:]
-        if channel in _STREAMS and content:
-            await self._handle_output(Chunk(_STREAMS[channel], content))
+            await self._handle_break(f"the connection broke before {self.command[0]} returned an exit code")
+            return
+        channel = message.data[0]
+        content = message.data[1:]
+        if channel in STREAMS and content:
+            await self._handle_output(Chunk(STREAMS[channel], content))
         elif channel == Channel.ERROR and content:
             await self._handle_status(content)
 
@@ -128,17 +132,19 @@ class AsyncProcess:
             await self._interrupt(str(error))
         await self._finish(exit_code)
 
+    async def _handle_break(self, symptom: str) -> None:
+        await self._interrupt(symptom)
+
     async def _finish(self, exit_code: int) -> None:
-        self._is_over, self.exit_code = True, exit_code
+        self._is_over = True
+        self.exit_code = exit_code
 
     async def _interrupt(self, symptom: str) -> NoReturn:
         """Raise the error for a command whose result is unknown."""
         self._fail(ExecInterrupted(symptom))
 
-    async def _time_out(self) -> NoReturn:
-        self._fail(ExecTimeout(self.command, self._seconds or 0.0, killed=False))
-
     def _fail(self, error: ExecError) -> NoReturn:
         """Raise an error now and at every later read."""
-        self._is_over, self._error = True, self._error or error
+        self._is_over = True
+        self._error = self._error or error
         raise self._error from None

@@ -15,9 +15,9 @@ sb_start_relays() {
   [ -n "$sb_cat" ] || return
   sb_open_pipe && command exec 6>/proc/self/fd/3 5<&3 && sb_open_pipe && command exec 4>/proc/self/fd/3 || return
   trap '' $sb_signals
-  "$sb_cat" <&3 3<&- 4>&- 5<&- 6>&- 9>&- &
+  "$sb_cat" <&3 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&- &
   sb_relays=$!
-  "$sb_cat" <&5 >&9 3<&- 4>&- 5<&- 6>&- 9>&- &
+  "$sb_cat" <&5 >&9 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&- &
   sb_relays="$sb_relays $!"
   trap : $sb_signals
 }
@@ -45,6 +45,7 @@ sb_has_leftovers() {
     for sb_process in $sb_processes; do
       case $sb_known in *" $sb_process "*) continue ;; esac
       sb_read_process $sb_process || sb_has_vanished=yes
+      case " $sb_storers $sb_listener " in *" ${sb_parent:-none} "*) continue ;; esac
       [ "$sb_session" = "$sb_own_session" ] && return 0
       [ "$sb_parent" = 1 ] && [ -z "$sb_detaches" ] && return 0
     done
@@ -65,6 +66,7 @@ sb_count_oom_kills() {
 sb_close_output() {
   exec 4>&- 6>&-
   for sb_relay in $sb_relays; do wait $sb_relay || exit; done
+  [ -z "$sb_folder" ] || sb_stop_storing
 }
 
 sb_is_alive() {
@@ -79,7 +81,6 @@ sb_relay_after() {
 # Gives the remaining processes two seconds to close the pipes, as Docker does, because one such as `tee` may still have
 # output. $1 and $2 are the relays, which end when their pipe has no writer left.
 sb_await_output() {
-  sb_report exit
   exec 3</proc/self/fd/4 5</proc/self/fd/6 4>&- 6>&-
   for sb_pause in 0.002 0.008 0.02 0.02 0.05 0.1 0.1 0.2 0.25 0.25 0.25 0.25 0.5; do
     sb_is_alive $1 || sb_is_alive $2 || break
@@ -87,9 +88,9 @@ sb_await_output() {
   done
   # The end report needs the pipes again. A relay may be just about to end, so each gets a successor.
   exec 4>/proc/self/fd/3 6>/proc/self/fd/5
-  (exec <&3 3<&- 4>&- 5<&- 6>&- 9>&-; sb_relay_after $1) &
+  (exec <&3 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_relay_after $1) &
   sb_relays=$!
-  (exec <&5 >&9 3<&- 4>&- 5<&- 6>&- 9>&-; sb_relay_after $2) &
+  (exec <&5 >&9 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_relay_after $2) &
   sb_relays="$sb_relays $!"
   for sb_relay; do sb_is_alive $sb_relay && sb_relays="$sb_relays $sb_relay"; done
   exec 3<&- 5<&-
@@ -98,12 +99,18 @@ sb_await_output() {
 # Waits until the client has read the end report, and exits.
 sb_retire() {
   [ -n "$sb_leftovers" ] || sb_close_output
-  # Input that the command has not read would block the connection, so discard it.
-  [ -n "$sb_stdin" ] && cat >/dev/null 4>&- 6>&- || while read -r sb_line; do :; done
-  [ $sb_holder = 0 ] || wait $sb_holder
+  if [ -n "$sb_listener" ]; then
+    wait $sb_listener
+  elif [ "$sb_stdin" = raw ]; then
+    cat >/dev/null 4>&- 6>&- # Input that the command has not read would block the connection.
+  else
+    while read -r sb_line; do :; done
+  fi
   # Discard what the remaining processes print from now on. Without a reader they would block or die of SIGPIPE.
-  if [ -n "$sb_leftovers" ] && { [ -z "$sb_stdin" ] || [ $sb_holder != 0 ]; }; then
-    exec 3</proc/self/fd/4 5</proc/self/fd/6 4>&- 6>&- >/dev/null 9>&-
+  # The end of raw input does not show that the client has the end report.
+  if [ -n "$sb_leftovers" ] && [ "$sb_stdin" != raw ]; then
+    exec 3</proc/self/fd/4 5</proc/self/fd/6 4>&- 6>&- >/dev/null 7>&- 8>&- 9>&-
+    [ -z "$sb_folder" ] || sb_await_removal
     kill -s KILL $sb_relays
     cat <&3 &
     cat <&5
@@ -115,23 +122,30 @@ sb_retire() {
 
 # Runs the command in "$@". Returns only if the shell can run another one.
 sb_run() {
-  sb_relays= sb_leftovers= sb_holder=0
+  sb_relays= sb_leftovers= sb_listener= sb_pulse= sb_senders= sb_storers= sb_tees=
+  [ -n "$sb_has_swept" ] && [ -z "$sb_folder" ] || sb_sweep
+  [ -z "$sb_folder" ] || sb_start_storing
   sb_start_relays || exec 4>&1 6>&9
   exec 3<&- 5<&-
   [ -z "$sb_user" ] || [ -n "$sb_own_uid" ] || sb_own_uid=$(id -u)
+  [ "$sb_stdin" != frames ] && [ -z "$sb_folder" ] || sb_start_listener
+  [ -z "$sb_folder" ] || echo $sb_listener $sb_senders $sb_storers >>$sb_folder/claim
   sb_count_oom_kills
   sb_earlier_oom_kills=$sb_oom_kills
   sb_list_processes
 
-  if [ -n "$sb_stdin" ]; then
-    (sb_start "$@")
-  elif [ -n "$sb_has_input" ]; then
+  case $sb_stdin in
+    frames) (exec <&3 3<&-; sb_start "$@") ;;
+    raw) (sb_start "$@") ;;
     # The container may have turned on pipefail, so unread input must not count as a failure.
-    { trap '' PIPE; printf "$sb_input"; :; } 4>&- 6>&- 9>&- | (sb_start "$@")
-  else
-    (sb_start "$@" </dev/null)
-  fi
+    embedded) { trap '' PIPE; printf "$sb_input"; :; } 4>&- 6>&- 9>&- | (sb_start "$@") ;;
+    *) (sb_start "$@" </dev/null) ;;
+  esac
   sb_code=$?
+  sb_read_clock
+  exec 3<&-
+  [ -z "$sb_pulse" ] || sb_stop_pulse
+  [ -z "$sb_folder" ] || true >$sb_folder/ended
 
   [ $sb_code = 137 ] && sb_count_oom_kills
   [ "$sb_oom_kills" = "$sb_earlier_oom_kills" ] ||
@@ -139,24 +153,42 @@ sb_run() {
 
   sb_has_leftovers && sb_leftovers=yes
   [ -n "$sb_leftovers" ] && [ -n "$sb_relays" ] && command -v sleep >/dev/null && sb_await_output $sb_relays
-  if [ -n "$sb_relays" ] && [ -n "$sb_may_reuse" ] && [ -z "$sb_stdin$sb_leftovers" ]; then
-    sb_report "end $sb_code 0 next"
+  if [ -n "$sb_relays" ] && [ -n "$sb_may_reuse" ] && [ "$sb_stdin" != raw ] && [ -z "$sb_leftovers" ]; then
+    sb_report "end $sb_code $sb_clock next"
     sb_close_output
+    [ -z "$sb_listener" ] || wait $sb_listener || exit
     return
   fi
-  if [ -n "$sb_stdin" ] && [ -n "$sb_lossless$sb_leftovers" ] && command -v sleep >/dev/null; then
-    sleep 86400 >/dev/null 4>&- 6>&- 9>&- &
-    sb_holder=$!
-  fi
-  sb_report "end $sb_code $sb_holder last"
+  sb_report "end $sb_code $sb_clock last"
   sb_retire
 }
 
-# Prints $1 if a command would find this shell as it finds a new one, and exits otherwise.
+# Exits unless a command would find this shell as it finds a new one.
 sb_confirm() {
-  [ . -ef "$PWD" ] && command -v "$sb_cat" >/dev/null && printf %s $1 || exit
+  [ . -ef "$PWD" ] && command -v "$sb_cat" >/dev/null || exit
 }
 
-sb_cat=$(command -v cat) sb_own_uid=
+# Succeeds if this shell can make pipes, and the image has the given programs.
+sb_can_use() {
+  for sb_program; do command -v $sb_program >/dev/null || return; done
+  sb_open_pipe
+  set -- $?
+  exec 3<&-
+  return $1
+}
+
+# Tells the client on both streams how the next command can run. $1 is a token, and $2 says whether input will be
+# streamed. The other arguments are those of sb_make_folder, if output is to be stored.
+sb_prepare() {
+  sb_token=$1 sb_streaming=raw sb_folder=
+  [ -z "$2" ] || { sb_can_use cat sleep && dd iflag=fullblock count=0 </dev/null && sb_streaming=frames; }
+  if [ $# -gt 2 ] && { [ -z "$2" ] || [ $sb_streaming = frames ]; }; then
+    shift 2
+    sb_make_folder "$@"
+  fi
+  for sb_stream in 1 9; do printf '%s %s %s %s\n' $sb_token $$ $sb_streaming "$sb_folder" >&$sb_stream; done
+}
+
+sb_cat=$(command -v cat) sb_own_uid= sb_has_swept=
 sb_read_process /proc/$$
 sb_own_session=$sb_session

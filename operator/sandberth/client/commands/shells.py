@@ -1,12 +1,11 @@
 """Keeps shells open between commands, as HTTP keeps connections alive. Opening one is most of a command's cost.
 
-A shell runs one command at a time, so parallel commands open more of them. An idle shell may have been killed, or lost
-its connection. It must therefore answer once before it gets a command, which could not safely be sent a second time.
+A shell runs one command at a time, so parallel commands open more of them. A shell may have been killed, or lost its
+connection. It must therefore answer once before it gets a command, which could not safely be sent a second time.
 """
 
 import asyncio
 import os
-import secrets
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -14,7 +13,9 @@ from typing import NamedTuple
 import aiohttp
 
 from sandberth.client import channels
-from sandberth.client.commands import wrapper
+from sandberth.client.commands.process import STREAMS
+from sandberth.client.commands.wrapper import Preparation, Wrapper
+from sandberth.client.errors import ExecError
 from sandberth.kube.api.websocket import PingingWebSocket
 
 REUSE_VARIABLE = "SANDBERTH_REUSE_SHELLS"
@@ -23,6 +24,7 @@ IDLE_SECONDS = 30.0
 MAX_AGE_SECONDS = 120.0
 _MAX_IDLE_SHELLS = 256  # Each takes a file descriptor, and a process often has only 1,024.
 _ANSWER_SECONDS = 2.0
+_MAX_ANSWER_BYTES = 2_000
 _SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 
@@ -34,16 +36,45 @@ class Place(NamedTuple):
     container: str
 
 
+class NoAnswer(ExecError):  # noqa: N818
+    """A shell or its connection has ended before it got a command."""
+
+
 @dataclass(slots=True, eq=False)
 class Shell:
-    """A `sh` that reads commands from `socket`. Closing `connection` ends it. Its first command tells its `pid`."""
+    """A `sh` that reads commands from `socket`. Closing `connection` ends it."""
 
     place: Place
     program: str
     socket: PingingWebSocket
     connection: AsyncExitStack
-    pid: int | None = None
+    preparation: Preparation = field(default=Preparation(pid=0, reads_frames=False, folder=""))
     opened_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
+
+    async def send(self, script: str) -> None:
+        # Ignore a failed send, because the next read from the websocket tells why the connection was closed.
+        with suppress(aiohttp.ClientError, OSError):
+            for message in channels.input_messages(script.encode("utf-8", "surrogateescape")):
+                await self.socket.send_bytes(message)
+
+    async def prepare(self, wrapped: Wrapper) -> None:
+        """Wait until the shell is ready for a command. Raises NoAnswer."""
+        await self.send(wrapped.preparing(is_first=not self.preparation.pid))
+        printed = dict.fromkeys(STREAMS, b"")
+        while (message := await self.socket.receive()).type is aiohttp.WSMsgType.BINARY:
+            channel = message.data[0]
+            content = message.data[1:]
+            if channel == channels.Channel.ERROR and content:
+                output = b"".join(printed.values()).decode("utf-8", "replace")
+                raise NoAnswer(f"{channels.cause_in(content)} {output}".strip())
+            if channel in printed:
+                printed[channel] = (printed[channel] + content)[-_MAX_ANSWER_BYTES:]
+                on_stdout, on_stderr = map(wrapped.preparation_in, printed.values())
+                if on_stdout and on_stderr:
+                    self.preparation = on_stdout
+                    self.socket.confirm_sent()
+                    return
+        raise NoAnswer("the connection broke")
 
 
 class IdleShells:
@@ -61,21 +92,24 @@ class IdleShells:
         if len(self._timers) > _MAX_IDLE_SHELLS:
             self._discard(next(iter(self._timers)))
 
-    async def take(self, place: Place) -> Shell | None:
-        """Return a shell that has just answered, or None. The newest is tried first, so that spare ones expire."""
+    async def take(self, place: Place, wrapped: Wrapper) -> Shell | None:
+        """Return a shell that is ready for the command, or None. The newest comes first, so that spare ones expire."""
         while shell := next((each for each in reversed(self._timers) if each.place == place), None):
-            timer, answers = self._timers.pop(shell), False
+            timer = self._timers.pop(shell)
             timer.cancel()
             try:
-                async with asyncio.timeout(_ANSWER_SECONDS):
-                    answers = asyncio.get_running_loop().time() < timer.when() and await _answers(shell.socket)
+                if asyncio.get_running_loop().time() < timer.when():
+                    async with asyncio.timeout(_ANSWER_SECONDS):
+                        await shell.prepare(wrapped)
+                    return shell
+            except NoAnswer:
+                pass
             except TimeoutError:
                 self.discard(place.sandbox_uid)  # The others would probably take as long.
-            finally:
-                if not answers:
-                    self._discard(shell)
-            if answers:
-                return shell
+            except asyncio.CancelledError:
+                self._discard(shell)
+                raise
+            self._discard(shell)
         return None
 
     def discard(self, sandbox_uid: str) -> None:
@@ -94,22 +128,6 @@ class IdleShells:
         task = asyncio.create_task(shell.connection.aclose())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
-
-
-async def _answers(socket: PingingWebSocket) -> bool:
-    token, received = secrets.token_hex(8), b""
-    with suppress(aiohttp.ClientError, OSError):
-        for request in channels.input_messages(wrapper.confirming(token)):
-            await socket.send_bytes(request)
-        while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
-            channel, content = message.data[0], message.data[1:]
-            if channel == channels.Channel.ERROR and content:
-                break
-            if channel == channels.Channel.STDOUT:
-                received = (received + content)[-len(token) :]
-                if received == token.encode():
-                    return True
-    return False
 
 
 def _reuse_from_environment() -> bool:

@@ -7,55 +7,85 @@ import asyncio
 from contextlib import suppress
 from typing import NoReturn
 
+import aiohttp
+
 from sandberth.client import channels
-from sandberth.client.commands import wrapper
-from sandberth.client.commands.arguments import Command
-from sandberth.client.commands.containers import Container
+from sandberth.client.commands import frames, wrapper
+from sandberth.client.commands.arguments import Command, bytes_of
+from sandberth.client.commands.containers import SCRIPT_SECONDS, Container, NoShell
 from sandberth.client.commands.process import AsyncProcess, Chunk, Stream
+from sandberth.client.commands.reports import End, Start, StreamReader
 from sandberth.client.commands.shells import Shell
-from sandberth.client.commands.wrapper import StreamReader, Wrapper
-from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout
+from sandberth.client.commands.timeouts import Timer
+from sandberth.client.commands.wrapper import Preparation, Wrapper
+from sandberth.client.errors import ExecError, ExecInterrupted, ExecTimeout, SandboxEnded
+from sandberth.client.tasks import cancel
 from sandberth.kube.api.websocket import PingingWebSocket
 
 # The exit codes for SIGKILL and SIGTERM. They may mean that the whole container has ended, not only the command.
 _SIGNAL_EXIT_CODES = frozenset({137, 143})
 _LATE_START_SECONDS = 5.0
-_LATE_OUTPUT_SECONDS = 10.0
-
-
-class NoShell(ExecError):  # noqa: N818
-    """The wrapper did not start, because the image lacks the shell that was tried."""
+_GOODBYE_SECONDS = 2.0
+_SLOW_WRITE_SECONDS = 1.0
+_MAX_CHUNKS_READ_AHEAD = 8
 
 
 class SupervisedProcess(AsyncProcess):
     """A command whose end is checked against the state of its container. By itself, it runs without a shell."""
 
     def __init__(self, socket: PingingWebSocket, command: Command, container: Container) -> None:
-        super().__init__(socket, command.shown, seconds=command.timeout_seconds)
+        super().__init__(socket, command.shown)
         self._container = container
+        self._timer = Timer(command.timeout_seconds, self._expire)
         self.takes_input = command.stdin
 
-    async def kill(self, *, with_grace: bool = False) -> bool:  # noqa: ARG002
+    async def start(self) -> None:
+        self._timer.start()
+
+    async def abandon(self) -> None:
+        await self._timer.stop()
+
+    async def kill(self) -> bool:
         """Kill the command and all that it started. Return whether that is confirmed."""
         return False
+
+    async def _expire(self) -> ExecError | None:
+        """End a command whose time is up, and return the error for its caller. Return None if it has ended already."""
+        return await self._timeout_error(killed=False)
+
+    async def _timeout_error(self, *, killed: bool) -> ExecTimeout | SandboxEnded:
+        ended = None if killed else await self._container.ending(self.command[0], wait=False)
+        return ended or ExecTimeout(self.command, self._timer.seconds or 0.0, killed=killed)
+
+    async def _read(self) -> None:
+        async with self._timer.limit(self._fail):
+            await super()._read()
+
+    async def _send(self, message: bytes) -> None:
+        async with self._timer.limit(self._fail):
+            await super()._send(message)
+
+    async def _handle_break(self, symptom: str) -> None:
+        await self._raise_if_timed_out()
+        await self._interrupt(symptom)
+
+    async def _raise_if_timed_out(self) -> None:
+        if error := await self._timer.error():
+            self._fail(error)
 
     async def _finish(self, exit_code: int) -> None:
         if exit_code in _SIGNAL_EXIT_CODES and not await self._container.is_running():
             await self._interrupt(f"{self.command[0]} was killed, and its container does not respond")
+        await self._timer.stop()
         await super()._finish(exit_code)
 
     async def _interrupt(self, symptom: str) -> NoReturn:
+        await self._timer.stop()
         killed = await self.kill()
         # If the command could be killed, its container is still running, so do not wait for the container's status to
         # show an exit.
         ended = await self._container.ending(self.command[0], wait=not killed)
-        fate = "it was killed" if killed else "it may still be running in the Sandbox"
-        self._fail(ended or ExecInterrupted(f"{symptom}; {fate}"))
-
-    async def _time_out(self) -> NoReturn:
-        killed = await self.kill(with_grace=True)
-        ended = None if killed else await self._container.ending(self.command[0], wait=False)
-        self._fail(ended or ExecTimeout(self.command, self._seconds or 0.0, killed=killed))
+        self._fail(ended or ExecInterrupted.with_fate(symptom, killed=killed))
 
 
 class WrappedProcess(SupervisedProcess):
@@ -64,111 +94,163 @@ class WrappedProcess(SupervisedProcess):
         self.takes_input = wrapped.streams_input
         self._wrapper = wrapped
         self._shell = shell
+        self._sends_frames = wrapped.streams_input and shell.preparation.reads_frames
+        self._has_sent_all_input = not wrapped.streams_input
         streams: tuple[Stream, ...] = ("stdout",) if wrapped.command.tty else ("stdout", "stderr")
         self._readers = {stream: StreamReader(wrapped.token) for stream in streams}
-        self._killing: asyncio.Task[bool] | None = None
+        self._killing: asyncio.Task[bytes] | None = None
+        self._patience_seconds = SCRIPT_SECONDS  # How long the kill for a timeout may take to get through.
 
-    async def start(self, script: bytes, seconds: float) -> None:
-        """Send the wrapper's script, and wait `seconds` for the command to start. Its timeout counts from then.
+    async def start(self) -> None:
+        """Send the command, and wait until it has started. Its timeout counts from then.
 
         Raises NoShell, CwdUnavailable and UserUnavailable.
         """
+        seconds = self._container.sockets.requests.timeout_seconds
         try:
-            async with asyncio.timeout(seconds):
-                # Ignore a failed send, because the next read from the websocket tells why the connection was closed.
-                with suppress(ExecInterrupted):
-                    for message in channels.input_messages(script):
-                        await super()._send(message)
+            if not self._wrapper.command.tty:
+                async with asyncio.timeout(seconds):
+                    await self._shell.send(self._wrapper.running(self._shell.preparation))
             await self._read_until_start(seconds)
         except TimeoutError:
-            await self._interrupt(f"the node did not start {self.command[0]} within {seconds:g} s")
+            await self._handle_break(f"the node did not start {self.command[0]} within {seconds:g} s")
+            await self._read_until(lambda: self._start is not None)
         self._socket.confirm_sent()
-        self._shell.pid = self._pid
-        if self._seconds is not None:
-            self._deadline = asyncio.get_running_loop().time() + self._seconds
+        self._socket.has_pulse = self._sends_frames
+        if not self._is_over:
+            await super().start()
 
     @property
     def has_left_shell_idle(self) -> bool:
         """Whether the command has ended by itself, and its shell can run another."""
-        return self.exit_code is not None and self._killing is None and self._readers["stdout"].takes_next
+        has_met_a_kill = self._killing is not None or self._timer.has_expired
+        return self.exit_code is not None and not has_met_a_kill and self._end is not None and self._end.takes_next
 
     async def abandon(self) -> None:
         """Kill the command unless it has ended."""
-        if self._is_over:
+        await super().abandon()
+        if self._is_over or self._timer.has_killed:
             return
-        # Wait for the command to start before killing it, because the kill script finds only existing processes.
-        with suppress(TimeoutError, ExecError):
-            await self._read_until_start(_LATE_START_SECONDS)
+        # Without the wrapper's process ID, the kill script finds the command only once it has started.
+        if not self._preparation.pid:
+            with suppress(TimeoutError, ExecError):
+                await self._read_until_start(_LATE_START_SECONDS)
         if not self._is_over:
             await self.kill()
 
-    async def kill(self, *, with_grace: bool = False) -> bool:
+    async def kill(self) -> bool:
         """Kill the command and all that it started, once. Return whether that is confirmed."""
-        pid = self._pid or self._shell.pid
         if self._killing is None:
-            script = self._wrapper.killing(pid, with_grace=with_grace)
-            self._killing = asyncio.create_task(self._container.run_script(script))
-        return await asyncio.shield(self._killing) and pid is not None
+            self._killing = asyncio.create_task(self._container.run_script(self._wrapper.killing(self._preparation)))
+        return await asyncio.shield(self._killing) == wrapper.DONE and bool(self._preparation.pid)
+
+    async def write(self, data: bytes | str) -> None:
+        if not self._sends_frames:
+            await super().write(data)
+            return
+        content = bytes_of("data", data)
+        reading = asyncio.create_task(self._read_during_a_slow_write())
+        try:
+            for frame in frames.of_input(self._wrapper.frame_key, content):
+                await self._send(frame)
+        finally:
+            await cancel(reading)
 
     @property
-    def _pid(self) -> int | None:
-        """The wrapper's process ID, or None if the command has not started."""
-        return next((reader.pid for reader in self._readers.values() if reader.pid is not None), None)
+    def can_close_stdin(self) -> bool:
+        return self._sends_frames or super().can_close_stdin
+
+    async def close_stdin(self) -> None:
+        if self._sends_frames:
+            await self._send(frames.end(self._wrapper.frame_key))
+        else:
+            await super().close_stdin()
+        self._has_sent_all_input = True
+
+    async def _read_during_a_slow_write(self) -> None:
+        """Only a reader notices that the connection has fallen silent."""
+        await asyncio.sleep(_SLOW_WRITE_SECONDS)
+        await self._read_until(lambda: len(self._unread) >= _MAX_CHUNKS_READ_AHEAD)
+
+    @property
+    def _start(self) -> Start | None:
+        return next((reader.start for reader in self._readers.values() if reader.start is not None), None)
+
+    @property
+    def _end(self) -> End | None:
+        """The end report, once it has arrived on all streams."""
+        ends = [reader.end for reader in self._readers.values()]
+        return None if None in ends else ends[0]
+
+    @property
+    def _preparation(self) -> Preparation:
+        """With a terminal, only the start report tells the wrapper's process ID."""
+        if self._start is None:
+            return self._shell.preparation
+        return self._shell.preparation._replace(pid=self._start.wrapper_pid)
 
     async def _read_until_start(self, seconds: float) -> None:
-        while self._pid is None:
+        while self._start is None:
             await self._handle(await self._socket.receive(seconds))
 
+    async def _expire(self) -> ExecError | None:
+        if self._end is not None or self._start is None:
+            return None
+        script = self._wrapper.killing(self._preparation, is_timeout=True, pid=self._start.pid)
+        answer = await self._container.run_script(script, self._patience_seconds)
+        if answer == wrapper.HAS_ENDED:
+            return None
+        return await self._timeout_error(killed=answer == wrapper.DONE)
+
     async def _send(self, message: bytes) -> None:
-        if self._is_over:
+        if self._is_over or self._end is not None:
             raise self._error or ExecInterrupted(f"{self.command[0]} has ended and takes no more input")
         if self.takes_input or self._wrapper.command.tty:
             await super()._send(message)
 
-    async def _handle_output(self, chunk: Chunk) -> None:
-        reader = self._readers[chunk.stream]
-        had_exited = reader.has_exited
-        if data := reader.feed(chunk.data):
-            self._unread.append(Chunk(chunk.stream, data))
-        if reader.has_exited and not had_exited and self._deadline is not None:
-            self._deadline += _LATE_OUTPUT_SECONDS  # The command itself has met its timeout.
-        await self._finish_if_reported()
+    async def _read(self) -> None:
+        if self._end is None:
+            await super()._read()
+        else:  # The read that got the end report was cancelled.
+            await self._finish_as_reported(self._end)
 
-    async def _finish_if_reported(self) -> None:
-        """If all streams have their end report, take the exit code, and let a shell that is used up exit."""
-        stdout = self._readers["stdout"]
-        if stdout.exit_code is None or any(reader.exit_code is None for reader in self._readers.values()):
-            return
-        if self.can_close_stdin and not stdout.takes_next:
-            with suppress(ExecInterrupted):
-                await super()._send(channels.end_of_input())
-        if stdout.holder:
-            await self._container.run_script(wrapper.releasing(stdout.holder))
-        if self._pid is None:
-            self._fail(wrapper.refusal(stdout.exit_code, f"{self.command[0]} did not start: {self._messages()}"))
-        await self._finish(stdout.exit_code)
+    async def _handle_output(self, chunk: Chunk) -> None:
+        if data := self._readers[chunk.stream].feed(chunk.data):
+            self._unread.append(Chunk(chunk.stream, data))
+        if self._end is not None:
+            await self._finish_as_reported(self._end)
+
+    async def _finish_as_reported(self, end: End) -> None:
+        if self._start is not None and self._timer.was_exceeded_by(end.uptime_seconds - self._start.uptime_seconds):
+            await self._raise_if_timed_out()
+            self._fail(await self._timeout_error(killed=await self.kill()))
+        await self._release(end)
+        if self._start is None:
+            self._fail(wrapper.refusal(end.exit_code, f"{self.command[0]} did not start: {self._messages()}"))
+        await self._finish(end.exit_code)
+
+    async def _release(self, end: End) -> None:
+        """Tell the wrapper that its reports have arrived, so that it can clean up."""
+        with suppress(aiohttp.ClientError, OSError, TimeoutError):
+            async with asyncio.timeout(_GOODBYE_SECONDS):
+                if self._sends_frames or self._preparation.folder:
+                    await self._socket.send_bytes(frames.done(self._wrapper.frame_key))
+                if not end.takes_next and self._socket.protocol == channels.V5:
+                    await self._socket.send_bytes(channels.end_of_input())
+        self._socket.has_pulse = False
 
     async def _handle_status(self, content: bytes) -> None:
         """Explain why Kubernetes has ended the stream before the wrapper's end report."""
-        # wrapper.sh may already have reported the command's exit code, during a read that the caller cancelled.
-        await self._finish_if_reported()
-        if self._is_over:
-            return
-        try:
-            exit_code = channels.exit_code_of(content)
-            said = f"the shell around it ended with exit code {exit_code}, perhaps because it was killed"
-            if exit_code == 0:
-                said = "the connection to its node broke, as it does when a kubelet restarts"
-        except ExecError as error:
-            said = str(error)
-        if self._pid is None:
+        said = channels.cause_in(content)
+        if self._start is None:
             said = f"{said} {self._messages()}".strip()
+        if not self._preparation.pid:  # The request for a terminal is the first to try the shell.
             if channels.is_missing(self._shell.program, said):
                 self._fail(NoShell(said))
             if "container not found" in said:
                 self._is_over = True
                 raise await self._container.not_running(said)
-        await self._interrupt(f"{self.command[0]} returned no exit code: {said}")
+        await self._handle_break(f"{self.command[0]} returned no exit code: {said}")
 
     def _messages(self) -> str:
         """Return what the shell or the container runtime printed before the command started."""

@@ -1,21 +1,21 @@
-"""Builds the shell script that runs a command in a container, and reads the script's reports. It does no I/O.
+"""Builds the shell scripts that run a command in a container. It does no I/O.
 
 Kubernetes cannot be trusted with the end of a command. It reports success when a kubelet restarts, drops output that a
-slow reader has not taken, waits for background processes, and has no way to kill. So every command runs in a wrapper,
-`wrapper.sh` and `reuse.sh`, which the client sends to the input of `sh`:
+slow reader has not taken, waits for background processes, and has no way to kill. It also passes a broken connection
+off as the end of input. So every command runs in a wrapper, `wrapper.sh` and `reuse.sh`, which the client sends to the
+input of `sh`:
 
-1. The wrapper gives the command pipes of its own, which `cat` relays to the connection. So its output cannot reach a
+1. The client asks the shell to prepare, and learns its process ID. Nothing has run yet, so this can be repeated.
+2. The wrapper gives the command pipes of its own, which `cat` relays to the connection. So its output cannot reach a
    later command, and another user never gets hold of the shell's streams. Under gVisor, this also keeps large writes
-   from being cut short.
-2. It prints a start report on stdout and stderr. Only then does the client send input, unless that was small enough to
-   be part of the script.
-3. When the command ends, the wrapper prints an end report with the exit code on both streams. A report contains a
+   from being cut short. For a resumable command, `store.sh` keeps a copy of the output.
+3. It prints a start report on stdout and stderr. Only then does the client send input, in the frames that `listen.sh`
+   reads, unless that was small enough to be part of the script.
+4. When the command ends, the wrapper prints an end report with the exit code on both streams. A report contains a
    random token, so the command's own output is never mistaken for one. Only end reports prove a result. If the
-   command has left processes, an exit report comes first, and the end report once they close the pipes or after 2 s.
-4. The report also says whether the shell takes another command. It does not if the command has read from the
-   connection, or has left a process behind, which the next command's signals or timeout could otherwise hit.
-5. After its last command, the wrapper waits until the client has read the reports and closes its input. If the command
-   has used up the input, it can instead wait for a sleeping process, the holder, which the client then kills.
+   command has left processes, they first get 2 s to close the pipes.
+5. The report also says whether the shell takes another command. It does not if the command has left a process behind,
+   which the next command's signals or timeout could otherwise hit. It then exits once the client has read the reports.
 
 The wrapper also marks the command's processes, so that `kill.sh` can find them. The mark is a huge random value of the
 limit on resident memory, which Linux ignores. Unlike a variable, it is inherited through `env -i`, and the processes of
@@ -26,48 +26,79 @@ import re
 import secrets
 import shlex
 from dataclasses import dataclass, field
-from importlib import resources
-from typing import Final
+from typing import Final, NamedTuple
 
+from sandberth.client.commands import frames, storage
 from sandberth.client.commands.arguments import Command
 from sandberth.client.errors import CwdUnavailable, ExecError, UserUnavailable
+from sandberth.client.shellfiles import script_of
 
 SHELLS: Final = ("/bin/sh", "sh")  # The container's PATH may lack /bin, and some images keep their shell elsewhere.
-DONE: Final = b"done\n"  # The helper scripts built by `killing`, `releasing` and `probing` print this line on success.
-# wrapper.sh inserts start and end messages into a command's output, delimited by this byte. The byte is rare in text,
-# so the client seldom has to hold output back to check for a message.
-_SEPARATOR = b"\x1e"
-_REPORT = re.compile(rb"(?:start (\d{1,10})|end (\d{1,3}) (\d{1,10}) (next|last)|exit)\x1e")
-_MAX_REPORT_BYTES = 25
+DONE: Final = b"done\n"  # The client's short scripts print this on success.
+HAS_ENDED: Final = b"ended\n"  # The script for a timeout prints this if it finds nothing to do.
+WITHDRAWN: Final = 79  # A follower exits with this code if the command has not started, and now never will.
+PULSE_SECONDS = 10.0
+_SMALLEST_MARK_KIB = 2**40
+PROTECTED_MARK_KIB: Final = _SMALLEST_MARK_KIB - 1  # `kill.sh` waits for such a process instead of killing it.
 # Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
 _MAX_EMBEDDED_BYTES = 32_000
 _NEEDS_ESCAPE = re.compile(rb"[^\w \n.,:;=(){}/]")
-_MAX_MESSAGE_BYTES = 2_000
-_SMALLEST_MARK_KIB = 2**40
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
-_WRONG_USER, _WRONG_CWD = 77, 78
+_WRONG_USER = 77
+_WRONG_CWD = 78
+# Fails as `exec` would, and keeps a program's name from being read as an option.
+_FIND_PROGRAM = """fail() { echo "$2" >&2; exit $1; }
+case $1 in
+  */*) program=$1
+    [ -e "$1" ] || fail 127 "$1 was not found"
+    [ -f "$1" ] && [ -x "$1" ] || fail 126 "$1: Permission denied" ;;
+  *) program=$(command -v -- "$1") || fail 127 "$1 was not found" ;;
+esac
+case $program in -*) program=./$program ;; esac
+case $1 in -*) shift; set -- "$program" "$@" ;; esac
+"""
 # Starts a program in a session of its own and without the command's pipes, so that the shell can be used again.
 # The second `setsid` forks, because it already leads a session. With `&` the program would ignore SIGINT.
-_DETACH = """command -v "$1" >/dev/null || { echo "$1 was not found" >&2; exit 127; }
-log=/proc/1/fd/1; [ -w $log ] || log=/dev/null
+_DETACH = """log=/proc/1/fd/1; [ -w $log ] || log=/dev/null
 exec </dev/null >>$log 2>&1
 setsid=$(command -v setsid) && exec "$setsid" "$setsid" "$@"
 "$@" &"""
 
 
-def _script(name: str) -> str:
-    """Return a shell script of this package without its comment lines, which need not be sent."""
-    lines = (line.strip() for line in resources.files(__package__).joinpath(name).read_text().splitlines())
-    return "\n".join(line for line in lines if line and not line.startswith("#"))
+def _assignments(**values: object) -> str:
+    return "\n".join(f"sb_{name}={shlex.quote(str(value))}" for name, value in values.items())
 
 
-_WRAPPER, _REUSE, _KILL = map(_script, ("wrapper.sh", "reuse.sh", "kill.sh"))
+def _as_one_command(*parts: str) -> str:
+    """Join scripts so that a shell runs nothing if it gets only a part."""
+    return "\n".join(("{", *parts, "}\n"))
+
+
+_WRAPPER = script_of("commands/wrapper.sh")
+_KILL = _assignments(protected_mark=PROTECTED_MARK_KIB * 1024) + "\n" + script_of("commands/kill.sh")
+_STORE_SETTINGS = _assignments(
+    places=" ".join(storage.PLACES), max_stored_bytes=storage.MAX_STORED_BYTES, withdrawn=WITHDRAWN
+)
+_PARTS = [script_of(f"commands/{name}.sh") for name in ("listen", "store", "reuse")]
+_DEFINITIONS = "\n".join((_WRAPPER, _KILL, _STORE_SETTINGS, *_PARTS))
+_SHORT_SCRIPT = "PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH; exec 2>/dev/null"
+
+
+class Preparation(NamedTuple):
+    """A shell's answer to `Wrapper.preparing`."""
+
+    pid: int
+    reads_frames: bool
+    folder: str  # It is "" if output is not stored.
 
 
 @dataclass(frozen=True, slots=True)
 class Wrapper:
+    """One attempt to run a command. It may store the output in one of `places`."""
+
     command: Command
     may_reuse: bool = False
+    places: tuple[str, ...] = ()
     token: str = field(default_factory=lambda: secrets.token_hex(16))
     mark_kib: int = field(default_factory=lambda: _SMALLEST_MARK_KIB + secrets.randbelow(_SMALLEST_MARK_KIB))
 
@@ -80,50 +111,92 @@ class Wrapper:
 
     @property
     def streams_input(self) -> bool:
-        """Whether the command reads from the connection. Anything else that is sent would be run by the shell."""
+        """Whether the command gets input from the connection. Anything else that is sent would be run by the shell."""
         return self.command.stdin and not self.embeds_input
 
-    def script(self, *, is_first: bool) -> str:
-        """Return what to send. It is one compound command, so a shell runs nothing if it gets only a part."""
+    @property
+    def frame_key(self) -> str:
+        return self.token[:8]
+
+    def shell_command(self, shell: str) -> list[str]:
+        """Return the command that reads scripts from its input. The number tells shells apart in the audit log."""
+        return [shell, "-s", str(self.mark_kib * 1024)]
+
+    def preparing(self, *, is_first: bool) -> str:
+        """Return the script to which a shell answers with a line on both streams, unless it is no longer usable."""
+        arguments = [self.token, "yes" if self.streams_input else ""]
+        if self.places:
+            arguments += [self.command.cwd, *self.places]
+        return _as_one_command(_DEFINITIONS if is_first else "sb_confirm", f"sb_prepare {shlex.join(arguments)}")
+
+    def preparation_in(self, output: bytes) -> Preparation | None:
+        answer = re.search(rb"%b (\d{1,10}) (frames|raw) ([\w./-]*)\n" % self.token.encode(), output)
+        if answer is None:
+            return None
+        return Preparation(int(answer[1]), answer[2] == b"frames", answer[3].decode())
+
+    def running(self, preparation: Preparation) -> str:
+        """Return the script that runs the command in a shell that has prepared for it."""
+        stdin = ""
+        if self.embeds_input:
+            stdin = "embedded"
+        elif self.streams_input:
+            stdin = "frames" if preparation.reads_frames else "raw"
+        embedded = self.command.input if self.embeds_input else None
+        settings = _assignments(
+            streams="4 6",
+            stdin=stdin,
+            input=frames.printf_format(embedded or b"", _NEEDS_ESCAPE),
+            frame_key=self.frame_key,
+            pulse_seconds=f"{PULSE_SECONDS:g}",
+            may_reuse=_yes_if(self.may_reuse),
+            detaches=_yes_if(self.command.detach),
+        )
+        return _as_one_command(self._description(), settings, f"sb_run {shlex.join(self._words())}")
+
+    def running_in_terminal(self) -> str:
+        run = f"sb_run_in_terminal {shlex.join(self._words())}"
+        return _as_one_command(_WRAPPER, self._description(), _assignments(streams="4"), run)
+
+    def killing(self, preparation: Preparation, *, is_timeout: bool = False, pid: int = 0) -> str:
+        """Return a script that kills the wrapper and all processes of its command, and removes the stored output.
+
+        For a timeout they get time to clean up, and nothing happens if the process `pid` has ended.
+        """
+        lines = [_SHORT_SCRIPT, _KILL]
+        if pid:
+            lines.append(f"sb_has_ended_by_itself {pid} {preparation.pid} {preparation.folder} && echo ended && exit")
+        lines.append(f"sb_kill {preparation.pid or 'none'} {self.mark_kib * 1024} {_yes_if(is_timeout)} && echo done")
+        if preparation.folder:
+            lines.append(f"rm -rf {preparation.folder}")
+        return "\n".join(lines)
+
+    def _description(self) -> str:
+        """Return the variables from which wrapper.sh starts the command."""
         command = self.command
         user, _, group = command.user.partition(":")
         removed, added = _env_arguments(command)
-        words = ("/bin/sh", "-c", _DETACH, "sh", *command.words) if command.detach else command.words
-        variables = {
-            "token": self.token,
-            "mark": str(self.mark_kib),
-            "streams": "4" if command.tty else "4 6",
-            "wrong_user": str(_WRONG_USER),
-            "wrong_cwd": str(_WRONG_CWD),
-            "cwd": command.cwd,
-            "user": user,
-            "group": group,
-            "env_removed": shlex.join(removed),
-            "env_added": shlex.join(added),
-            "env_can_start": "yes" * _env_can_start(command),
-            "stdin": "yes" * bool(self.streams_input),
-            "has_input": "yes" * self.embeds_input,
-            "input": _printf_format(command.input or b"") if self.embeds_input else "",
-            "may_reuse": "yes" * bool(self.may_reuse),
-            "detaches": "yes" * bool(command.detach),
-            "lossless": "yes" * bool(command.lossless),
-            "is_own_script": "yes" * bool(command.purpose),
-        }
-        lines = [
-            _WRAPPER * is_first,
-            _REUSE * (is_first and not command.tty),
-            *(f"sb_{name}={shlex.quote(value)}" for name, value in variables.items()),
-            f"{'sb_run_in_terminal' if command.tty else 'sb_run'} {shlex.join(words)}",
-        ]
-        return "{\n" + "\n".join(lines) + "\n}\n"
+        return _assignments(
+            token=self.token,
+            mark=self.mark_kib,
+            wrong_user=_WRONG_USER,
+            wrong_cwd=_WRONG_CWD,
+            cwd=command.cwd,
+            user=user,
+            group=group,
+            env_removed=shlex.join(removed),
+            env_added=shlex.join(added),
+            env_can_start=_yes_if(_env_can_start(command)),
+            is_own_script=_yes_if(bool(command.purpose)),
+        )
 
-    def shell_command(self, shell: str) -> list[str]:
-        """Return the command that reads the script from its input."""
-        return [shell, "-s", str(self.mark_kib * 1024)]
-
-    def killing(self, pid: int | None, *, with_grace: bool) -> str:
-        """Return a script that kills the wrapper with this process ID, and all processes of its command."""
-        return f"set -- {pid or 'none'} {self.mark_kib * 1024} {'yes' * with_grace}\n{_KILL}"
+    def _words(self) -> tuple[str, ...]:
+        words = self.command.words
+        if self.command.detach:
+            return ("/bin/sh", "-c", _FIND_PROGRAM + _DETACH, "sh", *words)
+        if words[0].startswith("-"):
+            return ("/bin/sh", "-c", _FIND_PROGRAM + 'exec "$@"', "sh", *words)
+        return words
 
 
 def refusal(exit_code: int, message: str) -> ExecError:
@@ -131,14 +204,18 @@ def refusal(exit_code: int, message: str) -> ExecError:
     return {_WRONG_USER: UserUnavailable, _WRONG_CWD: CwdUnavailable}.get(exit_code, ExecError)(message)
 
 
-def confirming(token: str) -> bytes:
-    """Return the line to which an idle shell answers with `token`."""
-    return f"sb_confirm {token}\n".encode()
+def following(preparation: Preparation, stdout_bytes: int, stderr_bytes: int) -> str:
+    """Return the script with which a new shell sends stored output, apart from the bytes that have arrived."""
+    return _as_one_command(f"sb_follow {preparation.folder} {preparation.pid} {stdout_bytes} {stderr_bytes}")
 
 
-def releasing(holder: int) -> str:
-    """Return a script that kills a wrapper's holder."""
-    return f"kill -9 {holder}; echo done"
+def releasing(preparation: Preparation) -> str:
+    """Return a script that removes stored output. It also ends a listener that has not noticed the lost connection."""
+    return f"""{_SHORT_SCRIPT}
+read -r listener rest <{preparation.folder}/claim
+rm -rf {preparation.folder}
+read -r pid name state parent rest </proc/$listener/stat && [ $parent = {preparation.pid} ] && kill -s KILL $listener
+echo done"""
 
 
 def probing() -> str:
@@ -158,8 +235,8 @@ def without_shell(command: Command) -> tuple[str, ...]:
     return ("env", *removed, *added, *command.words) if command.env else command.words
 
 
-def _printf_format(content: bytes) -> str:
-    return _NEEDS_ESCAPE.sub(lambda match: b"\\%03o" % match[0][0], content).decode()
+def _yes_if(condition: bool) -> str:
+    return "yes" if condition else ""
 
 
 def _env_arguments(command: Command) -> tuple[list[str], list[str]]:
@@ -173,54 +250,3 @@ def _env_arguments(command: Command) -> tuple[list[str], list[str]]:
 def _env_can_start(command: Command) -> bool:
     """Return whether the program `env` would read the command's first word as a program."""
     return "=" not in command.words[0] and not command.words[0].startswith("-")
-
-
-class StreamReader:
-    """Separates a command's output from the wrapper's reports in one stream, however it is split into chunks."""
-
-    def __init__(self, token: str) -> None:
-        self.pid: int | None = None  # The process ID of wrapper.sh, which it prints before it starts the command.
-        self.has_exited = False  # The command is over, but what it has left may still print.
-        self.exit_code: int | None = None
-        # The process ID of a `sleep` that keeps wrapper.sh running, or 0 if there is none. It keeps the connection open
-        # until all output has arrived, and the client kills it once the command has ended.
-        self.holder = 0
-        self.takes_next = False  # Whether the shell can run another command.
-        # What the shell printed before the command started, such as the reason why it could not start.
-        self.before_start = b""
-        self._prefix = _SEPARATOR + token.encode()
-        self._held_back = b""
-
-    def feed(self, data: bytes) -> bytes:
-        """Return the part of a chunk that the command printed. Bytes that may start a report are held back."""
-        output = b""
-        data, self._held_back = self._held_back + data, b""
-        while data and self.exit_code is None:
-            start = self._report_start(data)
-            if self.pid is None:
-                self.before_start = (self.before_start + data[:start])[:_MAX_MESSAGE_BYTES]
-            else:
-                output += data[:start]
-            report = _REPORT.match(data, start + len(self._prefix)) if start < len(data) else None
-            if report is None:
-                self._held_back = data[start:]
-                break
-            if report[1]:
-                self.pid = int(report[1])
-            elif not report[2]:
-                self.has_exited = True
-            else:
-                self.exit_code, self.holder, self.takes_next = int(report[2]), int(report[3]), report[4] == b"next"
-            data = data[report.end() :]
-        return output
-
-    def _report_start(self, data: bytes) -> int:
-        """Return the position of the first complete or incomplete report, or the length of `data`."""
-        start = data.find(self._prefix)
-        while start >= 0:
-            rest = start + len(self._prefix)
-            if _REPORT.match(data, rest) or len(data) - rest < _MAX_REPORT_BYTES:
-                return start
-            start = data.find(self._prefix, rest)
-        start = data.rfind(_SEPARATOR, -len(self._prefix))
-        return start if start >= 0 and self._prefix.startswith(data[start:]) else len(data)

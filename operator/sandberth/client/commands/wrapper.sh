@@ -2,7 +2,7 @@
 # the variables that describe the command. The prefix sb_ keeps names apart from the container's own variables.
 # This must work in dash, bash and BusyBox. With a terminal it is part of a URL, of which some proxies allow only 8 KiB.
 #
-# File descriptors: 1 and 9 are the connection's stdout and stderr, and 4 and 6 those of the command.
+# File descriptors: 1 and 9 lead to the connection's stdout and stderr, and 4 and 6 are those of the command.
 
 sb_report() {
   for sb_stream in $sb_streams; do
@@ -15,6 +15,17 @@ sb_report() {
 sb_give_up() {
   printf '%s\n' "$2" >&2
   exit $1
+}
+
+# In a subshell, $$ is still the ID of the main shell.
+sb_find_own_pid() {
+  set -- /proc/self/task/*
+  sb_own_pid=${1##*/}
+  [ "$sb_own_pid" != "*" ] || sb_own_pid=0
+}
+
+sb_read_clock() {
+  read -r sb_clock sb_1 </proc/uptime || sb_clock=0
 }
 
 # Looks up the user $1 and the group $2. As in Docker, a UID need not be in /etc/passwd, and then has the group 0.
@@ -54,7 +65,9 @@ sb_find_switch() {
 # Prepares the folder, the user and the variables, and replaces this subshell with the command.
 sb_start() {
   ulimit -S -m $sb_mark
-  exec >&4 2>&6 9>&-
+  sb_find_own_pid
+  sb_read_clock
+  exec >&4 2>&6 7>&- 8>&- 9>&-
   sb_count=$#
   eval "set -- $sb_env_added"' "$@"'
   # dash drops the container's variables with names such as a.b. They are still in /proc, and `env` passes them on.
@@ -99,7 +112,7 @@ sb_start() {
     fi
   fi
 
-  sb_report "start $$"
+  sb_report "start $$ $sb_own_pid $sb_clock"
   [ -n "$sb_is_own_script" ] || PATH=$sb_path
   exec "$@" 4>&- 6>&-
 }
@@ -108,7 +121,9 @@ sb_run_in_terminal() {
   exec 4>&1 6>&9
   [ -z "$sb_user" ] || sb_own_uid=$(id -u)
   (sb_start "$@")
-  sb_report "end $? 0 last"
+  sb_code=$?
+  sb_read_clock
+  sb_report "end $sb_code $sb_clock last"
   exit 0
 }
 

@@ -69,10 +69,12 @@ def _pieces(source: Path, root: str | None) -> Iterator[bytes]:
                     info.type, info.linkname = tarfile.LNKTYPE, first
             yield info.tobuf(tarfile.GNU_FORMAT)
             if info.size:
-                yield from _content(path, info.size)
+                yield from content_of(path, info.size)
+                yield bytes(-info.size % tarfile.BLOCKSIZE)
 
 
-def _content(path: str, size: int) -> Iterator[bytes]:
+def content_of(path: str, size: int) -> Iterator[bytes]:
+    """Yield the first `size` bytes of a file in blocks. Raises FileError if it has fewer."""
     left = size
     with open(path, "rb", buffering=0) as file:
         while left:
@@ -81,7 +83,6 @@ def _content(path: str, size: int) -> Iterator[bytes]:
                 raise FileError(f"{path} became shorter while it was copied")
             left -= len(piece)
             yield piece
-    yield bytes(-size % tarfile.BLOCKSIZE)
 
 
 class _Forward:

@@ -3,17 +3,18 @@
 import os
 import posixpath
 import re
+import secrets
 import stat
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Literal
 
 from sandberth.client.commands.arguments import Command, Timeout, User, bytes_of, check_byte_limit, seconds_of, user_of
+from sandberth.client.commands.containers import NoShell
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, Executor
-from sandberth.client.commands.supervising import NoShell
-from sandberth.client.errors import FileError
+from sandberth.client.errors import ExecInterrupted, FileError
 from sandberth.client.files import archives, scripts
 from sandberth.client.files.paths import (
     AnyPath,
@@ -28,6 +29,7 @@ from sandberth.client.files.scripts import RunningScript
 from sandberth.core.errors import SandberthError
 
 _ENTRY = re.compile(rb"([0-9a-f]{1,4}) (\d{1,19}) (-?\d{1,10})\d* \./([^/]+)/\n")
+_MAX_TRIES = 3
 Kind = Literal["file", "folder", "link", "other"]
 _KINDS: dict[int, Kind] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 
@@ -81,8 +83,7 @@ class AsyncFiles:
     ) -> bytes:
         """Return a file's content. Raises FileTooLarge beyond `max_bytes`; `download` has no limit."""
         check_byte_limit("max_bytes", max_bytes)
-        async with self._script(scripts.READ, path, user=user, timeout=timeout) as script:
-            return await script.read_all(max_bytes)
+        return await self._output_of(scripts.READ, path, max_bytes=max_bytes, user=user, timeout=timeout)
 
     async def write(
         self,
@@ -93,37 +94,43 @@ class AsyncFiles:
         user: User = None,
         timeout: Timeout = None,
     ) -> None:
-        """Create or replace a file, and create missing folders. Text is UTF-8. `mode` is a number such as 0o755."""
+        """Create or replace a file, and create missing folders. Text is UTF-8. `mode` is a number such as 0o755.
+
+        The file changes only once all of the content has arrived.
+        """
         data = bytes_of("content", content)
         if mode is not None and not (isinstance(mode, int) and 0 <= mode <= 0o777):
             raise FileError(f"mode must be an octal number up to 0o777, such as 0o755, not {mode!r}")
-        option = "" if mode is None else f"{mode:o}"
-        async with self._script(scripts.WRITE, path, option, stdin=data, user=user, timeout=timeout) as script:
-            await script.read_all(MAX_OUTPUT_BYTES)
+        options = _write_options(mode, len(data))
+        await self._output_of(scripts.WRITE, path, *options, stdin=data, user=user, timeout=timeout)
 
     async def list(self, path: AnyPath = ".", *, user: User = None, timeout: Timeout = None) -> FileInfos:
         """Return the entries of a folder, sorted by name."""
-        async with self._script(scripts.LIST, path, user=user, timeout=timeout) as script:
-            entries = _ENTRY.findall(await script.read_all(MAX_OUTPUT_BYTES))
+        entries = _ENTRY.findall(await self._output_of(scripts.LIST, path, user=user, timeout=timeout))
         return sorted((_file_info(*entry) for entry in entries), key=lambda info: info.name)
 
     async def upload(
         self, source: AnyPath, destination: AnyPath = ".", *, user: User = None, timeout: Timeout = None
     ) -> None:
-        """Copy a local file or folder into the Sandbox, as `docker cp` does. The image needs `tar`.
+        """Copy a local file or folder into the Sandbox, as `docker cp` does. A folder needs `tar` in the image.
 
         The copy goes into `destination` if that is a folder or ends with "/". Otherwise it gets that name. A source
         that ends with "/." copies only the folder's contents.
         """
         local = local_source(source)
-
-        def blocks(answer: bytes) -> Iterator[bytes]:
-            name = copied_name(with_slashes(source)) if answer == b"d" else posixpath.basename(destination)
-            return archives.pack(local, None if name == "." else f"./{name}")
-
-        option = "folder" * local.is_dir()
-        async with self._script(scripts.UPLOAD, destination, option, stdin=True, user=user, timeout=timeout) as script:
-            await script.send(blocks)
+        name = copied_name(with_slashes(source))
+        if local.is_dir():
+            uploading = self._script(scripts.UPLOAD_FOLDER, destination, stdin=True, user=user, timeout=timeout)
+            async with uploading as script:
+                goes_into_a_folder = await script.read() == b"d"
+                root = name if goes_into_a_folder else posixpath.basename(destination)
+                await script.send(archives.pack(local, None if root == "." else f"./{root}"))
+        else:
+            found = local.stat()
+            options = (*_write_options(found.st_mode & 0o777, found.st_size), name, str(int(found.st_mtime)))
+            uploading = self._script(scripts.WRITE, destination, *options, stdin=True, user=user, timeout=timeout)
+            async with uploading as script:
+                await script.send(archives.content_of(str(local), found.st_size))
 
     async def download(
         self, source: AnyPath, destination: AnyPath = ".", *, user: User = None, timeout: Timeout = None
@@ -134,13 +141,34 @@ class AsyncFiles:
             is_folder = with_slashes(destination).endswith(("/", "/.")) or target.is_dir()
             await script.unpack(target / copied_name(source) if is_folder else target)
 
+    async def _output_of(
+        self,
+        text: str,
+        path: AnyPath,
+        *options: str,
+        stdin: bytes | bool = False,
+        max_bytes: int = MAX_OUTPUT_BYTES,
+        user: User,
+        timeout: Timeout,
+    ) -> bytes:
+        """Run a script that is safe to repeat, and do so if it was interrupted and has certainly ended."""
+        tries = 0
+        while True:
+            tries += 1
+            try:
+                async with self._script(text, path, *options, stdin=stdin, user=user, timeout=timeout) as script:
+                    return await script.read_all(max_bytes)
+            except ExecInterrupted as error:
+                if not error.killed or tries == _MAX_TRIES:
+                    raise
+
     @asynccontextmanager
     async def _script(
-        self, text: str, path: AnyPath, option: str = "", *, stdin: bytes | bool = False, user: User, timeout: Timeout
+        self, text: str, path: AnyPath, *options: str, stdin: bytes | bool = False, user: User, timeout: Timeout
     ) -> AsyncIterator[RunningScript]:
         subject = f"{self._name}:{path}"
         command = Command(
-            ("sh", "-c", text, "sh", remote_path(path), option),
+            ("sh", "-c", text, "sh", remote_path(path), *options),
             self._container,
             user=user_of(user),
             timeout_seconds=seconds_of(timeout),
@@ -157,6 +185,10 @@ class AsyncFiles:
             raise  # Some SandberthErrors are also OSErrors, and must not be translated as local file errors.
         except OSError as error:
             raise local_error(error, error.filename or "the copy") from error
+
+
+def _write_options(mode: int | None, size: int) -> tuple[str, ...]:
+    return ("" if mode is None else f"{mode:o}", str(size), f".sandberth-input-{secrets.token_hex(8)}")
 
 
 def _file_info(mode: bytes, size: bytes, modified: bytes, name: bytes) -> FileInfo:

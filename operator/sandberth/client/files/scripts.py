@@ -1,6 +1,6 @@
 """The shell scripts behind the file calls, and the exchange of data with them.
 
-A script gets a path as $1 and an option as $2, so that no path is ever read as code. It fails with the system's own
+A script gets a path as $1 and then its options, so that no path is ever read as code. It fails with the system's own
 words for the cause, from which the client chooses the class of the error.
 """
 
@@ -8,7 +8,7 @@ import asyncio
 import io
 import re
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,8 +16,10 @@ from typing import Final
 from sandberth.client.background import in_thread
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES
 from sandberth.client.commands.process import AsyncProcess
+from sandberth.client.commands.wrapper import PROTECTED_MARK_KIB
 from sandberth.client.errors import ExecInterrupted, FileTooLarge, file_error
 from sandberth.client.files import archives
+from sandberth.client.shellfiles import script_of
 from sandberth.client.tasks import cancel
 
 # The limit on a file operation's error output. It is large enough for a message that repeats a long path.
@@ -48,19 +50,15 @@ _TAR = _COMMON + 'instead="; install it there, or use files.read and files.write
 READ: Final = _COMMON + 'need cat; exists; is_file; exec cat "$path"'
 LIST: Final = f"""{_COMMON}need find stat; exists; [ -d "$path" ] || fail "it is not a folder: Not a directory"
 enter "$path"; exec find . -mindepth 1 -maxdepth 1 -exec stat -c '%f %s %Y %n/' {{}} +"""
-# The WRITE script takes a file mode as $2.
-WRITE: Final = f"""{_COMMON}need cat; make_folder "${{path%/*}}"; is_file; exec 3>"$path" || exit
-[ -z "$2" ] || chmod "$2" "$path" || exit
-exec cat >&3"""
+WRITE: Final = f"{_COMMON}protected_mark={PROTECTED_MARK_KIB}\n{script_of('files/write.sh')}"
 DOWNLOAD: Final = f"""{_TAR}exists; if [ -d "$path" ]; then enter "$path"; exec tar -cf - .
 else enter "${{path%/*}}/"; exec tar -chf - "./${{path##*/}}"; fi"""
-# The UPLOAD script takes a non-empty $2 if the source is a folder. When it is ready for input, it prints "d" if the
-# destination is a folder, and "." otherwise. The option --keep-directory-symlink stops GNU tar from replacing a
-# symlink such as /bin with a folder.
-UPLOAD: Final = f"""{_TAR}links=--keep-directory-symlink; tar $links --version >/dev/null 2>&1 || links=
+# When this script is ready for input, it prints "d" if the destination is a folder, and "." otherwise. The option
+# --keep-directory-symlink stops GNU tar from replacing a symlink such as /bin with a folder.
+UPLOAD_FOLDER: Final = f"""{_TAR}links=--keep-directory-symlink; tar $links --version >/dev/null 2>&1 || links=
 case $path in */|*/.) make_folder "$path";; esac
 if [ -d "$path" ]; then enter "$path"; printf d
-elif [ -e "$path" ] && [ -n "$2" ]; then fail "a folder cannot replace a file: Not a directory"
+elif [ -e "$path" ]; then fail "a folder cannot replace a file: Not a directory"
 else make_folder "${{path%/*}}"; enter "${{path%/*}}/"; printf .
 fi; exec tar $links -xpof -"""
 
@@ -92,12 +90,8 @@ class RunningScript:
                 raise FileTooLarge(f"{self._subject} has more than {max_bytes} bytes; use download")
         return bytes(content)
 
-    async def send(self, blocks_for: Callable[[bytes], Iterator[bytes]]) -> None:
-        """Wait for the shell script's first output, then write the blocks of `blocks_for(output)` to its stdin.
-
-        Sending stops early if the script ends.
-        """
-        blocks = blocks_for(await self.read())
+    async def send(self, blocks: Iterator[bytes]) -> None:
+        """Write blocks to the script's stdin, and wait for its end. Sending stops early if the script ends."""
 
         async def feed() -> None:
             # Ignore an interrupted write, because the task that reads the script's output raises a more specific error.

@@ -204,6 +204,7 @@ class SandberthEnvironment(SandboxEnvironment):
                     container=self._service.container,
                     max_output_bytes=SandboxEnvironmentLimits.MAX_EXEC_OUTPUT_SIZE,
                     truncate=True,
+                    resumable=True,
                 )
                 await self._sample.warn_of_memory_kill(self._service, done)
                 return done

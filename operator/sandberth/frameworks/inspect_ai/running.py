@@ -70,7 +70,8 @@ class RunningSample:
         """Log once that a process was killed for its memory. A shell may go on after that, and only print "Killed"."""
         is_suspect = done.exit_code == _KILLED_EXIT_CODE or b"Killed" in done.stderr_bytes + done.stdout_bytes
         if is_suspect and not self._has_warned_of_memory:
-            found = await self.sandbox.exec(["/bin/sh", "-c", _FIND_MEMORY_KILL], container=service.container)
+            search = ["/bin/sh", "-c", _FIND_MEMORY_KILL]
+            found = await self.sandbox.exec(search, container=service.container, resumable=True)
             if found.exit_code == 0:
                 self._has_warned_of_memory = True
                 LOG.warning("A command in Sandbox %s was killed for its memory; %s", self.sandbox.name, _MEMORY_FIX)

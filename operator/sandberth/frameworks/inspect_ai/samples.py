@@ -132,7 +132,7 @@ class Samples:
         """Raise UserUnavailable if the default service's image has no program that can switch to its USER."""
         service = plan.services[0]
         if service.user and any(image.user == service.user for image in self._images.values()):
-            await sandbox.exec(["true"], user=service.user, container=service.container)
+            await sandbox.exec(["true"], user=service.user, container=service.container, resumable=True)
 
     def _fields(self, plan: Plan, labels: dict[str, str], annotations: dict[str, str]) -> SandboxFields:
         fields = idle_fields(None, plan.fields, keep=False)

@@ -73,7 +73,7 @@ def _obstacle(sandbox: AsyncSandbox) -> BlockedError | None:
 async def read_user(sandbox: AsyncSandbox, service: Service) -> str:
     """Return the user that a service's container runs as. It is "" for root, and if the image cannot tell."""
     try:
-        done = await sandbox.exec(["/bin/sh", "-c", _PRINT_IDS], container=service.container)
+        done = await sandbox.exec(["/bin/sh", "-c", _PRINT_IDS], container=service.container, resumable=True)
     except SandboxNotRunning:
         if service.container is None:
             raise
@@ -90,7 +90,8 @@ async def prepare(sandbox: AsyncSandbox, service: Service) -> None:
     """Create a service's working folder, start its program, and wait until it is healthy."""
     container = service.container
     if service.working_dir:
-        made = await sandbox.exec(["/bin/sh", "-c", _MAKE_FOLDER, "sh", service.working_dir], container=container)
+        making = ["/bin/sh", "-c", _MAKE_FOLDER, "sh", service.working_dir]
+        made = await sandbox.exec(making, container=container, resumable=True)
         if made.exit_code:
             fix = "create it in the image, or set `user`"
             raise StartError(f"working_dir cannot be created ({made.stderr.strip()}); {fix}")
@@ -103,6 +104,7 @@ async def prepare(sandbox: AsyncSandbox, service: Service) -> None:
                 container=container,
                 check=True,
                 detach=True,
+                resumable=True,
             )
         except UserUnavailable:
             raise
@@ -124,6 +126,7 @@ async def _wait_until_healthy(sandbox: AsyncSandbox, service: Service, check: He
                 user=service.user,
                 container=service.container,
                 timeout=check.timeout_seconds,
+                resumable=True,
             )
         except ExecTimeout as error:
             problem = str(error)

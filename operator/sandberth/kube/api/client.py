@@ -14,13 +14,14 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Any, Self, cast
 from urllib.parse import quote, urlencode
+from weakref import WeakSet
 
 import aiohttp
 import msgspec
 from aiohttp.connector import Connection
 from yarl import URL
 
-from sandberth.kube.api.errors import ApiError, IdleStream, NotConnected, Unreachable
+from sandberth.kube.api.errors import ApiError, IdleStream, NotConnected, NoWebsockets, Unreachable
 from sandberth.kube.api.kubeconfig import ClusterAccess, Login
 from sandberth.kube.api.logins import COMMON_HEADERS, KEEP_ALIVE_SECONDS, Logins
 from sandberth.kube.api.paths import JSON, MERGE_PATCH, resource_of
@@ -125,6 +126,12 @@ class Client:
     def is_closed(self) -> bool:
         """Whether the client is outside its `async with` block."""
         return self._is_closed
+
+    def retire_connections(self) -> None:
+        """Make later requests use new connections, because those that are open may have fallen silent."""
+        for session in (self._session, self._stream_session):
+            if session is not None and isinstance(session.connector, _Connector):
+                session.connector.retire_connections()
 
     async def request(
         self,
@@ -337,7 +344,7 @@ class Client:
         except ApiError as error:
             # The request did have an Upgrade header. If the API server reports it missing, a proxy has removed it.
             if _NO_UPGRADE in error.message:
-                raise Unreachable("GET", path, ValueError("a proxy does not forward websockets")) from None
+                raise NoWebsockets("GET", path, ValueError("a proxy does not forward websockets")) from None
             # An error about the kubelet can quote the exec URL, whose command may hold secrets.
             if "command=" in error.message:
                 raise ApiError(error.status, error.reason, _NOT_UPGRADED) from None
@@ -476,6 +483,11 @@ class _Connector(aiohttp.TCPConnector):
     def __init__(self, before_write: Callable[[], None] | None, **options: Any) -> None:
         super().__init__(**options)
         self._before_write = before_write
+        self._in_use: WeakSet[object] = WeakSet()  # The protocols of the connections, like the next.
+        self._retired: WeakSet[object] = WeakSet()
+
+    def retire_connections(self) -> None:
+        self._retired |= self._in_use
 
     async def connect(self, req: aiohttp.ClientRequest, *details: Any, **named: Any) -> Connection:
         """Return a connection for a request. Errors from `before_write` propagate."""
@@ -483,11 +495,17 @@ class _Connector(aiohttp.TCPConnector):
             raise aiohttp.ClientConnectionError(_CLOSED)
         try:
             connection = await super().connect(req, *details, **named)
+            while connection.protocol in self._retired:
+                if connection.transport is not None:
+                    connection.transport.abort()
+                connection.close()
+                connection = await super().connect(req, *details, **named)
         except asyncio.CancelledError:
             # Closing cancels the wait for a connection, although nobody has cancelled the task that waits.
             if (task := asyncio.current_task()) is None or task.cancelling():
                 raise
             raise aiohttp.ClientConnectionError(_CLOSED) from None
+        self._in_use.add(connection.protocol)
         if self._before_write is not None and req.method != "GET":
             try:
                 self._before_write()

@@ -165,6 +165,10 @@ class NotConnected(Unreachable):
     """No connection could be made, so the request has certainly had no effect."""
 
 
+class NoWebsockets(Unreachable):
+    """A proxy has removed the request's Upgrade header."""
+
+
 class IdleStream(Unreachable):
     """The API server opened a stream, and then sent nothing for too long. That is normal if nothing has changed."""
 

@@ -15,6 +15,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
@@ -61,6 +62,27 @@ class StaticToken(TokenSource):
 
     def token(self) -> str | None:
         return self.value
+
+
+class InlineToken(TokenSource):
+    """A token that stands in the kubeconfig, where a login tool may replace it."""
+
+    def __init__(self, value: str, merged: MergedKubeconfig, context_name: str, server: str) -> None:
+        self._value = value
+        self._merged = merged
+        self._context_name = context_name
+        self._server = server
+
+    def token(self) -> str | None:
+        return self._value
+
+    def reread(self) -> str | None:
+        """Return the token that the context has now, unless that is for another server."""
+        with suppress(KubeconfigError):
+            current = _access(self._merged.read_again(), self._context_name)
+            if current.server == self._server and isinstance(current.tokens, InlineToken):
+                self._value = current.tokens.token() or self._value
+        return self._value
 
 
 class TokenFile(TokenSource):
@@ -228,12 +250,14 @@ def _access(merged: MergedKubeconfig, context_name: str | None) -> ClusterAccess
     tls, loaded, trusted = _load(cluster, user, {"server": server, **authority}, certificate)
 
     # 5. Prefer the kubeconfig's `tokenFile` to its `token`. Run a credential plugin only without other credentials.
-    tokens: TokenSource = StaticToken(loaded.token)
+    tokens: TokenSource = StaticToken()
     plugin = None
     if user.get("tokenFile"):
         tokens = TokenFile(user.path(user.get("tokenFile")), fallback=loaded.token)
         tokens.reread()
-    elif command and not loaded.token and not certificate:
+    elif loaded.token:
+        tokens = InlineToken(loaded.token, merged, context_name, server)
+    elif command and not certificate:
         tokens = plugin = LoginToken(command, authority=trusted, verify=loaded.verify)
     return ClusterAccess(server, tls, tokens, namespace, loaded.server_name, proxy, impersonation, plugin)
 

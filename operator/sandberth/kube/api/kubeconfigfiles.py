@@ -111,6 +111,9 @@ class MergedKubeconfig:
         self._source = ", ".join(map(str, files))
         self._documents = {file: _read(file) for file in dict.fromkeys(files)}
 
+    def read_again(self) -> "MergedKubeconfig":
+        return MergedKubeconfig(list(self._documents))
+
     def current_context(self) -> str | None:
         return next((each["current-context"] for each in self._documents.values() if "current-context" in each), None)
 

@@ -5,7 +5,8 @@ Load balancers close connections that are idle for 20 to 60 seconds, so a ping i
 A missing pong alone proves nothing. The API server answers pings only while it reads, and it stops reading while a
 command leaves its input unread. So each ping carries the number of messages sent before it, and its pong confirms that
 the peer has read them. A pong is due only for a ping that has no unconfirmed message ahead of it. aiohttp's own
-heartbeat cannot make this distinction.
+heartbeat cannot make this distinction. Where the other end sends messages of its own at intervals (`has_pulse`), no
+distinction is needed, because one of the two must arrive.
 """
 
 import asyncio
@@ -20,6 +21,9 @@ PING_SECONDS = 5.0
 # The peer counts as gone after this many ping intervals without a response. A limit on elapsed time would wrongly
 # expire while the local process is suspended.
 _SILENT_PINGS = 12
+# The API server closes an exec after four hours without a message, and may not count pings. It skips an empty one.
+_PINGS_PER_EMPTY_MESSAGE = 120
+_CLOSE_SECONDS = 5.0
 
 
 class PingingWebSocket(aiohttp.ClientWebSocketResponse):
@@ -30,8 +34,10 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        self.has_pulse = False
         self._transport: asyncio.Transport | None = None
         self._sent_messages = 0
+        self._sent_pings = 0
         self._is_all_confirmed = True
         self._is_pong_due = False
         self._is_receiving = False
@@ -83,7 +89,10 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
     async def close(self, *, code: int = WSCloseCode.OK, message: bytes = b"") -> bool:
         """Close the websocket, and then drop the connection, whose TLS shutdown could outlast the event loop."""
         try:
-            return await super().close(code=code, message=message)
+            async with asyncio.timeout(_CLOSE_SECONDS):  # aiohttp limits only the wait for the answer.
+                return await super().close(code=code, message=message)
+        except TimeoutError:
+            return True
         finally:
             if self._transport is not None:
                 # asyncio's `abort` raises AttributeError if the peer has just closed the connection.
@@ -111,7 +120,7 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
             return
         # A ping counts as unanswered only while `receive` is waiting for a message. At other times, nothing reads the
         # socket, so the pong may be in the buffer.
-        if self._is_pong_due and self._is_receiving:
+        if (self._is_pong_due or self.has_pulse) and self._is_receiving:
             self._silent_pings += 1
         if self._silent_pings >= _SILENT_PINGS:
             self._transport.abort()
@@ -126,6 +135,9 @@ class PingingWebSocket(aiohttp.ClientWebSocketResponse):
 
     async def _send_ping(self) -> None:
         self._is_pong_due |= self._is_all_confirmed
+        self._sent_pings += 1
         # Ignore a failed ping, because `receive` reports the broken connection.
         with suppress(aiohttp.ClientError, OSError):
+            if self._sent_pings % _PINGS_PER_EMPTY_MESSAGE == 0:
+                await super().send_bytes(b"")
             await self.ping(b"%d" % self._sent_messages)

@@ -216,12 +216,20 @@ async def test_exec_in_an_image_without_a_shell_can_run_commands_but_cannot_kill
             await sandbox.files.read("/etc/passwd")
 
 
-async def test_exec_rejects_large_stdin_but_otherwise_works_if_the_server_offers_only_protocol_v4(node, sandbox):
+async def test_missing_shell_is_forgotten_with_its_pod(tmp_path):
+    node = LocalNode(None, tmp_path)
+    async with local_sandbox(node) as sandbox:
+        await sandbox.exec(["true"])
+        node._shell = ["sh"]
+        node.pod["metadata"] = node.pod["metadata"] | {"uid": "next"}
+
+        assert (await sandbox.exec(["pwd"], cwd="/")).stdout == "/\n"
+
+
+async def test_exec_ends_large_and_small_input_even_if_the_server_offers_only_protocol_v4(node, sandbox):
     node.protocol = "v4.channel.k8s.io"
 
-    with pytest.raises(ExecError, match=r"v4\.channel\.k8s\.io only"):
-        await sandbox.exec(["cat"], stdin=bytes(100_000))
-
+    assert (await sandbox.exec(["wc", "-c"], stdin=bytes(100_000))).stdout == "100000\n"
     assert (await sandbox.exec(["cat"], stdin="works")).stdout == "works"
 
 

@@ -18,6 +18,7 @@ from tests.unit.client.test_locating import a_pod
 from tests.unit.client.test_requests import a_sandbox
 
 NO_WEBSOCKET = status(400, "BadRequest", "Upgrade request required")
+retries_briefly = pytest.mark.parametrize("request_timeout", [2])
 
 
 @pytest.fixture
@@ -27,11 +28,16 @@ async def server() -> AsyncIterator[ScriptedServer]:
 
 
 @pytest.fixture
-async def sandbox(server: ScriptedServer, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[AsyncSandbox]:
+def request_timeout() -> float:
+    return 60
+
+
+@pytest.fixture
+async def sandbox(server: ScriptedServer, monkeypatch: pytest.MonkeyPatch, request_timeout: float):
     # After a failed exec, the client waits for the Sandbox's status to show the cause. The fake status never
     # changes, so skip that wait.
     monkeypatch.setattr(containers, "_STATUS_SECONDS", 0)
-    async with AsyncClient(access=server.access, request_timeout=60) as client:
+    async with AsyncClient(access=server.access, request_timeout=request_timeout) as client:
         server.answer(a_sandbox(phase="Running")).answer(a_pod())
         yield await client.get("box")
 
@@ -44,6 +50,8 @@ async def greet(request: web.Request) -> web.StreamResponse:
     return socket
 
 
+@pytest.mark.slow
+@retries_briefly
 @pytest.mark.parametrize("code", [403, 500, None])
 async def test_exec_error_does_not_reveal_environment_values(
     server: ScriptedServer, sandbox: AsyncSandbox, code: int | None
@@ -66,6 +74,8 @@ async def broken(request: web.Request) -> web.StreamResponse:
     return web.Response()
 
 
+@pytest.mark.slow
+@retries_briefly
 async def test_exec_error_for_a_malformed_http_response_does_not_reveal_environment_values(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:
@@ -77,7 +87,7 @@ async def test_exec_error_for_a_malformed_http_response_does_not_reveal_environm
         request.transport.close()
         return web.Response()
 
-    server.requests += [babble, babble]
+    server.requests += [babble] * 100  # The client keeps trying.
 
     with pytest.raises(Unreachable) as caught:
         await sandbox.exec(["true"], env={"TOKEN": secret})
@@ -116,6 +126,8 @@ async def test_exec_error_blames_a_proxy_if_the_websocket_upgrade_is_dropped(
         await sandbox.exec(["true"])
 
 
+@pytest.mark.slow
+@retries_briefly
 async def test_exec_raises_sandbox_not_running_if_the_kubelet_answers_500_for_an_exited_container(
     server: ScriptedServer, sandbox: AsyncSandbox
 ) -> None:

@@ -11,10 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandberth import CwdUnavailable, ExecError, ExecInterrupted, ExecTimeout, OutputTooLarge, UserUnavailable
-from sandberth.client.commands.wrapper import StreamReader
+from sandberth.client.commands.reports import End, Start, StreamReader
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
-START, END = b"\x1etokenstart 7\x1e", b"\x1etokenend 3 42 last\x1e"
+START = b"\x1etokenstart 7 8 1.25\x1e"
+END = b"\x1etokenpulse\x1e\x1etokenend 3 42.50 last\x1e"
 PIECES = [b"\x1e", b"\x1etok", b"\x1etokenend", b"1", b"\xff\n", b"x" * 20]
 
 
@@ -32,7 +33,7 @@ def test_exec_separates_command_output_from_its_start_and_end_markers_however_th
     pieces = [reader.feed(stream[start : start + size]) for start in range(0, len(stream), size)]
 
     assert (b"".join(pieces), reader.before_start) == (output, b"warning")
-    assert (reader.pid, reader.exit_code, reader.holder) == (7, 3, 42)
+    assert (reader.start, reader.end) == (Start(7, 8, 1.25), End(3, 42.5, takes_next=False))
 
 
 def test_exec_does_not_hold_back_output_that_cannot_be_the_start_of_its_end_of_command_marker():

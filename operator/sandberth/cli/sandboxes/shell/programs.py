@@ -22,9 +22,7 @@ async def run_command(
     container: str | None = None,
 ) -> int:
     """Run a command by exec and return its exit code. As in Docker, that is 126 for a wrong folder or user."""
-    running = sandbox.process(
-        command, stdin=stdin, tty=tty, lossless=True, env=env, cwd=cwd, user=user, container=container
-    )
+    running = sandbox.process(command, stdin=stdin, tty=tty, env=env, cwd=cwd, user=user, container=container)
     try:
         async with running as process, streams.sending_input(process, stdin=stdin, terminal=tty):
             return await streams.write_output(process)

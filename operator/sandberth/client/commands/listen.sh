@@ -1,0 +1,65 @@
+# Continues reuse.sh with the listener, which reads the connection while a command runs. frames.py describes what it
+# gets. To a shell, a broken connection looks like the end of input, so only a frame can end the command's input.
+
+# With streamed input, this leaves the reading end of the command's pipe open as 3.
+sb_start_listener() {
+  trap '' $sb_signals PIPE
+  sb_sink=/dev/null
+  [ "$sb_stdin" != frames ] || { sb_open_pipe || exit; sb_sink=/proc/self/fd/3; }
+  { (exec <&5 3<&- 4>&- 5<&- 6>&- 7>&- 8>&- 9>&-; sb_listen) & } 5<&0 >$sb_sink
+  sb_listener=$!
+  if [ "$sb_stdin" = frames ]; then
+    (exec >/dev/null 3<&- 4>&- 7>&- 8>&- 9>&-; sb_send_pulses) &
+    sb_pulse=$!
+  fi
+  trap : $sb_signals
+  trap - PIPE
+}
+
+# Succeeds when the client has read the end report, and fails when the connection is lost.
+sb_listen() {
+  while read -r sb_key sb_kind sb_value && [ "$sb_key" = "$sb_frame_key" ]; do
+    case $sb_kind in
+      text) printf "$sb_value" ;;
+      bytes) dd bs=$sb_value count=1 iflag=fullblock || [ $? != 137 ] || break ;;
+      end) exec >/dev/null ;;
+      done) [ -z "$sb_folder" ] || rm -rf $sb_folder; exit 0 ;;
+      *) break ;;
+    esac
+  done
+  [ -z "$sb_senders" ] || kill -s KILL $sb_senders
+  sb_awaits_input && sb_kill_before_its_input_ends
+  exit 1
+}
+
+# The wrapper closes its end of the pipe when the command is over, unless it was killed itself.
+sb_awaits_input() {
+  [ -p /proc/self/fd/1 ] || return
+  [ /proc/$$/fd/3 -ef /proc/self/fd/1 ] || [ ! -e /proc/$$/fd/0 ]
+}
+
+# Holds the pipe open for as long as a process cannot be killed.
+sb_kill_before_its_input_ends() {
+  sb_find_own_pid
+  while sb_kill $$ $((sb_mark * 1024)) "" $sb_own_pid; [ $? = $sb_denied ]; do sleep 5; done
+  [ -z "$sb_folder" ] || rm -rf $sb_folder
+}
+
+# The API server answers no ping while input waits to be read, so the client needs another sign of life.
+sb_send_pulses() {
+  sb_streams=6 sb_stops=
+  trap sb_stops=yes ALRM
+  while :; do
+    sleep $sb_pulse_seconds 6>&- &
+    [ -n "$sb_stops" ] || wait $! || [ $? -gt 128 ] || break
+    [ -z "$sb_stops" ] || break
+    sb_report pulse
+  done
+  kill -s KILL $!
+  wait
+}
+
+sb_stop_pulse() {
+  kill -s ALRM $sb_pulse
+  wait $sb_pulse
+}

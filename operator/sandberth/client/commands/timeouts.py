@@ -1,0 +1,82 @@
+"""Ends a command whose time is up, whether or not anybody is reading its output."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any, NoReturn
+
+from sandberth.client.errors import ExecError, ExecTimeout
+from sandberth.client.tasks import cancel
+
+# A caller gets this long to find a result that has already arrived, before the timeout's error is raised.
+_LAST_LOOK_SECONDS = 0.5
+_CLOCK_STEP_SECONDS = 0.01  # The precision of /proc/uptime.
+
+
+class Timer:
+    """Calls `expire` after `seconds`. That returns the error for the caller, or None if the command had ended."""
+
+    def __init__(self, seconds: float | None, expire: Callable[[], Coroutine[Any, Any, ExecError | None]]) -> None:
+        self.seconds = seconds
+        self._expire = expire
+        self._alarm: asyncio.TimerHandle | None = None
+        self._expiry: asyncio.Task[None] | None = None
+        self._error: ExecError | None = None
+        self._last_look_ends_at: float | None = None
+        self._limits: set[asyncio.Timeout] = set()
+
+    def start(self) -> None:
+        if self.seconds is not None:
+            self._alarm = asyncio.get_running_loop().call_later(self.seconds, self._ring)
+
+    async def stop(self) -> None:
+        if self._alarm is not None:
+            self._alarm.cancel()
+        if self._expiry is not None:
+            await cancel(self._expiry)
+
+    @property
+    def has_expired(self) -> bool:
+        return self._expiry is not None
+
+    @property
+    def has_killed(self) -> bool:
+        return isinstance(self._error, ExecTimeout) and self._error.killed
+
+    def was_exceeded_by(self, run_seconds: float) -> bool:
+        """Return whether a command that has ended by itself was too late, and only faster than the kill."""
+        return self.has_expired and run_seconds > (self.seconds or 0.0) + _CLOCK_STEP_SECONDS
+
+    async def error(self) -> ExecError | None:
+        """Return the timeout's error, if any. Wait for a kill that is under way."""
+        if self._expiry is not None:
+            await asyncio.wait([self._expiry])
+        return self._error
+
+    @asynccontextmanager
+    async def limit(self, fail: Callable[[ExecError], NoReturn]) -> AsyncIterator[None]:
+        """Cancel a read or write if the command times out, and pass the error to `fail`."""
+        limit = asyncio.timeout_at(self._give_up_at())
+        self._limits.add(limit)
+        try:
+            async with limit:
+                yield
+        except TimeoutError:
+            if self._error is not None and limit.expired():
+                fail(self._error)
+            raise
+        finally:
+            self._limits.discard(limit)
+
+    def _ring(self) -> None:
+        self._expiry = asyncio.create_task(self._time_out())
+
+    async def _time_out(self) -> None:
+        self._error = await self._expire()
+        for limit in self._limits:
+            limit.reschedule(self._give_up_at())
+
+    def _give_up_at(self) -> float | None:
+        if self._error is not None and self._last_look_ends_at is None:
+            self._last_look_ends_at = asyncio.get_running_loop().time() + _LAST_LOOK_SECONDS
+        return self._last_look_ends_at

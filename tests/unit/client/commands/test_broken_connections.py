@@ -1,0 +1,402 @@
+"""Breaks or silences the connection during commands and file calls, in real shells. No result may be wrong."""
+
+import asyncio
+import os
+import sys
+import time
+
+import pytest
+
+from sandberth import ExecInterrupted, ExecTimeout, FileError, OutputTooLarge
+from sandberth.client import requests
+from sandberth.client.commands import containers, resuming, shells, storage, wrapper
+from sandberth.kube.api import websocket
+from tests.unit.client.commands.test_shells import until
+from tests.unit.client.commands.test_wrapper import is_alive
+from tests.unit.client.local_node import local_sandbox
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc"), pytest.mark.slow]
+GATE = "touch waiting; until [ -e go ]; do sleep 0.02; done"
+NUMBERS = "".join(f"{number}\n" for number in range(1, 300_001))
+
+
+@pytest.fixture
+def store(tmp_path_factory, monkeypatch):
+    """The only folder in which commands may store their output."""
+    folder = tmp_path_factory.mktemp("store")
+    definitions = wrapper._DEFINITIONS.replace(" ".join(storage.PLACES), str(folder))
+    monkeypatch.setattr(wrapper, "_DEFINITIONS", definitions)
+    monkeypatch.setattr(storage, "PLACES", (str(folder),))
+    return folder
+
+
+@pytest.fixture
+async def sandbox(node, store):
+    async with local_sandbox(node, relayed=True) as sandbox:
+        yield sandbox
+
+
+@pytest.fixture
+def quick_pings(monkeypatch):
+    """Make the client notice a silent connection within about two seconds."""
+    monkeypatch.setattr(websocket, "PING_SECONDS", 0.15)
+    monkeypatch.setattr(wrapper, "PULSE_SECONDS", 0.2)
+    monkeypatch.setattr(requests, "_FIRST_TRY_SECONDS", 1.0)
+
+
+def sh(script):
+    return ["sh", "-c", script]
+
+
+async def at_the_gate(call, folder):
+    running = asyncio.create_task(call)
+    await until((folder / "waiting").exists)
+    return running
+
+
+def cut_at(node, marker, *, is_delivered):
+    """Break the connection once, when the client sends a message that contains `marker`."""
+
+    def before_input(data):
+        if marker not in data:
+            return True
+        del node.before_input
+        node.relay.disconnect()
+        return is_delivered
+
+    node.before_input = before_input
+
+
+def stored_bytes(store):
+    return sum(file.stat().st_size for file in store.glob("*/*"))
+
+
+@pytest.mark.usefixtures("quick_pings")
+@pytest.mark.parametrize("fault", ["disconnect", "silence"])
+async def test_long_command_runs_once_and_returns_all_output_after_a_lost_connection(
+    node, sandbox, store, tmp_path, fault
+):
+    script = f"echo ran >>runs; seq 300000; {GATE}; seq 300000 >&2; seq 300000; exit 3"
+    running = await at_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+
+    getattr(node.relay, fault)()
+    (tmp_path / "go").touch()
+    result = await running
+
+    assert (result.exit_code, result.stdout, result.stderr) == (3, NUMBERS * 2, NUMBERS)
+    assert (tmp_path / "runs").read_text() == "ran\n"
+    assert list(store.iterdir()) == []
+
+
+async def test_long_command_goes_on_printing_while_the_node_cannot_be_reached(node, sandbox, tmp_path):
+    running = await at_the_gate(sandbox.exec(sh(f"{GATE}; seq 300000; touch finished"), timeout=61), tmp_path)
+
+    node.refused_execs = 1000
+    node.relay.disconnect()
+    (tmp_path / "go").touch()
+    await until((tmp_path / "finished").exists)
+    node.refused_execs = 0
+
+    assert (await running).stdout == NUMBERS
+
+
+@pytest.mark.parametrize("is_delivered", [False, True])
+async def test_long_command_runs_once_if_the_connection_breaks_as_it_is_sent(
+    node, sandbox, store, tmp_path, is_delivered
+):
+    cut_at(node, b"echo ran", is_delivered=is_delivered)
+
+    result = await sandbox.exec(sh("echo ran >>runs; cat"), stdin="input", timeout=None)
+
+    assert (result.stdout, (tmp_path / "runs").read_text()) == ("input", "ran\n")
+    await until(lambda: not any(store.iterdir()))
+
+
+async def test_command_that_arrives_late_does_not_run_once_it_was_sent_again(node, sandbox, tmp_path, monkeypatch):
+    late = []
+
+    def hold_back(data):
+        if b"echo ran" not in data or late:
+            return True
+        late.append(data)
+        asyncio.get_running_loop().create_task(node.end_stream(0))
+        return False
+
+    node.before_input = hold_back
+    monkeypatch.setattr(websocket.PingingWebSocket, "close", lambda *_, **__: asyncio.sleep(0))
+    await sandbox.exec(sh("echo ran >>runs"), timeout=None)
+
+    node.processes[0].stdin.write(late[0])
+    await until(lambda: node.processes[0].returncode is not None)
+
+    assert (tmp_path / "runs").read_text() == "ran\n"
+
+
+async def test_short_command_is_killed_after_a_lost_connection_and_the_error_has_its_output(node, sandbox, tmp_path):
+    running = await at_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}")), tmp_path)
+
+    node.relay.disconnect()
+
+    with pytest.raises(ExecInterrupted, match="it was killed") as raised:
+        await running
+    assert not is_alive(raised.value.stdout)
+
+
+async def test_client_gives_up_with_the_output_so_far_if_it_cannot_get_back(node, sandbox, tmp_path, monkeypatch):
+    monkeypatch.setattr(resuming, "RETURN_SECONDS", 0.5)
+    open_shell = containers.Container.open_shell
+
+    async def unreachable(*arguments):
+        node.refused_execs = 1000
+        try:
+            await open_shell(*arguments)
+        finally:
+            node.refused_execs = 0
+
+    running = await at_the_gate(sandbox.exec(sh(f"echo $$; sleep 0.2; {GATE}"), timeout=None), tmp_path)
+    monkeypatch.setattr(containers.Container, "open_shell", unreachable)
+    node.relay.disconnect()
+
+    with pytest.raises(ExecInterrupted, match=r"could not get back.*it was killed") as raised:
+        await running
+    assert not is_alive(raised.value.stdout)
+
+
+@pytest.mark.parametrize("way", ["timeout", "cancel", "output"])
+async def test_resumed_command_is_still_killed_and_its_output_removed(node, sandbox, store, tmp_path, way):
+    call = sandbox.exec(
+        sh(f"echo $$ >pid; {GATE}; yes"), timeout=2 if way == "timeout" else None, resumable=True, max_output_bytes=9
+    )
+    running = await at_the_gate(call, tmp_path)
+    node.relay.disconnect()
+    await until(lambda: len(node.streams) > 1)
+
+    if way == "cancel":
+        running.cancel()
+    if way == "output":
+        (tmp_path / "go").touch()
+
+    with pytest.raises({"timeout": ExecTimeout, "cancel": asyncio.CancelledError, "output": OutputTooLarge}[way]):
+        await running
+    assert not is_alive((tmp_path / "pid").read_text())
+    assert list(store.iterdir()) == []
+
+
+async def test_background_process_of_a_resumed_command_keeps_running_and_printing(node, sandbox, tmp_path):
+    server = "until [ -e later ]; do sleep 0.05; done; head -c 20000000 /dev/zero && touch printed"
+    running = await at_the_gate(sandbox.exec(sh(f"({server}) & {GATE}; echo started"), timeout=None), tmp_path)
+
+    node.relay.disconnect()
+    (tmp_path / "go").touch()
+
+    assert (await running).stdout == "started\n"
+    (tmp_path / "later").touch()
+    await until((tmp_path / "printed").exists)
+
+
+async def test_output_beyond_the_storage_limit_arrives_but_does_not_survive_a_lost_connection(
+    node, sandbox, store, tmp_path
+):
+    script = f"head -c 12000000 /dev/zero >&2 & head -c 12000000 /dev/zero; wait; {GATE}"
+    running = await at_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+    await until(lambda: any(store.glob("*/full")))
+    assert 16_000_000 < stored_bytes(store) <= storage.MAX_STORED_BYTES
+    (tmp_path / "go").touch()
+    result = await running
+    assert (len(result.stdout_bytes), len(result.stderr_bytes)) == (12_000_000, 12_000_000)
+
+    await sandbox.exec(["rm", "go", "waiting"])
+    running = await at_the_gate(sandbox.exec(sh(script), timeout=None), tmp_path)
+    node.relay.disconnect()
+
+    with pytest.raises(ExecInterrupted, match="no result was stored; it was killed"):
+        await running
+
+
+@pytest.mark.parametrize("obstacle", ["no folder", "working folder", "removal"])
+async def test_long_command_runs_normally_if_its_output_cannot_be_stored(sandbox, store, obstacle):
+    if obstacle == "no folder":
+        store.rmdir()
+    script = f"rm -rf {store}/.s*; seq 300000" if obstacle == "removal" else f"ls -A {store}; seq 300000"
+
+    result = await sandbox.exec(sh(script), timeout=None, cwd=store if obstacle == "working folder" else None)
+
+    assert result.stdout == NUMBERS
+
+
+async def test_later_command_removes_the_output_of_a_vanished_client_after_five_minutes(sandbox, store):
+    folders = {
+        "old": store / ".sandberth-output-99999999-a",
+        "recent": store / ".sandberth-output-99999999-b",
+        "running": store / f".sandberth-output-{os.getpid()}-c",
+    }
+    for kind, folder in folders.items():
+        folder.mkdir()
+        os.utime(folder, (0, time.time() - (0 if kind == "recent" else 400)))
+
+    await sandbox.exec(["true"])
+
+    assert [kind for kind, folder in folders.items() if folder.exists()] == ["recent", "running"]
+
+
+@pytest.mark.parametrize("resumable", [False, True])
+async def test_command_never_sees_the_end_of_input_that_was_cut(node, sandbox, tmp_path, resumable):
+    def before_input(data):
+        if b"middle" in data:
+            node.refused_execs = 1000  # The client cannot be the one that kills it.
+            node.relay.disconnect()
+        return not node.refused_execs
+
+    node.before_input = before_input
+    content = bytes(1_000_000) + b"middle" + bytes(1_000_000)
+    script = "timeout 60 sh -c 'echo $$ >pid; cat >new && mv new file'"  # It leaves the process group.
+    running = asyncio.create_task(sandbox.exec(sh(script), stdin=content, resumable=resumable))
+
+    await until(lambda: node.refused_execs and (tmp_path / "new").exists())
+    await until(lambda: not is_alive((tmp_path / "pid").read_text()))
+    node.refused_execs = 0
+
+    with pytest.raises(ExecInterrupted):
+        await running
+    assert not (tmp_path / "file").exists()
+
+
+async def test_long_command_whose_input_has_arrived_survives_a_lost_connection(node, sandbox, tmp_path):
+    running = await at_the_gate(sandbox.exec(sh(f"cat >in; {GATE}; cat in"), stdin=NUMBERS, timeout=None), tmp_path)
+
+    node.relay.disconnect()
+    (tmp_path / "go").touch()
+
+    assert (await running).stdout == NUMBERS
+
+
+async def test_input_arrives_unchanged_in_writes_of_any_size(sandbox):
+    pieces = [bytes(range(256)), b" -%s\\ \n", b"\0", os.urandom(257), os.urandom(1_200_000), b"\n"]
+    async with sandbox.process(sh("cat >copy"), stdin=True) as process:
+        for piece in pieces:
+            await process.write(piece)
+        await process.close_stdin()
+        await process.wait()
+
+    assert await sandbox.files.read_bytes("copy") == b"".join(pieces)
+
+
+@pytest.mark.usefixtures("quick_pings")
+async def test_large_write_waits_for_a_slow_command_but_not_for_a_silent_connection(node, sandbox):
+    async with sandbox.process(sh("sleep 4; head -c 30000000 >/dev/null; sleep 60"), stdin=True) as process:
+        await process.write(bytes(30_000_000))
+        node.relay.silence()
+
+        with pytest.raises(ExecInterrupted):
+            await process.write(bytes(100_000_000))
+
+
+@pytest.mark.parametrize("exists", [False, True])
+async def test_interrupted_upload_leaves_the_old_file_and_nothing_else(
+    node, sandbox, tmp_path_factory, tmp_path, exists
+):
+    source = tmp_path_factory.mktemp("local") / "source"
+    source.write_bytes(bytes(1_000_000) + b"middle" + bytes(1_000_000))
+    if exists:
+        (tmp_path / "file").write_text("old")
+    node.before_input = lambda data: b"middle" not in data or node.relay.disconnect()
+
+    with pytest.raises(ExecInterrupted):
+        await sandbox.files.upload(source, "file")
+
+    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == ({"file": "old"} if exists else {})
+
+
+async def test_interrupted_write_is_repeated_and_keeps_the_links_of_the_file(node, sandbox, tmp_path):
+    (tmp_path / "file").write_text("old")
+    (tmp_path / "hard").hardlink_to(tmp_path / "file")
+    (tmp_path / "soft").symlink_to("file")
+    cut_at(node, b"200000\n200001", is_delivered=False)
+
+    await sandbox.files.write("soft", NUMBERS)
+
+    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == dict.fromkeys(
+        ("file", "hard", "soft"), NUMBERS
+    )
+
+
+async def test_file_is_replaced_completely_if_the_call_is_cancelled_during_the_copy(sandbox, tmp_path):
+    (tmp_path / "file").write_text("old")
+    content = bytes(100_000_000)
+    writing = asyncio.create_task(sandbox.files.write("file", content))
+    while (tmp_path / "file").stat().st_size == 3:  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+
+    writing.cancel()
+    await asyncio.wait([writing])
+
+    assert [file.read_bytes() == content for file in tmp_path.iterdir()] == [True]
+
+
+async def test_write_that_exceeds_the_room_leaves_the_old_file(node, sandbox, tmp_path):
+    node._shell = ["prlimit", "--fsize=100000", *node._shell]
+    (tmp_path / "file").write_text("old")
+
+    with pytest.raises(FileError):
+        await sandbox.files.write("file", NUMBERS)
+
+    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"file": "old"}
+
+
+@pytest.mark.usefixtures("quick_pings")
+async def test_command_starts_although_the_open_connections_have_fallen_silent(node, sandbox, monkeypatch):
+    monkeypatch.setattr(shells, "_ANSWER_SECONDS", 0.3)
+    await asyncio.gather(*(sandbox.exec(["true"]) for _ in range(3)))
+
+    node.relay.silence()
+
+    assert (await sandbox.exec(["echo", "hello"])).stdout == "hello\n"
+
+
+@pytest.mark.parametrize("fault", ["no kubelet", "cut"])
+async def test_failure_before_the_command_is_sent_is_retried(node, sandbox, fault):
+    if fault == "cut":
+        cut_at(node, b"sb_prepare", is_delivered=False)
+    else:
+        node.refused_execs = 2
+
+    assert (await sandbox.exec(["echo", "hello"])).stdout == "hello\n"
+
+
+async def test_command_that_ended_in_time_gives_its_result_to_a_late_reader(sandbox):
+    async with sandbox.process(sh("seq 30000; sleep 60 >/dev/null 2>&1 & echo $! >&2"), timeout=1) as process:
+        await asyncio.sleep(2)
+        chunks = [chunk async for chunk in process]
+
+    assert process.exit_code == 0
+    assert is_alive(b"".join(chunk.data for chunk in chunks if chunk.stream == "stderr"))
+
+
+async def test_command_that_nobody_reads_is_killed_at_its_timeout(sandbox):
+    async with sandbox.process(sh("echo $$; sleep 60"), timeout=0.5) as process:
+        pid = (await anext(process)).data
+        await until(lambda: not is_alive(pid))
+
+        with pytest.raises(ExecTimeout, match="was killed"):
+            await process.wait()
+
+
+@pytest.mark.parametrize(("seconds", "is_late"), [(0.3, False), (1.5, True)])
+async def test_command_that_ends_during_an_outage_is_judged_by_its_own_duration(
+    node, sandbox, tmp_path, seconds, is_late
+):
+    call = sandbox.exec(sh(f"touch waiting; sleep {seconds}; echo all"), timeout=1.2, resumable=True)
+    running = await at_the_gate(call, tmp_path)
+
+    node.refused_execs = 1000
+    node.relay.disconnect()
+    await asyncio.sleep(2)
+    node.refused_execs = 0
+    (outcome,) = await asyncio.gather(running, return_exceptions=True)
+
+    assert (isinstance(outcome, ExecTimeout), outcome.stdout) == (is_late, "all\n")
+
+
+@pytest.mark.parametrize(("program", "detach", "code"), [("/etc", True, 126), ("-c", False, 127), ("-c", True, 127)])
+async def test_program_that_cannot_start_has_the_exit_code_of_a_shell(sandbox, program, detach, code):
+    assert (await sandbox.exec([program], detach=detach)).exit_code == code
