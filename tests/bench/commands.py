@@ -58,6 +58,13 @@ def cases(api, client, single_use, options):
         same = single_use.get(box.name)
         yield "true", lambda: box.exec(["true"], check=True), lambda: official_exec(api, box), options.pairs, 0.15
         yield (
+            "true, without a timeout",
+            lambda: box.exec(["true"], timeout=None, check=True),
+            lambda: official_exec(api, box),
+            options.pairs,
+            0.5,
+        )
+        yield (
             "true, with user=",
             lambda: box.exec(["true"], user="nobody", check=True),
             lambda: official_exec(api, box),

@@ -12,7 +12,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -28,6 +28,7 @@ from sandberth.lab.cluster.kind.image import ensure_base
 from sandberth.lab.cluster.places import cache_directory, locked
 from sandberth.lab.cluster.progress import QuietProgress
 from tests.gvisor.node import RUNTIME_CLASS, UNDER_GVISOR
+from tests.integration.support.relay import relayed
 from tests.kind.busybox import BUSYBOX, load_busybox_images
 from tests.kind.driver import ClusterDriver
 
@@ -185,6 +186,16 @@ def test_deepagents_backend_passes_the_test_suite_of_deepagents_apart_from_expec
 @pytest.mark.parametrize("start", ["cold", "warm"])
 def test_inspect_eval_scores_twenty_samples_of_a_task_written_for_the_docker_provider(cluster, client, user, start):
     score_twenty_samples(cluster, client, user, start)
+
+
+@pytest.mark.alone
+@pytest.mark.soak
+@pytest.mark.parametrize("seconds", [10, 2])
+def test_inspect_eval_gets_the_same_scores_if_its_connections_break_again_and_again(cluster, client, user, seconds):
+    with closing(relayed(user.folder / "kubeconfig")) as relay, relay.disconnecting(lambda: seconds) as cuts:
+        score_twenty_samples(cluster, client, user, "cold")
+
+    assert len(cuts) >= 2
 
 
 def score_twenty_samples(cluster: ClusterDriver, client: Client, user: User, start: str) -> list[dict]:

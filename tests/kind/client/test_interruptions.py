@@ -32,7 +32,7 @@ FIELDS = {"command": ["python3", "-c", PROGRAM], "run_as": "AlwaysRoot", "cpu": 
 
 
 @contextmanager
-def running_calls(sandbox, folder):
+def running_calls(sandbox, folder, *, resumable=False):
     """Start a command, a stream, an upload and a download. Afterwards, fill the yielded list with their errors."""
 
     def stream():
@@ -41,11 +41,12 @@ def running_calls(sandbox, folder):
 
     sandbox.files.write("/usr/sbin/tar", STALLING_TAR, mode=0o755)
     sandbox.files.write("/tmp/large", bytes(1_000_000))
-    (folder / "large").write_bytes(bytes(20_000_000))
+    (folder / "large").mkdir()
+    (folder / "large/file").write_bytes(bytes(20_000_000))
     errors = []
     threads = ThreadPoolExecutor()
     calls = [
-        threads.submit(sandbox.exec, COMMAND, timeout=300),
+        threads.submit(sandbox.exec, COMMAND, timeout=300, resumable=resumable),
         threads.submit(stream),
         threads.submit(sandbox.files.upload, folder / "large", "/tmp/copy"),
         threads.submit(sandbox.files.download, "/tmp/large", folder / "copy"),
@@ -80,8 +81,8 @@ def test_running_execs_and_file_copies_raise_an_error_with_the_cause_if_their_sa
 ):
     end, cause = ENDINGS[way]
     with (
-        client.open(IMAGE, ephemeral_storage="50Mi", keep_alive=None, **FIELDS) as sandbox,
-        running_calls(sandbox, tmp_path) as errors,
+        client.open(IMAGE, ephemeral_storage="50Mi" if way == "disk" else "1Gi", keep_alive=None, **FIELDS) as sandbox,
+        running_calls(sandbox, tmp_path, resumable=True) as errors,
     ):
         end(cluster, sandbox)
 

@@ -1,5 +1,6 @@
 """The tests that LangChain publishes for backends of deepagents, and tests of what they leave out."""
 
+import asyncio
 import os
 import runpy
 from pathlib import Path
@@ -61,6 +62,28 @@ def test_deepagents_backend_returns_the_output_so_far_after_a_timeout(opened):
 
     assert response.exit_code == 124
     assert response.output.startswith("so far\n")
+
+
+def test_deepagents_backend_runs_ten_commands_at_once_and_kills_them_when_they_are_cancelled(opened):
+    backend = SandberthBackend(opened)
+    opened.exec(["mkdir", "/tmp/pids"], check=True)
+
+    async def cancel_once_all_run():
+        calls = asyncio.gather(*(backend.aexecute("touch /tmp/pids/$$; sleep 600") for _ in range(10)))
+        waiting = ["sh", "-c", "until [ $(ls /tmp/pids | wc -l) = 10 ]; do sleep 0.2; done"]
+
+        def wait():
+            with opened.process(waiting, timeout=60) as process:
+                process.wait()
+
+        await asyncio.to_thread(wait)
+        calls.cancel()
+        await asyncio.gather(calls, return_exceptions=True)
+
+    asyncio.run(cancel_once_all_run())
+
+    alive = "for pid in $(ls /tmp/pids); do grep -s sleep /proc/$pid/cmdline; done"
+    assert backend.execute(alive).output == ""
 
 
 def test_deepagents_backend_truncates_endless_output(opened):
