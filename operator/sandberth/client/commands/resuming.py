@@ -20,6 +20,7 @@ from sandberth.client.errors import ExecError, ExecInterrupted
 from sandberth.core.errors import SandberthError
 
 RETURN_SECONDS = 120.0
+_LAST_TRY_SECONDS = 10.0
 _MAX_FRUITLESS_FOLLOWERS = 2  # Kubernetes can drop the last output of one.
 
 
@@ -79,6 +80,7 @@ class ResumableProcess(WrappedProcess):
         try:
             await self._follow()
         except SandberthError as error:
+            self._kill_seconds = _LAST_TRY_SECONDS
             await self._interrupt(f"{self._first_symptom}, and the client could not get back to it ({error})")
 
     async def _follow(self) -> None:

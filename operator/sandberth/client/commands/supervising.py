@@ -99,6 +99,7 @@ class WrappedProcess(SupervisedProcess):
         streams: tuple[Stream, ...] = ("stdout",) if wrapped.command.tty else ("stdout", "stderr")
         self._readers = {stream: StreamReader(wrapped.token) for stream in streams}
         self._killing: asyncio.Task[bytes] | None = None
+        self._kill_seconds = SCRIPT_SECONDS
         self._patience_seconds = SCRIPT_SECONDS  # How long the kill for a timeout may take to get through.
 
     async def start(self) -> None:
@@ -141,7 +142,8 @@ class WrappedProcess(SupervisedProcess):
     async def kill(self) -> bool:
         """Kill the command and all that it started, once. Return whether that is confirmed."""
         if self._killing is None:
-            self._killing = asyncio.create_task(self._container.run_script(self._wrapper.killing(self._preparation)))
+            script = self._wrapper.killing(self._preparation)
+            self._killing = asyncio.create_task(self._container.run_script(script, self._kill_seconds))
         return await asyncio.shield(self._killing) == wrapper.DONE and bool(self._preparation.pid)
 
     async def write(self, data: bytes | str) -> None:
@@ -153,6 +155,7 @@ class WrappedProcess(SupervisedProcess):
         try:
             for frame in frames.of_input(self._wrapper.frame_key, content):
                 await self._send(frame)
+                await asyncio.sleep(0)  # asyncio learns of a lost connection only between two steps.
         finally:
             await cancel(reading)
 
