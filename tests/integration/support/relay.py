@@ -63,6 +63,7 @@ class Relay:
         asyncio.run_coroutine_threadsafe(self._end(), self._loop).result(10)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(10)
+        self._loop.close()
 
     async def _disconnect(self) -> None:
         while self._writers:

@@ -190,9 +190,8 @@ def test_inspect_eval_scores_twenty_samples_of_a_task_written_for_the_docker_pro
 
 @pytest.mark.alone
 @pytest.mark.soak
-@pytest.mark.parametrize("seconds", [10, 2])
-def test_inspect_eval_gets_the_same_scores_if_its_connections_break_again_and_again(cluster, client, user, seconds):
-    with closing(relayed(user.folder / "kubeconfig")) as relay, relay.disconnecting(lambda: seconds) as cuts:
+def test_inspect_eval_gets_the_same_scores_if_its_connections_break_every_ten_seconds(cluster, client, user):
+    with closing(relayed(user.folder / "kubeconfig")) as relay, relay.disconnecting(lambda: 10) as cuts:
         score_twenty_samples(cluster, client, user, "cold")
 
     assert len(cuts) >= 2

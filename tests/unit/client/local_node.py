@@ -32,6 +32,7 @@ class LocalNode:
         # If `rejection` is set, the fake node fails every exec with that message and starts no process.
         self.rejection = None
         self.refused_execs = 0  # So many requests get a 500, as while the API server cannot reach the kubelet.
+        self.refusal = (500, "")
         self.commands = []
         self.streams = []
         self.processes = []
@@ -58,7 +59,7 @@ class LocalNode:
             return web.json_response(body or status(404, "NotFound", name="box"), status=200 if body else 404)
         if self.refused_execs:
             self.refused_execs -= 1
-            return web.json_response(status(500, "", "error dialing backend"), status=500)
+            return web.json_response(status(*self.refusal, "not now"), status=self.refusal[0])
         socket = web.WebSocketResponse(protocols=[self.protocol])
         await socket.prepare(request)
         words = request.query.getall("command")

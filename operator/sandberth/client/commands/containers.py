@@ -50,6 +50,8 @@ class Container:
     pod: Pod
     name: str
     shell: str | None
+    # An API server that is starting refuses everybody for a moment. That is worth waiting for once a command runs.
+    retries_refusals: bool = False
 
     @property
     def place(self) -> Place:
@@ -96,12 +98,22 @@ class Container:
                         return await attempt()
                     except SandberthError as error:
                         failure = error
-                    if not _may_pass(failure, is_repeatable=is_repeatable):
+                    if not self._may_pass(failure, is_repeatable=is_repeatable):
                         break
                     if ending := await self._find_ending(wait=False):
                         raise self._not_running(ending, _text_of(failure)) from failure
                     await asyncio.sleep(client_pause(failure, failures))
         raise await self._error_for(failure, seconds)
+
+    def _may_pass(self, error: SandberthError, *, is_repeatable: bool) -> bool:
+        """Return whether an attempt that has failed this way is worth repeating."""
+        if isinstance(error, NodeError):
+            return True
+        if not is_repeatable or isinstance(error, NoWebsockets):
+            return False
+        if isinstance(error, ApiError):
+            return self.retries_refusals or not error.is_definite_refusal
+        return isinstance(error, Unreachable | NoAnswer | ExecInterrupted)
 
     async def _error_for(self, failure: SandberthError | None, seconds: float) -> SandberthError:
         """Return the error for the caller, from that of the last attempt. There is none if the first took too long."""
@@ -190,17 +202,6 @@ class Container:
             return endings.of_pod(await self.locator.body_of(self.pod), self.name)
         except Forbidden:
             return None
-
-
-def _may_pass(error: SandberthError, *, is_repeatable: bool) -> bool:
-    """Return whether an attempt that has failed this way is worth repeating."""
-    if isinstance(error, NodeError):
-        return True
-    if not is_repeatable or isinstance(error, NoWebsockets):
-        return False
-    if isinstance(error, ApiError):
-        return not error.is_definite_refusal
-    return isinstance(error, Unreachable | NoAnswer | ExecInterrupted)
 
 
 def _text_of(failure: SandberthError | None) -> str:

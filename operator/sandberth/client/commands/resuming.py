@@ -6,6 +6,7 @@ the client has got to, and the client reads on as if nothing had happened. A fol
 
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 
 from sandberth.client import channels
 from sandberth.client.commands import wrapper
@@ -30,7 +31,7 @@ class Withdrawn(ExecInterrupted):
 
 class ResumableProcess(WrappedProcess):
     def __init__(self, shell: Shell, wrapped: Wrapper, container: Container) -> None:
-        super().__init__(shell, wrapped, container)
+        super().__init__(shell, wrapped, replace(container, retries_refusals=True))
         self._patience_seconds = RETURN_SECONDS
         self._received_bytes: Counter[Stream] = Counter()
         self._follower: Shell | None = None

@@ -88,13 +88,15 @@ async def test_long_command_runs_once_and_returns_all_output_after_a_lost_connec
     assert list(store.iterdir()) == []
 
 
-async def test_long_command_goes_on_printing_while_the_node_cannot_be_reached(node, sandbox, tmp_path):
+@pytest.mark.parametrize("refusal", [(500, ""), (403, "Forbidden")], ids=["no kubelet", "starting API server"])
+async def test_long_command_goes_on_printing_while_the_node_cannot_be_reached(node, sandbox, tmp_path, refusal):
+    node.refusal = refusal
     running = await at_the_gate(sandbox.exec(sh(f"{GATE}; seq 300000; touch finished"), timeout=61), tmp_path)
 
     node.refused_execs = 1000
     node.relay.disconnect()
     (tmp_path / "go").touch()
-    await until((tmp_path / "finished").exists)
+    await until(lambda: (tmp_path / "finished").exists() and node.refused_execs < 1000)
     node.refused_execs = 0
 
     assert (await running).stdout == NUMBERS
