@@ -30,7 +30,7 @@ from sandberth.client.commands.arguments import (
     Words,
 )
 from sandberth.client.commands.execution import MAX_OUTPUT_BYTES, ExecResult
-from sandberth.client.commands.process import AsyncProcess, Chunk
+from sandberth.client.commands.process import AsyncProcess, Chunk, OutOfMemory
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE
 from sandberth.client.exits import Exit
 from sandberth.client.fields import SandboxFields
@@ -534,6 +534,11 @@ class Process:
     def exit_code(self) -> int | None:
         """The exit code, or None while the command runs."""
         return self._async.exit_code
+
+    @property
+    def out_of_memory(self) -> OutOfMemory | None:
+        """Who has run out of memory, as in `ExecResult`."""
+        return self._async.out_of_memory
 
     def wait(self) -> int:
         """Wait for the command to end and return its exit code. Unread output is discarded."""

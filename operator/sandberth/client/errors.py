@@ -127,13 +127,16 @@ class ExecError(SandberthError):
 class CommandFailed(ExecError):  # noqa: N818
     """A command ended with a non-zero exit code."""
 
-    def __init__(self, command: tuple[str, ...], exit_code: int, stdout: str, stderr: str) -> None:
+    def __init__(
+        self, command: tuple[str, ...], exit_code: int, stdout: str, stderr: str, out_of_memory: str | None = None
+    ) -> None:
         said = (stderr or stdout).strip()[-_SHOWN_OUTPUT:]
         super().__init__(f"{command[0]} ended with exit code {exit_code}" + (f": {said}" if said else ""))
         self.command = command
         self.exit_code = exit_code
         self.stdout = stdout
         self.stderr = stderr
+        self.out_of_memory = out_of_memory
 
 
 class ExecTimeout(ExecError, TimeoutError):  # noqa: N818

@@ -26,7 +26,8 @@ from inspect_ai.util._sandbox.limits import override_max_exec_output_size
 from inspect_ai.util._sandbox.self_check import *  # noqa: F403
 from scripted import shell_model
 
-from sandberth import AsyncClient
+import sandberth
+from sandberth import AsyncClient, AsyncSandbox
 from sandberth.frameworks.inspect_ai.provider import SandberthEnvironment
 from sandberth.frameworks.inspect_ai.running import SampleLostError
 from sandberth.frameworks.inspect_ai.starting import StartError
@@ -179,6 +180,17 @@ async def test_inspect_provider_names_the_setting_if_a_command_is_killed_for_its
             await environment.exec(["bash", "-c", "python -c 'data = b\"x\" * (200 << 20)'; true"])
 
     assert "raise mem_limit" in caplog.text
+
+
+async def test_inspect_provider_fails_the_sample_if_the_node_has_killed_a_command(monkeypatch):
+    async def killed(*_, **__):
+        return sandberth.ExecResult(("build",), 137, b"", b"", out_of_memory="node")
+
+    async with started(compose()) as environment:
+        monkeypatch.setattr(AsyncSandbox, "exec", killed)
+
+        with pytest.raises(SampleLostError, match="its node ran out of memory"):
+            await environment.exec(["build"])
 
 
 async def test_inspect_provider_creates_the_sandbox_from_a_manifest_file(tmp_path):

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from typing import Self
 
 from sandberth.client import channels
-from sandberth.client.commands import storage, wrapper
+from sandberth.client.commands import podspec, storage, wrapper
 from sandberth.client.commands.arguments import Command
 from sandberth.client.commands.containers import Container, NoShell
-from sandberth.client.commands.process import AsyncProcess
+from sandberth.client.commands.process import AsyncProcess, OutOfMemory
 from sandberth.client.commands.queues import CommandQueues
-from sandberth.client.commands.resuming import ResumableProcess, Withdrawn
+from sandberth.client.commands.resuming import RETURN_SECONDS, ResumableProcess, Withdrawn
 from sandberth.client.commands.shells import IdleShells, Shell
 from sandberth.client.commands.supervising import SupervisedProcess, WrappedProcess
 from sandberth.client.errors import CommandFailed, ExecError, OutputTooLarge
@@ -32,12 +32,17 @@ _CONTINUATION_BYTES = bytes(range(0x80, 0xC0))
 
 @dataclass(frozen=True, slots=True)
 class ExecResult:
-    """The exit code and output of a command."""
+    """The exit code and output of a command.
+
+    `out_of_memory` is set if the kernel killed a process of the container while the command ran. It is "node" if the
+    node was certainly the cause, so that trying again is likely to work, and otherwise "sandbox-or-node".
+    """
 
     command: tuple[str, ...]
     exit_code: int
     stdout_bytes: bytes
     stderr_bytes: bytes
+    out_of_memory: OutOfMemory | None = None
 
     @property
     def stdout(self) -> str:
@@ -52,7 +57,7 @@ class ExecResult:
     def check(self) -> Self:
         """Return this result. Raises CommandFailed if the exit code is not 0."""
         if self.exit_code != 0:
-            raise CommandFailed(self.command, self.exit_code, self.stdout, self.stderr)
+            raise CommandFailed(self.command, self.exit_code, self.stdout, self.stderr, self.out_of_memory)
         return self
 
 
@@ -74,7 +79,8 @@ class Executor:
             error.stdout = printed["stdout"].decode("utf-8", "replace")
             error.stderr = printed["stderr"].decode("utf-8", "replace")
             raise
-        return ExecResult(command.words, exit_code, bytes(printed["stdout"]), bytes(printed["stderr"]))
+        stdout, stderr = map(bytes, printed.values())
+        return ExecResult(command.words, exit_code, stdout, stderr, process.out_of_memory)
 
     @asynccontextmanager
     async def queued(self, command: Command) -> AsyncIterator[AsyncProcess]:
@@ -110,7 +116,7 @@ class Executor:
 
     async def _start_once(self, stack: AsyncExitStack, pod: Pod, command: Command) -> SupervisedProcess:
         """Start a command with the first shell that the image has, or else without one."""
-        wrapped = wrapper.Wrapper(command, self._shells.may_reuse, self._places_for(pod, command))
+        wrapped = self._wrapper_for(pod, command)
         for program in wrapper.SHELLS:
             if (pod.identity, command.container, program) in self._missing_shells:
                 continue
@@ -129,11 +135,14 @@ class Executor:
         await process.start()
         return process
 
-    def _places_for(self, pod: Pod, command: Command) -> tuple[str, ...]:
-        if not command.is_resumable:
-            return ()
-        pod_spec = pod.body["spec"] if pod.body else storage.pod_spec_of(self._locator.last_read().manifest)
-        return storage.places_for(pod_spec, command.container)
+    def _wrapper_for(self, pod: Pod, command: Command) -> wrapper.Wrapper:
+        if pod.body is None:
+            pod_spec = podspec.pod_spec_of(self._locator.last_read().manifest, command.container)
+        else:
+            pod_spec = pod.body.get("spec") or {}
+        places = storage.places_for(pod_spec, command.container) if command.is_resumable else ()
+        memory = podspec.memory_setup(pod_spec, command.container)
+        return wrapper.Wrapper(command, self._shells.may_reuse, places, memory)
 
     async def _start_wrapped(
         self, stack: AsyncExitStack, container: Container, wrapped: wrapper.Wrapper
@@ -150,7 +159,10 @@ class Executor:
         if wrapped.command.tty:
             return await _open_terminal(container, wrapped)
         idle = None if container.pod.ending else await self._shells.take(container.place, wrapped)
-        return idle or await container.open_shell(wrapped, self._sockets.requests.timeout_seconds)
+        seconds = self._sockets.requests.timeout_seconds
+        if wrapped.command.is_resumable:
+            seconds = max(seconds, RETURN_SECONDS)
+        return idle or await container.open_shell(wrapped, seconds)
 
     async def _release(self, shell: Shell, process: WrappedProcess) -> None:
         if process.has_left_shell_idle:

@@ -15,6 +15,7 @@ from sandberth.client.errors import ExecError, ExecInterrupted
 from sandberth.kube.api.websocket import PingingWebSocket
 
 Stream = Literal["stdout", "stderr"]
+OutOfMemory = Literal["node", "sandbox-or-node"]
 STREAMS: dict[int, Stream] = {Channel.STDOUT: "stdout", Channel.STDERR: "stderr"}
 
 
@@ -35,6 +36,7 @@ class AsyncProcess:
     def __init__(self, socket: PingingWebSocket, command: tuple[str, ...]) -> None:
         self.command = command
         self.exit_code: int | None = None
+        self.out_of_memory: OutOfMemory | None = None  # As in `ExecResult`.
         self._socket = socket
         self._unread: deque[Chunk] = deque()
         self._reading = asyncio.Lock()

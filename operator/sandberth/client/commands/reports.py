@@ -3,13 +3,16 @@
 import re
 from typing import NamedTuple
 
+from sandberth.client.commands.process import OutOfMemory
+
 # The byte is rare in text, so the client seldom has to hold output back to check for a report.
 _SEPARATOR = b"\x1e"
 _REPORT = re.compile(
     rb"(?:start (?P<wrapper_pid>\d{1,10}) (?P<pid>\d{1,10}) (?P<started>\d{1,12}(?:\.\d\d)?)"
-    rb"|end (?P<code>\d{1,3}) (?P<ended>\d{1,12}(?:\.\d\d)?) (?P<shell>next|last)"
+    rb"|end (?P<code>\d{1,3}) (?P<ended>\d{1,12}(?:\.\d\d)?) (?P<shell>next|last)(?P<memory> node| unsure)?"
     rb"|pulse)\x1e"
 )
+_CAUSES: dict[bytes, OutOfMemory] = {b" node": "node", b" unsure": "sandbox-or-node"}
 _MAX_REPORT_BYTES = 45
 _MAX_MESSAGE_BYTES = 2_000
 
@@ -24,6 +27,7 @@ class End(NamedTuple):
     exit_code: int
     uptime_seconds: float
     takes_next: bool  # Whether the shell can run another command.
+    out_of_memory: OutOfMemory | None = None
 
 
 class StreamReader:
@@ -55,7 +59,8 @@ class StreamReader:
             if report["pid"]:
                 self.start = Start(int(report["wrapper_pid"]), int(report["pid"]), float(report["started"]))
             elif report["code"]:
-                self.end = End(int(report["code"]), float(report["ended"]), report["shell"] == b"next")
+                takes_next = report["shell"] == b"next"
+                self.end = End(int(report["code"]), float(report["ended"]), takes_next, _CAUSES.get(report["memory"]))
             data = data[report.end() :]
         return output
 

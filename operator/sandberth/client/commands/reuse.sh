@@ -57,9 +57,34 @@ sb_has_leftovers() {
 
 sb_count_oom_kills() {
   sb_oom_kills=
-  for sb_file in /sys/fs/cgroup/memory.events /sys/fs/cgroup/memory/memory.oom_control; do
+  for sb_file in $sb_cgroup/memory.events $sb_cgroup/memory/memory.oom_control; do
     [ -r $sb_file ] && while read -r sb_1 sb_2; do [ "$sb_1" = oom_kill ] && sb_oom_kills=$sb_2; done <$sb_file
   done
+}
+
+# Succeeds if the container has always stayed clearly below its limit. Its counters cannot tell, because the Pod's cgroup
+# reaches the same limit a little earlier.
+sb_has_kept_its_limit() {
+  [ -z "$sb_has_pod_limit" ] || return
+  set -- $sb_cgroup/memory.peak $sb_cgroup/memory.max
+  [ -r $1 ] || set -- $sb_cgroup/memory/memory.max_usage_in_bytes $sb_cgroup/memory/memory.limit_in_bytes
+  read -r sb_peak <$1 && read -r sb_limit <$2 && [ $sb_limit != max ] || return
+  [ $sb_peak -lt $((sb_limit / 10 * 9 - 8 * 1024 * 1024)) ]
+}
+
+# Sets $sb_memory to the last part of the end report, and tells a command that was killed itself.
+sb_explain_memory_kills() {
+  sb_memory=
+  sb_count_oom_kills
+  [ "$sb_oom_kills" != "$sb_earlier_oom_kills" ] || return
+  if sb_has_kept_its_limit; then
+    sb_memory=" node"
+    set -- "its node ran out of memory, although the Sandbox kept its limit; trying again is likely to work"
+  else
+    sb_memory=" unsure"
+    set -- "the Sandbox ran out of memory, or else its node did; raise its memory limit if that is too low"
+  fi
+  [ $sb_code != 137 ] || echo "sandberth: the command was killed because $1" >&6
 }
 
 # Exits if a relay was killed. The client would otherwise wait for the end report in vain.
@@ -147,19 +172,17 @@ sb_run() {
   [ -z "$sb_pulse" ] || sb_stop_pulse
   [ -z "$sb_folder" ] || true >$sb_folder/ended
 
-  [ $sb_code = 137 ] && sb_count_oom_kills
-  [ "$sb_oom_kills" = "$sb_earlier_oom_kills" ] ||
-    echo "sandberth: the command was killed because the Sandbox ran out of memory; raise its memory limit" >&6
+  sb_explain_memory_kills
 
   sb_has_leftovers && sb_leftovers=yes
   [ -n "$sb_leftovers" ] && [ -n "$sb_relays" ] && command -v sleep >/dev/null && sb_await_output $sb_relays
   if [ -n "$sb_relays" ] && [ -n "$sb_may_reuse" ] && [ "$sb_stdin" != raw ] && [ -z "$sb_leftovers" ]; then
-    sb_report "end $sb_code $sb_clock next"
+    sb_report "end $sb_code $sb_clock next$sb_memory"
     sb_close_output
     [ -z "$sb_listener" ] || wait $sb_listener || exit
     return
   fi
-  sb_report "end $sb_code $sb_clock last"
+  sb_report "end $sb_code $sb_clock last$sb_memory"
   sb_retire
 }
 

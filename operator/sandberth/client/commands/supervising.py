@@ -230,6 +230,7 @@ class WrappedProcess(SupervisedProcess):
         await self._release(end)
         if self._start is None:
             self._fail(wrapper.refusal(end.exit_code, f"{self.command[0]} did not start: {self._messages()}"))
+        self.out_of_memory = end.out_of_memory
         await self._finish(end.exit_code)
 
     async def _release(self, end: End) -> None:

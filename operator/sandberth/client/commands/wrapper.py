@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 
 from sandberth.client.commands import frames, storage
 from sandberth.client.commands.arguments import Command
+from sandberth.client.commands.podspec import MemorySetup
 from sandberth.client.errors import CwdUnavailable, ExecError, UserUnavailable
 from sandberth.client.shellfiles import script_of
 
@@ -99,6 +100,7 @@ class Wrapper:
     command: Command
     may_reuse: bool = False
     places: tuple[str, ...] = ()
+    memory: MemorySetup = field(default_factory=MemorySetup)
     token: str = field(default_factory=lambda: secrets.token_hex(16))
     mark_kib: int = field(default_factory=lambda: _SMALLEST_MARK_KIB + secrets.randbelow(_SMALLEST_MARK_KIB))
 
@@ -150,6 +152,7 @@ class Wrapper:
             frame_key=self.frame_key,
             pulse_seconds=f"{PULSE_SECONDS:g}",
             may_reuse=_yes_if(self.may_reuse),
+            has_pod_limit=_yes_if(self.memory.has_pod_limit),
             detaches=_yes_if(self.command.detach),
         )
         return _as_one_command(self._description(), settings, f"sb_run {shlex.join(self._words())}")
@@ -187,6 +190,7 @@ class Wrapper:
             env_removed=shlex.join(removed),
             env_added=shlex.join(added),
             env_can_start=_yes_if(_env_can_start(command)),
+            is_overcommitted=_yes_if(self.memory.is_overcommitted),
             is_own_script=_yes_if(bool(command.purpose)),
         )
 

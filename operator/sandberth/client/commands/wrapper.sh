@@ -28,6 +28,13 @@ sb_read_clock() {
   read -r sb_clock sb_1 </proc/uptime || sb_clock=0
 }
 
+# The kernel credits every process with its container's whole reservation. So where many small ones exhaust a node, it
+# would rather kill an idle neighbour's process 1. Where it kills whole containers, going first would save nothing.
+sb_go_first_if_memory_runs_short() {
+  read -r sb_kills_all <$sb_cgroup/memory.oom.group || sb_kills_all=0
+  [ $sb_kills_all = 1 ] || echo 1000 >/proc/self/oom_score_adj
+}
+
 # Looks up the user $1 and the group $2. As in Docker, a UID need not be in /etc/passwd, and then has the group 0.
 sb_find_user() {
   sb_name= sb_uid=$1 sb_gid=0 sb_home=/
@@ -65,6 +72,7 @@ sb_find_switch() {
 # Prepares the folder, the user and the variables, and replaces this subshell with the command.
 sb_start() {
   ulimit -S -m $sb_mark
+  [ -z "$sb_is_overcommitted" ] || sb_go_first_if_memory_runs_short
   sb_find_own_pid
   sb_read_clock
   exec >&4 2>&6 7>&- 8>&- 9>&-
@@ -128,6 +136,7 @@ sb_run_in_terminal() {
 }
 
 set +euf
+sb_cgroup=/sys/fs/cgroup
 sb_path=$PATH PATH=/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 exec 9>&2 2>/dev/null # The shell's own messages, such as "Killed", are not output of the command.
 sb_signals='HUP INT QUIT TERM USR1 USR2' # These reach the wrapper with Ctrl-C, `kill 0` or `pkill sh`.

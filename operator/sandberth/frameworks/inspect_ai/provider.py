@@ -206,7 +206,7 @@ class SandberthEnvironment(SandboxEnvironment):
                     truncate=True,
                     resumable=True,
                 )
-                await self._sample.warn_of_memory_kill(self._service, done)
+                self._sample.check_memory(done)
                 return done
 
         try:

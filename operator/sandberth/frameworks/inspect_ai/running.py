@@ -15,17 +15,12 @@ from sandberth.client import (
     UserUnavailable,
 )
 from sandberth.client.commands.queues import COMMANDS_AT_ONCE
-from sandberth.frameworks.inspect_ai.plan import Plan, Service
+from sandberth.frameworks.inspect_ai.plan import Plan
 from sandberth.kube.names import SandboxCondition
 
 LOG = logging.getLogger(__name__)
 _MEMORY_FIX = "raise mem_limit in the Compose file, or SANDBERTH_INSPECT_MEMORY_LIMIT if the task sets none"
 _CPU_FIX = "unlike under Docker, a service may use only one CPU unless the Compose file sets `cpus`"
-_KILLED_EXIT_CODE = 137
-_FIND_MEMORY_KILL = (
-    "PATH=/usr/bin:/bin:$PATH; "
-    "grep -qs '^oom_kill [1-9]' /sys/fs/cgroup/memory.events /sys/fs/cgroup/memory/memory.oom_control"
-)
 
 
 class SampleLostError(SandberthError):
@@ -66,15 +61,13 @@ class RunningSample:
             self._has_warned_of_cpu = True
             LOG.warning("A command in Sandbox %s timed out; %s", self.sandbox.name, _CPU_FIX)
 
-    async def warn_of_memory_kill(self, service: Service, done: ExecResult) -> None:
-        """Log once that a process was killed for its memory. A shell may go on after that, and only print "Killed"."""
-        is_suspect = done.exit_code == _KILLED_EXIT_CODE or b"Killed" in done.stderr_bytes + done.stdout_bytes
-        if is_suspect and not self._has_warned_of_memory:
-            search = ["/bin/sh", "-c", _FIND_MEMORY_KILL]
-            found = await self.sandbox.exec(search, container=service.container, resumable=True)
-            if found.exit_code == 0:
-                self._has_warned_of_memory = True
-                LOG.warning("A command in Sandbox %s was killed for its memory; %s", self.sandbox.name, _MEMORY_FIX)
+    def check_memory(self, done: ExecResult) -> None:
+        """Raise if the node has killed a process, which is not the model's failure. Log other such kills once."""
+        if done.out_of_memory == "node":
+            raise SampleLostError(f"a process in Sandbox {self.sandbox.name} was killed, as its node ran out of memory")
+        if done.out_of_memory and not self._has_warned_of_memory:
+            self._has_warned_of_memory = True
+            LOG.warning("A command in Sandbox %s was killed for its memory; %s", self.sandbox.name, _MEMORY_FIX)
 
     async def warn_of_ended_service(self) -> None:
         """Log that one of several services is down, which the calls to the others do not show."""

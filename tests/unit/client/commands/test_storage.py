@@ -2,7 +2,8 @@
 
 import pytest
 
-from sandberth.client.commands.storage import PLACES, places_for, pod_spec_of
+from sandberth.client.commands.podspec import pod_spec_of
+from sandberth.client.commands.storage import PLACES, places_for
 
 
 def limited(size, name="main"):
@@ -42,4 +43,4 @@ def test_only_large_local_disks_are_used(pod_spec, places):
     ],
 )
 def test_sandbox_tells_its_disk_limit_if_its_pod_cannot_be_read(spec, places):
-    assert places_for(pod_spec_of({"spec": spec}), "main") == places
+    assert places_for(pod_spec_of({"spec": spec}, "main"), "main") == places

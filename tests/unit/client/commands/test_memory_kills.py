@@ -1,0 +1,66 @@
+"""Tests whom a command blames for a memory kill. A folder plays the container's cgroup."""
+
+import sys
+
+import pytest
+
+from sandberth.client.commands import wrapper
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the wrapper reads /proc")
+MIB = 2**20
+KILLED = "echo oom_kill 1 >cgroup/memory.events; kill -9 $$"
+
+
+@pytest.fixture(autouse=True)
+def cgroup(tmp_path, monkeypatch):
+    folder = tmp_path / "cgroup"
+    folder.mkdir()
+    (folder / "memory.events").write_text("oom 0\noom_kill 0\n")
+    (folder / "memory.max").write_text(f"{1000 * MIB}\n")
+    (folder / "memory.peak").write_text(f"{300 * MIB}\n")
+    monkeypatch.setattr(wrapper, "_DEFINITIONS", wrapper._DEFINITIONS.replace("/sys/fs/cgroup", str(folder)))
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("file", "content", "cause"),
+    [
+        ("memory.peak", f"{800 * MIB}\n", "node"),
+        ("memory.peak", f"{990 * MIB}\n", "sandbox-or-node"),
+        ("memory.peak", "", "sandbox-or-node"),
+        ("memory.max", "max\n", "sandbox-or-node"),
+    ],
+)
+async def test_node_is_blamed_only_if_the_container_stayed_clearly_below_its_limit(
+    sandbox, cgroup, file, content, cause
+):
+    (cgroup / file).write_text(content)
+
+    result = await sandbox.exec(["sh", "-c", KILLED])
+
+    assert (result.exit_code, result.out_of_memory) == (137, cause)
+    assert ("trying again" in result.stderr, "or else its node" in result.stderr) == (cause == "node", cause != "node")
+    assert (await sandbox.exec(["sh", "-c", "kill -9 $$"])).out_of_memory is None
+
+
+async def test_node_is_not_blamed_if_the_pod_has_a_limit_of_its_own(node, sandbox):
+    node.pod["spec"]["resources"] = {"limits": {"memory": "300Mi"}}
+
+    assert (await sandbox.exec(["sh", "-c", KILLED])).out_of_memory == "sandbox-or-node"
+
+
+async def test_kill_of_a_child_shows_although_the_command_succeeds(sandbox):
+    result = await sandbox.exec(["sh", "-c", "echo oom_kill 1 >cgroup/memory.events"])
+
+    assert (result.exit_code, result.stderr, result.out_of_memory) == (0, "", "node")
+
+
+@pytest.mark.parametrize(("limit", "kills_all", "goes_first"), [("4Gi", 0, True), ("1Gi", 0, False), ("4Gi", 1, False)])
+async def test_only_commands_of_an_overcommitted_sandbox_are_killed_first(node, sandbox, limit, kills_all, goes_first):
+    node.pod["spec"]["containers"][0]["resources"] = {"requests": {"memory": "512Mi"}, "limits": {"memory": limit}}
+    (node.folder / "cgroup/memory.oom.group").write_text(f"{kills_all}\n")
+
+    result = await sandbox.exec(["sh", "-c", "cat /proc/self/oom_score_adj /proc/$PPID/oom_score_adj"])
+
+    own, wrappers = map(int, result.stdout.split())
+    assert own == (1000 if goes_first else wrappers)
