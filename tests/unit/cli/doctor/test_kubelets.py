@@ -8,6 +8,8 @@ from sandberth.cli.doctor.checks.kubelets import check_kubelets
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.shorthand import parse_tolerations
 
+RESERVED = {"kubeReserved": {"memory": "1Gi"}}
+LIMITED = {"podPidsLimit": 100}
 NODE = {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
 
@@ -17,6 +19,11 @@ NODE = {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "
         ({"podPidsLimit": -1}, 2, [("warning", "singleProcessOOMKill: true"), ("warning", "podPidsLimit: 4096")]),
         ({"podPidsLimit": 100}, 1, [("ok", "")]),
         ({"podPidsLimit": 100, "singleProcessOOMKill": True}, 2, [("ok", "")]),
+        (LIMITED | {"evictionHard": {"memory.available": "0%"}}, 1, [("ok", "")]),
+        (LIMITED | {"evictionHard": {"memory.available": "100Mi"}, "kubeReserved": {}}, 1, [("ok", "")] * 2),
+        (LIMITED | {"evictionSoft": {"memory.available": "0.5%"}}, 1, [("ok", "")] * 2),
+        (LIMITED | {"kubeReserved": {"cpu": "1", "memory": "0"}}, 1, [("warning", "systemReserved")]),
+        (LIMITED | {"enforceNodeAllocatable": ["none"]}, 1, [("warning", "systemReserved")]),
         (None, 2, [("skipped", "nodes/proxy")]),
     ],
 )
@@ -24,7 +31,7 @@ async def test_doctor_names_each_missing_setting_or_says_that_it_could_not_look(
     async def get(_path):
         if config is None:
             raise ApiError(403, "Forbidden", "no")
-        return {"kubeletconfig": config}
+        return {"kubeletconfig": RESERVED | config}
 
     async def send(*_, **__):
         return f"# TYPE kubelet_cgroup_version gauge\nkubelet_cgroup_version {cgroup}\n".encode()

@@ -1,11 +1,12 @@
-"""Checks the two settings of a kubelet that protect Sandboxes from their own commands, and nodes from Sandboxes."""
+"""Checks the settings of a kubelet that protect Sandboxes from their own commands, and nodes from Sandboxes."""
 
 import asyncio
+import re
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from sandberth.cli.doctor.checks.finding import Finding, Severity, ok, some, warning
+from sandberth.cli.doctor.checks.finding import Finding, Severity, ok, some
 from sandberth.cli.doctor.checks.installation import Object, condition_of
 from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import LINUX, OS_LABEL, Toleration
@@ -18,11 +19,27 @@ from sandberth.kube.api.paths import node_path
 _CHECK = "kubelets"
 _MAX_NODES = 50
 _TIMEOUT_SECONDS = 10
-_OOM, _PIDS = "singleProcessOOMKill: true", "podPidsLimit: 4096"
-_RISKS = {
-    _OOM: "one command that exceeds the memory limit ends its whole Sandbox",
-    _PIDS: "a Sandbox may start so many processes that its node stops working",
-}
+
+
+class _Remark(NamedTuple):
+    severity: Severity
+    text: str
+    fix: str = ""
+
+
+def _risk(text: str, setting: str) -> _Remark:
+    return _Remark(Severity.WARNING, text, f"set {setting} in the kubelet's configuration; see docs/nodes.md")
+
+
+_KILLS_ALL = _risk("one command that exceeds the memory limit ends its whole Sandbox", "singleProcessOOMKill: true")
+_UNLIMITED_PIDS = _risk("a Sandbox may start so many processes that its node stops working", "podPidsLimit: 4096")
+_UNPROTECTED = _risk(
+    "overcommitted Sandboxes can take the system's memory, as there is neither an eviction threshold nor a reservation",
+    "memory under kubeReserved or systemReserved",
+)
+_EVICTS = _Remark(
+    Severity.OK, "a whole Sandbox is evicted if overcommitted memory runs short; docs/nodes.md has an alternative"
+)
 # Nodes with other taints are checked, because a pool of nodes for Sandboxes usually has one.
 _SYSTEM_TAINTS = {"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly"}
 _BY_HAND = "check singleProcessOOMKill and podPidsLimit yourself"
@@ -49,15 +66,22 @@ async def check_kubelets(
         return [Finding(Severity.SKIPPED, _CHECK, "found no ready node to look at", fix)]
     count = min(len(ready), _MAX_NODES)
     asked = [ready[index * len(ready) // count] for index in range(count)]
-    answers = dict(zip(asked, await asyncio.gather(*(_missing(client, name) for name in asked)), strict=True))
-    findings = [
-        warning(_CHECK, f"on {some(names)}, {risk}", f"set {setting} in the kubelet's configuration; see docs/nodes.md")
-        for setting, risk in _RISKS.items()
-        if (names := [name for name, found in answers.items() if isinstance(found, set) and setting in found])
-    ]
+    answers = dict(zip(asked, await asyncio.gather(*(_remarks_on(client, name) for name in asked)), strict=True))
+    findings = _findings(answers, _KILLS_ALL, _UNLIMITED_PIDS, _UNPROTECTED)
     findings += _skipped({name: found for name, found in answers.items() if isinstance(found, _Unreadable)})
-    checked = f"{len(asked)} of {counted(len(ready), 'node')}"
-    return findings or [ok(_CHECK, f"processes are limited, and killed one by one for memory, on {checked}")]
+    if not findings:
+        checked = f"{len(asked)} of {counted(len(ready), 'node')}"
+        findings.append(ok(_CHECK, f"processes are limited, and killed one by one for memory, on {checked}"))
+    return findings + _findings(answers, _EVICTS)
+
+
+def _findings(answers: Mapping[str, set[_Remark] | _Unreadable], *remarks: _Remark) -> list[Finding]:
+    findings = []
+    for remark in remarks:
+        names = [name for name, found in answers.items() if isinstance(found, set) and remark in found]
+        if names:
+            findings.append(Finding(remark.severity, _CHECK, f"on {some(names)}, {remark.text}", remark.fix))
+    return findings
 
 
 def _is_for_system_pods(node: Object, tolerations: Sequence[Mapping[str, str]]) -> bool:
@@ -78,14 +102,16 @@ def _skipped(unread: Mapping[str, _Unreadable]) -> list[Finding]:
     return findings
 
 
-async def _missing(client: Client, node: str) -> set[str] | _Unreadable:
-    """Return the settings that a kubelet lacks, or why they cannot be read."""
+async def _remarks_on(client: Client, node: str) -> set[_Remark] | _Unreadable:
+    """Return what there is to say about a kubelet's settings, or why they cannot be read."""
     try:
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             config = (await client.get(f"{node_path(node)}/proxy/configz"))["kubeletconfig"]
-            missing = set() if (config.get("podPidsLimit") or 0) > 0 else {_PIDS}
+            remarks = _memory_remarks(config)
+            if (config.get("podPidsLimit") or 0) <= 0:
+                remarks.add(_UNLIMITED_PIDS)
             if config.get("singleProcessOOMKill"):
-                return missing
+                return remarks
             metrics = await client.send("GET", f"{node_path(node)}/proxy/metrics", accept="text/plain")
     except ApiError as error:
         return _refusal(error)
@@ -94,7 +120,21 @@ async def _missing(client: Client, node: str) -> set[str] | _Unreadable:
     except (TimeoutError, KeyError):
         return _Unreadable("its kubelet did not send its configuration")
     # cgroup v1 cannot kill a whole container.
-    return missing if b"\nkubelet_cgroup_version 1\n" in metrics else missing | {_OOM}
+    return remarks if b"\nkubelet_cgroup_version 1\n" in metrics else remarks | {_KILLS_ALL}
+
+
+def _memory_remarks(config: Mapping[str, Any]) -> set[_Remark]:
+    thresholds = [(config.get(key) or {}).get("memory.available") for key in ("evictionHard", "evictionSoft")]
+    # The kubelet takes 100% for off too.
+    if any(_is_above_zero(each) and each != "100%" for each in thresholds):
+        return {_EVICTS}
+    reservations = [(config.get(key) or {}).get("memory") for key in ("kubeReserved", "systemReserved")]
+    limits_pods = "pods" in config.get("enforceNodeAllocatable", ["pods"])
+    return set() if limits_pods and any(map(_is_above_zero, reservations)) else {_UNPROTECTED}
+
+
+def _is_above_zero(amount: str | None) -> bool:
+    return re.match(r"[0.]*[1-9]", amount or "") is not None
 
 
 def _refusal(error: ApiError) -> _Unreadable:
