@@ -118,6 +118,11 @@ spec:
                     type: array
                     maxItems: 2000
                     items: {type: string, maxLength: 128}
+                  sandboxMemory:
+                    description: Bytes of the used memory that each sandbox has, by attempt id; absent when that is not known.
+                    type: object
+                    maxProperties: 2000
+                    additionalProperties: {type: integer, format: int64, minimum: 0}
               view:
                 description: The operator's accounting for the node. Written by the operator alone.
                 type: object

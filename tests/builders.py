@@ -60,6 +60,7 @@ def a_report(
     allocated: Resources = Resources(0, 0),  # noqa: B008 - frozen
     used: Resources | None = None,
     sandboxes: Mapping[str, Resources] | None = None,
+    sandbox_memory: Mapping[str, int] | None = None,
     complete: bool = True,
     interval_seconds: float = 20.0,
 ) -> Report:
@@ -73,6 +74,7 @@ def a_report(
         allocated=allocated,
         used=used,
         sandboxes=sandboxes or {},
+        sandbox_memory=sandbox_memory,
     )
 
 

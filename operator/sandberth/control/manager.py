@@ -296,9 +296,5 @@ class Operator:
 
     def render_metrics(self) -> bytes:
         state = self.state
-        if not self._is_active:
-            # Only the leader updates each node's estimated load (the optimistic accounting), as it creates and deletes
-            # Pods. To export the same metrics, a standby replica computes it from cached Pods and node reports.
-            state.ledger.rebuild_optimistic_sums()
-        nodes = exposition(state.fleet, state.now_s(), state.flags.parameters)
+        nodes = exposition(state.fleet, state.now_s(), state.flags.parameters, is_standby=not self._is_active)
         return generate_latest(state.metrics.registry) + nodes.encode()

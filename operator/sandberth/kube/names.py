@@ -52,6 +52,7 @@ WARM_LABEL: Final = f"{PREFIX}warm"
 # When a Sandbox takes a warm Pod, the operator writes the Pod's own UID into this annotation. A copy of the Pod has
 # another UID, so it is not mistaken for the original.
 CLAIMED_ANNOTATION: Final = f"{PREFIX}claimed"
+CLAIMED_AT_ANNOTATION: Final = f"{PREFIX}claimed-at"
 # This annotation tells a waiting warm Pod which command to run, and with which environment variables.
 PROGRAM_ANNOTATION: Final = f"{PREFIX}program"
 # The operator sets this annotation when it gives a Sandbox's command to a waiting warm Pod, and removes it soon after.

@@ -19,6 +19,7 @@ from sandberth.kube.api.kubeconfig import SERVICE_ACCOUNT, ClusterAccess, TokenS
 from sandberth.kube.api.tls import client_context
 from sandberth.kube.resources.podmodel import Metadata, Pod, Slim
 from sandberth.kube.resources.pods import PodFacts, pod_facts
+from sandberth.kube.resources.reportlines import MAX_AMOUNT
 from sandberth.reporter.connection import Connection
 from sandberth.reporter.settings import KubeletSettings
 
@@ -50,6 +51,11 @@ class KubeletPods(NamedTuple):
     unreadable: tuple[str, ...]
 
 
+class KubeletUsage(NamedTuple):
+    node: Resources
+    pod_memory: dict[str, int]  # Bytes, by the Pod's UID.
+
+
 class _PodList(msgspec.Struct, gc=False):
     kind: str
     items: list[msgspec.Raw] | None = None
@@ -61,6 +67,7 @@ class _Cpu(Slim):
 
 class _Memory(Slim):
     working_set_bytes: int | None = None
+    rss_bytes: int | None = None
 
 
 class _SystemContainer(Slim):
@@ -74,8 +81,18 @@ class _Node(Slim):
     memory: _Memory | None = None
 
 
+class _PodReference(Slim):
+    uid: str = ""
+
+
+class _PodStats(Slim):
+    pod_ref: _PodReference | None = None
+    memory: _Memory | None = None
+
+
 class _Summary(Slim):
     node: _Node
+    pods: list[_PodStats] | None = None
 
 
 class _Containers(Slim):
@@ -110,7 +127,7 @@ class Kubelet:
         """Return the UIDs of pods with running containers, including pods that the kubelet no longer lists."""
         return read_running(await self._get(RUNNING_PATH))
 
-    async def usage(self) -> Resources | None:
+    async def usage(self) -> KubeletUsage | None:
         """Return the node's usage: CPU over the kubelet's last sampling period, and the memory that Pods need.
 
         The result is None if the kubelet has no sample yet.
@@ -168,24 +185,38 @@ def read_running(content: bytes) -> frozenset[str]:
     return frozenset(pod.metadata.uid for pod in pods if pod.spec.containers)
 
 
-def read_usage(content: bytes, meminfo: str = "") -> Resources | None:
-    """Return the node's usage from a /stats/summary response, rounded up. Raises KubeletError for invalid input.
+def read_usage(content: bytes, meminfo: str = "") -> KubeletUsage | None:
+    """Return the usage from a /stats/summary response, rounded up. Raises KubeletError for invalid input.
 
-    Nothing measures just the memory that Pods cannot give back, so the lower of two upper bounds counts. Their working
-    set includes active page cache, and what the kernel cannot make available includes the system. Both include tmpfs.
+    Nothing measures just the memory that Pods cannot give back, so the lower of two upper bounds counts. A working set
+    includes active page cache. For the node, the other bound is what the kernel cannot make available, which includes
+    the system. For a Pod it is its own memory plus all tmpfs of the node.
     """
-    node = _decode(content, _Summary, "summary", "/stats/summary is not a summary").node
+    summary = _decode(content, _Summary, "summary", "/stats/summary is not a summary")
+    node = summary.node
     cpu = node.cpu.usage_nano_cores if node.cpu else None
     memory = node.memory.working_set_bytes if node.memory else None
+    kernel = {name: 1024 * int(size) for name, size in re.findall(r"(\w+): +(\d+) kB", meminfo)}
     pods = next((each.memory for each in node.system_containers or () if each.name == "pods"), None)
     if pods is not None and pods.working_set_bytes is not None:
         memory = pods.working_set_bytes
-        sizes = re.search(r"MemTotal: +(\d+) kB.*MemAvailable: +(\d+) kB", meminfo, re.DOTALL)
-        if sizes and 1024 * int(sizes[1]) >= memory:  # Under lxcfs or gVisor it describes only this container.
-            memory = min(memory, 1024 * (int(sizes[1]) - int(sizes[2])))
+        if kernel.get("MemTotal", 0) < memory:  # Under lxcfs or gVisor it describes only this container.
+            kernel = {}
+        if "MemAvailable" in kernel and "MemTotal" in kernel:
+            memory = min(memory, kernel["MemTotal"] - kernel["MemAvailable"])
     if cpu is None or memory is None:
         return None
-    return Resources(-(-max(0, cpu) // 1_000_000), max(0, memory))
+    used = Resources(-(-max(0, cpu) // 1_000_000), max(0, memory))
+    measured = [(each.pod_ref, each.memory) for each in summary.pods or ()]
+    by_pod = {pod.uid: _needed_bytes(figures, kernel.get("Shmem")) for pod, figures in measured if pod and figures}
+    return KubeletUsage(used, by_pod)
+
+
+def _needed_bytes(memory: _Memory, shared_bytes: int | None) -> int:
+    needed = memory.working_set_bytes or 0
+    if memory.rss_bytes is not None and shared_bytes is not None:
+        needed = min(needed, memory.rss_bytes + shared_bytes)
+    return min(max(0, needed), MAX_AMOUNT)
 
 
 def _read_meminfo() -> str:

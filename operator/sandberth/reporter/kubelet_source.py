@@ -16,17 +16,16 @@ from random import Random
 from typing import Final
 
 from sandberth.core.errors import SandberthError
-from sandberth.core.resources import Resources
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.retries import EQUAL_JITTER, pause_seconds, retry_after_seconds
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.reporter.capacity import Capacity
-from sandberth.reporter.kubelet import Kubelet, KubeletError
+from sandberth.reporter.kubelet import Kubelet, KubeletError, KubeletUsage
 from sandberth.reporter.probes import exposition
 from sandberth.reporter.problemlog import ProblemLog
 from sandberth.reporter.schedule import Schedule
 from sandberth.reporter.settings import KubeletSettings, UsageSource
-from sandberth.reporter.snapshot import Snapshot, report_body, take_snapshot
+from sandberth.reporter.snapshot import Snapshot, report_body, sandbox_memory, take_snapshot
 from sandberth.reporter.writing import Outcome, ReportApi, Writer
 
 LOG = logging.getLogger(__name__)
@@ -124,13 +123,19 @@ class KubeletReporter:
         capacity = self._seen or await self._find()
         if self.writer.is_superseded(capacity):
             return
-        used = await self._usage()
-        snapshot = await self._snapshot()
+        usage = await self._usage()
+        earlier_pods = self._counted
+        pods, snapshot = await self._snapshot()
         self._pods = snapshot.pods
+        used = None if usage is None else usage.node
         if self.settings.usage is UsageSource.REQUESTS:
             used = snapshot.requested
-        allocatable, interval_seconds = self.settings.allocatable, self.settings.interval_seconds
+        allocatable = self.settings.allocatable
+        interval_seconds = self.settings.interval_seconds
         report = report_body(snapshot, capacity.node_uid or "", allocatable, used, interval_seconds=interval_seconds)
+        if usage is not None and usage.pod_memory:
+            # The sample is seconds old, so it may include Pods that have ended or vanished since.
+            report["sandboxMemory"] = sandbox_memory((*earlier_pods, *pods), usage.pod_memory)
         outcome = await self.writer.write(capacity, lambda: report)
         if outcome is Outcome.WRITTEN:
             self._seen, self._unready = capacity, None
@@ -154,7 +159,7 @@ class KubeletReporter:
             raise NotYetError("unowned", f"NodeCapacity {name} belongs to no Node; the operator will recreate it")
         return capacity
 
-    async def _usage(self) -> Resources | None:
+    async def _usage(self) -> KubeletUsage | None:
         """Return the node's usage, or None if it is disabled or unknown."""
         if self.settings.usage is not UsageSource.METRICS:
             return None
@@ -166,17 +171,17 @@ class KubeletReporter:
         self._stats.end()
         return used
 
-    async def _snapshot(self) -> Snapshot:
-        """Return the node's allocations. A partly unreadable list is marked incomplete."""
+    async def _snapshot(self) -> tuple[tuple[PodFacts, ...], Snapshot]:
+        """Return the node's Pods and their allocations. A partly unreadable list is marked incomplete."""
         pods, unreadable = await self._kubelet.pods()
         pods += await self._left_running({pod.uid for pod in pods})
         self._counted = tuple(pod for pod in pods if not pod.terminal)
         snapshot = take_snapshot(pods)
         if not unreadable:
             self._lists.end()
-            return snapshot
+            return pods, snapshot
         self._lists.begin("pods", f"{len(unreadable)} pods are left out: they cannot be read ({unreadable[0]})")
-        return replace(snapshot, complete=False)
+        return pods, replace(snapshot, complete=False)
 
     async def _left_running(self, listed: Container[str]) -> tuple[PodFacts, ...]:
         """Return the pods that still run although the kubelet no longer lists them.

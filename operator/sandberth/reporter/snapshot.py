@@ -3,7 +3,7 @@
 Both reporters share this module, so it has no I/O and no HTTP client. `writing.py` orders and writes reports.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -71,6 +71,17 @@ def _line(pod: PodFacts) -> tuple[str | None, Resources]:
         return None, requested
     line = format_line(pod.attempt_id, pod.nominal.cpu_millicores, pod.nominal.memory_bytes)
     return (line, pod.nominal) if len(line) <= MAX_LINE_LENGTH else (None, requested)
+
+
+def sandbox_memory(pods: Iterable[PodFacts], pod_memory: Mapping[str, int]) -> dict[str, int]:
+    """Return the used memory by attempt ID, from that by Pod UID. If a Pod is given twice, the later version counts."""
+    latest = {pod.uid: pod for pod in pods if pod.uid in pod_memory}
+    figures: dict[str, int] = {}
+    for pod in latest.values():
+        line, _ = _line(pod)
+        if line is not None and len(figures) < MAX_REPORTED_SANDBOXES:
+            figures.setdefault(pod.attempt_id or "", pod_memory[pod.uid])
+    return figures
 
 
 def report_body(

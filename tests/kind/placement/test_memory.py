@@ -1,5 +1,8 @@
 """Tests Sandboxes that may use more memory than they reserve."""
 
+import json
+import subprocess
+import sys
 from math import ceil
 
 import pytest
@@ -75,6 +78,10 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
     assert cluster.wait(placed, "the operator has decided", namespace=namespace)["reason"] == "NoEligibleNode"
     assert used_percent() > ceiling
     assert "MemoryCeiling" in placed()["message"]
+    explain = ["explain", "greedy", "--namespace", namespace, "--kubeconfig", cluster.kind.kubeconfig, "--output=json"]
+    memory = json.loads(subprocess.check_output([sys.executable, "-m", "sandberth", *explain], timeout=60))["memory"]
+    assert memory["reserved"] == "32Mi"
+    assert 0.01 * total < whole_bytes(memory["used"]) < 0.07 * total
 
     cluster.exec("greedy", "touch", "/dev/shm/free", namespace=namespace)
 

@@ -1,5 +1,7 @@
 """Tests which Pods get the annotations that keep autoscalers from evicting them."""
 
+from datetime import UTC, datetime
+
 import pytest
 
 from sandberth.control.scheduling.requirements import requirements_of
@@ -49,7 +51,7 @@ def test_cold_started_pod_is_protected_unless_its_sandbox_says_otherwise(given, 
 def test_claimed_pod_is_protected_like_a_cold_started_one(given, expected):
     warm = a_warm_pod({})
 
-    patch = claim_patch(a_sandbox(an_image(), annotations=given), 1, convert_pod(warm))
+    patch = claim_patch(a_sandbox(an_image(), annotations=given), 1, convert_pod(warm), datetime.now(UTC))
 
     assert protection_of(merged(warm, patch)) == expected
 

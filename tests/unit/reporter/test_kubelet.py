@@ -185,7 +185,7 @@ def test_reporter_ignores_pods_without_containers_in_the_kubelets_list_of_runnin
 
 
 def test_node_usage_comes_from_the_kubelet_summary_with_cpu_rounded_up() -> None:
-    assert read_usage(encoded(a_summary(1_000_000_001, 12_345, pods=3))) == Resources(1001, 12_345)
+    assert read_usage(encoded(a_summary(1_000_000_001, 12_345, pods=3))).node == Resources(1001, 12_345)
 
 
 @pytest.mark.parametrize(
@@ -298,4 +298,14 @@ def test_memory_use_leaves_out_page_cache_and_the_system(total, available, used)
     node = {"cpu": {"usageNanoCores": 0}, "memory": {"workingSetBytes": 3600 * 1024}, "systemContainers": [pods]}
     meminfo = f"MemTotal:  {total} kB\nMemFree:  1 kB\nMemAvailable:  {available} kB\n"
 
-    assert read_usage(json.dumps({"node": node}).encode(), meminfo).memory_bytes == used * 1024
+    assert read_usage(json.dumps({"node": node}).encode(), meminfo).node.memory_bytes == used * 1024
+
+
+@pytest.mark.parametrize(
+    ("meminfo", "kib"), [("Shmem: 0 kB", 100), ("Shmem: 300 kB", 400), ("Shmem: 5000 kB", 900), ("", 900)]
+)
+def test_memory_of_a_pod_includes_tmpfs_but_not_page_cache(meminfo, kib):
+    summary = a_summary(pods=1)
+    summary["pods"][0]["memory"] = {"workingSetBytes": 900 * 1024, "rssBytes": 100 * 1024}
+
+    assert read_usage(encoded(summary), meminfo).pod_memory == {"uid-pod-0": kib * 1024}

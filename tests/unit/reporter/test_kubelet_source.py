@@ -13,7 +13,7 @@ import pytest
 from sandberth.core.resources import Resources
 from sandberth.kube.api.errors import ApiError, Unreachable
 from sandberth.kube.resources.pods import PodFacts
-from sandberth.reporter.kubelet import KubeletError, KubeletPods
+from sandberth.reporter.kubelet import KubeletError, KubeletPods, KubeletUsage
 from sandberth.reporter.kubelet_source import KubeletReporter
 from sandberth.reporter.settings import KubeletSettings, UsageSource
 from tests.unit.pods import a_pod
@@ -38,6 +38,7 @@ class KubeletFake:
         # `runs` holds the UIDs of the Pods with running containers, which may be missing from the kubelet's Pod list.
         self.runs: set[str] = set()
         self.asked_what_runs = 0
+        self.pod_memory: dict[str, int] = {}
 
     async def running(self) -> frozenset[str]:
         self.asked_what_runs += 1
@@ -53,11 +54,11 @@ class KubeletFake:
             raise self.faults.pop(0)
         return KubeletPods(self.held, self.unreadable)
 
-    async def usage(self) -> Resources | None:
+    async def usage(self) -> KubeletUsage | None:
         await asyncio.sleep(0)
         if self.stats_fault is not None:
             raise self.stats_fault
-        return self.used
+        return self.used and KubeletUsage(self.used, self.pod_memory)
 
 
 class Harness:
@@ -144,6 +145,18 @@ async def test_node_report_lists_a_force_deleted_sandbox_pod_while_its_container
     assert await listed() == []
     assert await listed() == []
     assert harness.kubelet.asked_what_runs == 3
+
+
+async def test_report_has_the_memory_of_each_sandbox_also_if_its_pod_has_just_vanished() -> None:
+    harness = Harness()
+    box, other = harness.kubelet.held[0], a_pod(uid="other", attempt_id=None, owner_uid=None)
+    harness.kubelet.pod_memory = {box.uid: 5 * MIB, other.uid: 7 * MIB}
+
+    for held in [(box, other), (other,)]:
+        harness.kubelet.held = held
+        await harness.tick()
+
+        assert harness.server.report["sandboxMemory"] == {"box-uid.1": 5 * MIB}
 
 
 async def test_reporter_keeps_counting_running_pods_that_a_restarted_kubelet_does_not_list_yet() -> None:

@@ -1,6 +1,6 @@
 """`sandberth explain`: shows why a Sandbox or Pod is on its node, and where a Sandbox would be placed now."""
 
-from dataclasses import asdict
+from dataclasses import asdict, astuple
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -14,13 +14,13 @@ from sandberth.cli.inspection.querying import query_snapshot
 from sandberth.cli.inspection.what_if import example, obstacle_entry, print_starts, starts_entry
 from sandberth.cli.sandboxes.listing import QUALIFIED, name_of
 from sandberth.core.nodes.constraints import Rejection
-from sandberth.core.quantity import format_cpu
+from sandberth.core.quantity import bytes_text, format_bytes, format_cpu
 from sandberth.core.wording import counted
 from sandberth.kube import names
 
 if TYPE_CHECKING:
     from sandberth.cli.inspection.analysis.clustersnapshot import ClusterSnapshot
-    from sandberth.cli.inspection.analysis.explanation import Explanation, Now
+    from sandberth.cli.inspection.analysis.explanation import Explanation, MemoryUse, Now
     from sandberth.cli.inspection.analysis.podexplanation import PodExplanation
     from sandberth.kube.api.client import Client
     from sandberth.kube.resources.sandbox import Decision
@@ -130,6 +130,9 @@ def _print(snapshot: "ClusterSnapshot", answer: "Explanation", *, wide: bool) ->
     where = f" on {status.node_name}" if status.node_name else ""
     typer.echo(printable(f"Sandbox {sandbox.namespace}/{sandbox.name}: {status.phase or 'new'}{where}"))
     _print_conditions(answer)
+    if (memory := answer.memory) is not None:
+        used, reserved, limit = map(bytes_text, astuple(memory))
+        typer.echo(f"\nMemory at the last report: it used {used}, with {reserved} reserved and a limit of {limit}.")
     if (unbound := answer.unbound) is not None:
         typer.echo(f"\nIts Pod has no node, and {unbound.waits_for}.")
         typer.echo(printable(f"  {unbound.autoscaler.message}."))
@@ -253,9 +256,15 @@ def _document(answer: "Explanation") -> dict[str, Any]:
         "conditions": [{**each.to_api(), "inWords": in_words(each, status.phase)} for each in status.conditions],
         "recorded": None if status.placement is None else status.placement.to_api(),
         "start": None if answer.start is None else {"warm": bool(answer.start.pool), **asdict(answer.start)},
+        "memory": None if answer.memory is None else _memory_entry(answer.memory),
         "unboundPod": unbound and {"schedulerName": unbound.scheduler_name, "autoscaler": asdict(unbound.autoscaler)},
         "now": None if now is None else _now_entry(now),
     }
+
+
+def _memory_entry(memory: "MemoryUse") -> dict[str, str]:
+    used, reserved, limit = map(format_bytes, astuple(memory))
+    return {"used": used, "reserved": reserved, "limit": limit}
 
 
 def _now_entry(now: "Now") -> dict[str, Any]:

@@ -34,6 +34,7 @@ def allocation_of(pod: PodFacts, *, is_old: bool = False) -> PodAllocation:
         starting=own and pod.phase == "Pending",
         by_extender=pod.by_extender,
         is_old=is_old,
+        namespace=pod.namespace,
     )
 
 
@@ -77,6 +78,7 @@ def report_of(history: str, report: StoredReport) -> Report:
         allocated=_resources("allocated", report.allocated),
         used=None if report.used is None else _resources("used", report.used),
         sandboxes=sandboxes,
+        sandbox_memory=report.sandbox_memory,
     )
 
 

@@ -226,12 +226,7 @@ class EventHandlers:
         if new is None or new.terminal:
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif pod.node_name:
-            began = moment(pod.started_at) if old is None else None
-            is_old = (
-                began is not None
-                and self._state.wall_s() - began.timestamp() > YOUNG_SECONDS + DEFAULT_INTERVAL_SECONDS
-            )
-            ledger.pod_observed(allocation_of(pod, is_old=is_old))
+            ledger.pod_observed(allocation_of(pod, is_old=old is None and self._has_long_been_in_use(pod)))
         # This unbound Pod does not belong to a Sandbox and may have lost its `nominatedNodeName`, so release the
         # capacity that was counted for it on the nominated node.
         elif old is not None and old.owner_uid is None:
@@ -241,6 +236,12 @@ class EventHandlers:
         self._apply_evidence(old, new, pod)
         ledger.pods_passed(self._state.stores.pods.resource_version)
         self._state.warm.apply_pod(old, new)
+
+    def _has_long_been_in_use(self, pod: PodFacts) -> bool:
+        since = moment(pod.started_at if pod.claimed is None else pod.claimed.at)
+        if since is None:
+            return False
+        return self._state.wall_s() - since.timestamp() > YOUNG_SECONDS + DEFAULT_INTERVAL_SECONDS
 
     def _apply_nomination(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if (nomination := nomination_of(new)) is not None:

@@ -5,7 +5,7 @@ format them; this module takes a tenth of that.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from sandberth.control.nodes.capacities import schedulable_reason
@@ -143,15 +143,18 @@ NODE_METRICS: Final = (
 )
 
 
-def exposition(fleet: Fleet, now_s: float, parameters: Parameters) -> str:
+def exposition(fleet: Fleet, now_s: float, parameters: Parameters, *, is_standby: bool = False) -> str:
     samples = [
-        (f'{{node="{_escaped(node.facts.name)}"}}', _sample(node, now_s, parameters)) for node in fleet.nodes.values()
+        (f'{{node="{_escaped(node.facts.name)}"}}', _sample(node, now_s, parameters, is_standby=is_standby))
+        for node in fleet.nodes.values()
     ]
     return "".join(line for metric in NODE_METRICS for line in _lines(metric, samples))
 
 
-def _sample(node: Node, now_s: float, parameters: Parameters) -> NodeSample:
+def _sample(node: Node, now_s: float, parameters: Parameters, *, is_standby: bool) -> NodeSample:
     account = node.account
+    if is_standby:  # Only the leader keeps these sums, as it creates and deletes Pods.
+        account = replace(account, optimistic=account.rebuilt_optimistic_sums())
     accounted = account.accounted(parameters.mode, now_s)
     return NodeSample(node, account, accounted, account.unconfirmed_size(), now_s, parameters.overcommit_percent)
 

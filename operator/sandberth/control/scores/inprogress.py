@@ -28,7 +28,7 @@ class InProgress:
         if len(self._versions) >= _MOST_PODS:
             self.remove(next(iter(self._versions)))
         self._versions[pod.uid] = pod.resource_version
-        self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests)
+        self._state.ledger.reserve(_attempt_id(pod.uid), node_uid, pod.nominal, pod.requests, pod.namespace)
 
     def remove(self, uid: str) -> None:
         if self._versions.pop(uid, None) is not None:

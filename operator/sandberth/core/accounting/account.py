@@ -9,9 +9,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from math import inf
+from types import MappingProxyType
 from typing import NamedTuple
 
 from sandberth.core.accounting.modes import AccountingMode, corrected_sum
+from sandberth.core.accounting.shares import Shares
 from sandberth.core.nodes.facts import Allocatable
 from sandberth.core.nodes.report import Freshness, Report
 from sandberth.core.resources import ANY_ADDRESS, ZERO, Requests, Resources
@@ -21,6 +23,11 @@ LISTINGS_THAT_MAKE_A_ZOMBIE = 3
 NOTHING_ALLOCATABLE = Allocatable()
 # The score counts a sandbox with at least this much CPU, as kube-scheduler does, so that each makes its node fuller.
 LEAST_SCORED_CPU = 100
+
+
+def expected_use(reserved: int, burst: int, share: float) -> int:
+    """Return the memory of a young Sandbox that may use `burst` more than it reserves."""
+    return min(round(share * reserved), reserved + burst)
 
 
 class AllocationState(Enum):
@@ -67,8 +74,27 @@ class Allocation:
     optimistically_removed: bool = False
     warm: bool = False  # A warm Pod belongs to a pool, and no Sandbox has claimed it.
     by_extender: bool = False  # The Pod belongs to the scheduler that asks the extender.
+    # `usage.py` explains the rest.
+    namespace: str = ""
     running_since_s: float = inf  # When a measurement first included it.
-    settled: bool = False  # See `usage.py`.
+    settled: bool = False
+    used_memory: int = 0
+    memory_share: float = 1.0
+
+    @property
+    def memory_limit(self) -> int:
+        return self.nominal.memory_bytes + self.requests.memory_burst_bytes
+
+    @property
+    def is_young(self) -> bool:
+        return not self.settled and not self.warm
+
+    @property
+    def estimated_memory(self) -> int:
+        if not self.is_young:
+            return self.used_memory
+        expected = expected_use(self.nominal.memory_bytes, self.requests.memory_burst_bytes, self.memory_share)
+        return max(self.used_memory, expected)
 
     @property
     def create_is_unanswered(self) -> bool:
@@ -171,22 +197,6 @@ class OptimisticSums:
     delta_memory: int = 0
 
 
-@dataclass(slots=True)
-class AgeSums:
-    """Adds up the memory that settled and young Sandboxes reserve, and how much more the young ones may use."""
-
-    settled: int = 0
-    young: int = 0
-    young_burst: int = 0
-
-    def count(self, allocation: Allocation, sign: int) -> None:
-        if allocation.settled:
-            self.settled += sign * allocation.nominal.memory_bytes
-        else:
-            self.young += sign * allocation.nominal.memory_bytes
-            self.young_burst += sign * allocation.requests.memory_burst_bytes
-
-
 class Measurement(NamedTuple):
     """Holds the last usage that a node has reported, and what `usage.py` has concluded from it."""
 
@@ -195,10 +205,9 @@ class Measurement(NamedTuple):
     counts_until_s: float = -inf
     active_cpu: int = 0  # What the node held then, without warm Pods.
     cpu_share: float = 0.0
-    memory_share: float = 1.0
-    rest: float = 0.0
-    known_rest: float | None = None  # The rest when no Sandbox was young.
-    background: int | None = None  # The memory in use when there was no Sandbox at all.
+    sandbox_memory: Mapping[str, int] = MappingProxyType({})  # By attempt ID.
+    other_memory: int = 0
+    shares: Shares = Shares()
 
 
 @dataclass(slots=True)
@@ -247,7 +256,7 @@ class Account:
     held_cpu: int = 0
     held_memory: int = 0
     burst_memory: int = 0  # How far the limits of Sandboxes and warm Pods exceed their requests.
-    ages: AgeSums = field(default_factory=AgeSums)
+    sandbox_memory: int = 0  # What Sandboxes and warm Pods are estimated to use.
     requested: RequestSums = field(default_factory=RequestSums)
     score: ScoreSums = field(default_factory=ScoreSums)
     optimistic: OptimisticSums = field(default_factory=OptimisticSums)
@@ -374,18 +383,39 @@ class Account:
     def set_warm(self, allocation: Allocation, *, warm: bool) -> None:
         self._count(allocation, -1)
         allocation.warm = warm
+        allocation.running_since_s = inf
+        allocation.settled = False
         self._count(allocation, 1)
 
-    def set_settled(self, allocation: Allocation) -> None:
-        self.ages.count(allocation, -1)
-        allocation.settled = True
-        self.ages.count(allocation, 1)
+    def set_memory(self, allocation: Allocation, *, used: int, settled: bool) -> None:
+        self.sandbox_memory -= allocation.estimated_memory
+        allocation.used_memory = used
+        allocation.settled = settled
+        self.sandbox_memory += allocation.estimated_memory
+
+    def set_memory_share(self, allocation: Allocation, share: float) -> None:
+        self.sandbox_memory -= allocation.estimated_memory
+        allocation.memory_share = share
+        self.sandbox_memory += allocation.estimated_memory
 
     def take_report(self, report: Report, now_s: float) -> None:
         """Replace the node's last report, and reset the count of creates and deletes since that report."""
         self.last_report.take(report, now_s)
         self.optimistic.delta_cpu = self.optimistic.delta_memory = 0
         self.last_report.score = replace(self.score)
+
+    def rebuilt_optimistic_sums(self) -> OptimisticSums:
+        """Return the sums for a process that did not make the creates and deletes, from Pods and the last report."""
+        report = self.report
+        sums = self.optimistic
+        if report is None:
+            return sums
+        if report.complete:
+            counted = sum((each.nominal for each in self.allocations.values() if each.counts_optimistically), ZERO)
+            delta = counted - sum(report.sandboxes.values(), ZERO)
+        else:
+            delta = self.held - Resources(sums.in_progress_cpu, sums.in_progress_memory) - report.allocated
+        return replace(sums, delta_cpu=delta.cpu_millicores, delta_memory=delta.memory_bytes)
 
     def finish_create(self, allocation: Allocation) -> None:
         """Count an allocation as created instead of in progress, unless its Pod is already deleted."""
@@ -438,11 +468,11 @@ class Account:
         if allocation.attempt_id is not None:
             self.score.count(allocation, sign)
             self.burst_memory += sign * allocation.requests.memory_burst_bytes
+            self.sandbox_memory += sign * allocation.estimated_memory
             if allocation.warm:
                 self.warm += sign
             else:
                 self.sandboxes += sign
-                self.ages.count(allocation, sign)
                 self.starting += sign if allocation.starting else 0
             if allocation.create_is_unanswered:
                 self._count_in_progress(allocation, sign)

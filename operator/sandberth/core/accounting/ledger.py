@@ -39,7 +39,7 @@ from sandberth.core.accounting.account import (
 from sandberth.core.accounting.usage import Usage
 from sandberth.core.errors import LedgerError
 from sandberth.core.nodes.report import Report
-from sandberth.core.resources import ZERO, Requests, Resources
+from sandberth.core.resources import Requests, Resources
 
 ABSENCES_THAT_END_A_TOMBSTONE = 2
 PLACEHOLDER_KEY_PREFIX = "reservation of "
@@ -57,6 +57,7 @@ class PodAllocation:
     starting: bool = False
     by_extender: bool = False
     is_old: bool = False  # It had long been running when this process first saw it.
+    namespace: str = ""
 
 
 class Ledger:
@@ -100,12 +101,15 @@ class Ledger:
         account = self._accounts.pop(node_uid, None)
         if account is None:
             return
+        self.usage.memory.forget(node_uid)
         if self._node_uids.get(account.node_name) == node_uid:
             del self._node_uids[account.node_name]
         if account.allocations:
             self._without_node.setdefault(account.node_name, {}).update(account.allocations)
 
-    def reserve(self, attempt_id: str, node_uid: str, nominal: Resources, requests: Requests) -> None:
+    def reserve(
+        self, attempt_id: str, node_uid: str, nominal: Resources, requests: Requests, namespace: str = ""
+    ) -> None:
         """Hold capacity for an attempt before the request to create its Pod is sent.
 
         Raises LedgerError if the attempt has an allocation on another node.
@@ -118,7 +122,7 @@ class Ledger:
             raise LedgerError(f"attempt {attempt_id} holds capacity on {existing.node_name} already")
         tombstone = account.tombstones.get(attempt_id)
         ended_pod_uid = None if tombstone is None else tombstone.pod_uid
-        self._add_reservation(attempt_id, Reservation(account.node_name, nominal, requests), ended_pod_uid)
+        self._add_reservation(attempt_id, Reservation(account.node_name, nominal, requests), ended_pod_uid, namespace)
 
     def release(self, attempt_id: str) -> None:
         """Free an attempt's reservation after the API server rejected its Pod, unless the attempt already has a Pod.
@@ -221,7 +225,12 @@ class Ledger:
         self.pod_ended(pod.pod_uid, former.attempt_id, former.node_name)
         self.pod_observed(pod)
         claimed = self._pods[pod.pod_uid]
-        if claimed.counts_optimistically and (account := self._account_of(claimed)) is not None:
+        account = self._account_of(claimed)
+        if account is None:
+            return
+        if claimed.attempt_id is not None:
+            account.set_memory(claimed, used=max(claimed.used_memory, former.used_memory), settled=False)
+        if claimed.counts_optimistically:
             account.optimistic_add(claimed.nominal)
 
     def pods_passed(self, resource_version: int) -> None:
@@ -253,20 +262,13 @@ class Ledger:
     def rebuild_optimistic_sums(self) -> None:
         """Rebuild the optimistic accounting of a new leader, by comparing each node's Pods with its last report."""
         for account in self._accounts.values():
-            report, sums = account.report, account.optimistic
-            if report is None:
-                continue
-            if report.complete:
-                counted = sum(
-                    (each.nominal for each in account.allocations.values() if each.counts_optimistically), ZERO
-                )
-                delta = counted - sum(report.sandboxes.values(), ZERO)
-            else:
-                delta = account.held - Resources(sums.in_progress_cpu, sums.in_progress_memory) - report.allocated
-            account.optimistic_add(delta - Resources(sums.delta_cpu, sums.delta_memory))
-            # The report may have been applied before the Pods were known.
-            account.last_report.score = replace(account.score)
-            self.usage.measure(account, report, account.last_report.seen_at_s)
+            if account.report is not None:
+                account.optimistic = account.rebuilt_optimistic_sums()
+                # The report may have been applied before the Pods were known.
+                account.last_report.score = replace(account.score)
+                self.usage.measure(account, account.report, account.last_report.seen_at_s)
+        for account in self._accounts.values():
+            self.usage.renew_expectations(account)
 
     def _apply_listing(self, account: Account, report: Report) -> None:
         reported_only: dict[str, Resources] = {}
@@ -318,6 +320,7 @@ class Ledger:
             key = attempt_id or pod.pod_uid
             allocation = Allocation(key, attempt_id, pod.node_name, pod.nominal, pod.requests, pod.starting, state)
             allocation.by_extender = pod.by_extender
+            allocation.namespace = pod.namespace
             allocation.running_since_s = -inf if pod.is_old else inf
             if attempt_id is not None:
                 self._attempts[attempt_id] = allocation
@@ -354,6 +357,7 @@ class Ledger:
             return
         if allocation.attempt_id is not None:
             account.remove_tombstone(allocation.attempt_id)
+            self.usage.prepare(account, allocation)
         account.add(allocation)
 
     def _remove_from_node(self, allocation: Allocation) -> None:
@@ -414,14 +418,18 @@ class Ledger:
     def _revert_to_reservation(self, allocation: Allocation, reservation: Reservation) -> None:
         """Remove the Pod from an attempt whose create request is unanswered, and restore its reservation."""
         self._delete_allocation(allocation)
-        self._add_reservation(allocation.key, reservation, allocation.pod_uid)
+        self._add_reservation(allocation.key, reservation, allocation.pod_uid, allocation.namespace)
         if allocation.node_name != reservation.node_name:
             self._attempts[allocation.key].ended_on_other_node = True
             self._add_tombstone(allocation.key, allocation.node_name, allocation.pod_uid)
 
-    def _add_reservation(self, attempt_id: str, reservation: Reservation, ended_pod_uid: str | None) -> None:
+    def _add_reservation(
+        self, attempt_id: str, reservation: Reservation, ended_pod_uid: str | None, namespace: str
+    ) -> None:
         allocation = Allocation(attempt_id, attempt_id, *reservation, starting=True, state=AllocationState.RESERVED)
-        allocation.reservation, allocation.ended_pod_uid = reservation, ended_pod_uid
+        allocation.reservation = reservation
+        allocation.ended_pod_uid = ended_pod_uid
+        allocation.namespace = namespace
         self._attempts[attempt_id] = allocation
         self._add_to_node(allocation)
 

@@ -1,136 +1,178 @@
 """Estimates what a node will use, from its last measurement and from the Sandboxes that it holds now.
 
-A measurement is seconds old when it arrives, and an agent idles before it works. So a Sandbox is young until a report
-has seen it run for a minute, and counts with at least the memory that it reserves. After that it is settled, and the
-measurement speaks for it. Warm Pods are idle, and add nothing until they are claimed.
+    memory = what was measured
+             - what the Sandboxes used that have ended since
+             + what each young Sandbox still lacks to its expected use
 
-    memory = rest + share x settled reservations + max(1, share) x young reservations
-    CPU    = measured + share x (sizes now - sizes then)
+An agent idles before it works, so a Sandbox is young until reports have seen it run for a minute. It is expected to
+use its reservation, or more if the settled Sandboxes of its namespace use more of theirs, up to its limit. Warm Pods
+are idle, and count only with what they were measured to use.
 
-The shares are learned from all nodes. The rest makes the sum agree with the measurement, without counting the young
-Sandboxes twice. A measurement counts for ten minutes, and a node without one counts by its reservations.
+    CPU = what was measured + share x (sizes now - sizes then)
+
+That share is learned from all nodes. A measurement counts for ten minutes, and a node without one counts by its
+reservations.
 """
 
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
 
-from sandberth.core.accounting.account import Account, Measurement
+from sandberth.core.accounting.account import Account, Allocation, Measurement, expected_use
+from sandberth.core.accounting.shares import NodeSums, Shares
 from sandberth.core.nodes.report import Report
-from sandberth.core.resources import Resources
 
 YOUNG_SECONDS = 60.0
 KEPT_SECONDS = 600.0
 _WEIGHT_OF_THE_NEWEST = 0.05
-_MOST_MEMORY_SHARE = 4.0
-_MOST_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that has allocated more times the node's CPU.
+_MAX_PLAUSIBLE_OVERCOMMIT = 100  # Nothing is learned from a report that has allocated more times the node's CPU.
 
 
 def expected_cpu(account: Account, now_s: float, share: float = 0.0) -> float:
     """Return a node's CPU usage in millicores, if Sandboxes use this share of their size."""
-    last, active = account.measurement, account.held_cpu + account.reported_only_cpu - account.score.warm_cpu
+    last = account.measurement
+    active = account.held_cpu + account.reported_only_cpu - account.score.warm_cpu
     if now_s > last.counts_until_s:
         return share * active
     return max(0.0, last.used.cpu_millicores + share * (active - last.active_cpu))
 
 
-def expected_memory(account: Account, now_s: float, reserved: int = 0, burst: int = 0) -> int:
+def expected_memory(account: Account, now_s: float, reserved: int = 0, burst: int = 0, namespace: str = "") -> int:
     """Return a node's memory use, with one more Sandbox that reserves so much and may use `burst` more."""
-    last, ages = account.measurement, account.ages
+    last = account.measurement
     if now_s > last.counts_until_s:
         return account.held_memory + account.reported_only_memory - account.score.warm_memory + reserved
-    young = _young_use(
-        ages.young + account.reported_only_memory + reserved, ages.young_burst + burst, last.memory_share
-    )
-    return round(max(0.0, last.rest + last.memory_share * ages.settled) + young)
-
-
-def _young_use(reserved: int, burst: int, share: float) -> float:
-    return min(max(1.0, share) * reserved, reserved + burst)
+    # The account's sum has each Sandbox once, with the larger of its measured and its expected use.
+    total = last.other_memory + account.sandbox_memory
+    for attempt_id, size in account.reported_only.items():
+        total += max(size.memory_bytes, last.sandbox_memory.get(attempt_id, 0))
+    if not burst:
+        return total + reserved
+    return total + expected_use(reserved, burst, last.shares.of(namespace, account.node_uid))
 
 
 @dataclass(slots=True)
-class _Share:
+class _CpuShare:
     """Averages use and size separately, so that a nearly empty node has little weight."""
 
     used: float = 0.0
     size: float = 0.0
-    learned_s: float = -inf
 
     def value(self, default: float = 1.0) -> float:
         return self.used / self.size if self.size else default
 
-    def learn(self, share: float, size: float, now_s: float) -> None:
+    def learn(self, share: float, size: float) -> None:
         self.used += _WEIGHT_OF_THE_NEWEST * (max(0.0, share) * size - self.used)
         self.size += _WEIGHT_OF_THE_NEWEST * (size - self.size)
-        self.learned_s = now_s
 
 
 class Usage:
-    """Takes in measurements. All nodes share what is learned, because they get the same mix of Sandboxes."""
+    """Takes in the measurements of all nodes."""
 
     def __init__(self) -> None:
-        self.cpu, self._memory = _Share(), _Share()
+        self.cpu = _CpuShare()
+        self.memory = Shares()
         self.fresh_until_s = -inf  # After this time no node has a fresh measurement.
 
     def measure(self, account: Account, report: Report, now_s: float) -> None:
         if report.used is None:
             account.measurement = account.measurement._replace(fresh_until_s=-inf)
             return
-        last, used = account.measurement, report.used.memory_bytes
-        young, young_burst = _settle(account, report, now_s)
-        settled = account.ages.settled
-        # An old sample can still include Sandboxes that have just ended.
-        is_empty = (report.complete or account.allocations) and not (young or settled or account.tombstones)
-        background = used if is_empty else last.background
-        others = account.others.memory if background is None else background
-        self._learn(account, report, Resources(report.used.cpu_millicores, used - others), young, now_s)
-        # How much of this the young Sandboxes use is unknown, so it is divided as it was when there were none.
-        unexplained = used - (share := self._memory.value()) * settled
-        known_rest = (
-            min(unexplained, max(0.0, others if last.known_rest is None else last.known_rest)) if young else unexplained
-        )
+        self._learn_cpu_share(account, report, report.used.cpu_millicores)
+        by_sandbox = _memory_by_sandbox(account, report, report.used.memory_bytes)
         fresh_until_s = now_s + report.usage_expires_after_seconds
+        self.fresh_until_s = max(self.fresh_until_s, fresh_until_s)
         account.measurement = Measurement(
             used=report.used,
             fresh_until_s=fresh_until_s,
             counts_until_s=max(fresh_until_s, now_s + KEPT_SECONDS),
             active_cpu=_held_cpu_at(report, account) - account.score.warm_cpu,
             cpu_share=self.cpu.value(default=0.0),
-            memory_share=share,
-            rest=max(known_rest, unexplained - _young_use(young, young_burst, share)),
-            known_rest=known_rest,
-            background=background,
+            sandbox_memory=by_sandbox,
+            other_memory=report.used.memory_bytes - sum(by_sandbox.values()),
+            shares=self.memory,
         )
-        self.fresh_until_s = max(self.fresh_until_s, fresh_until_s)
+        for each in _sandboxes(account):
+            # A Pod that was claimed just now is still listed under its pool's ID, and keeps what it had there.
+            if each.key in by_sandbox or _is_listed(each, report):
+                account.set_memory(each, used=by_sandbox.get(each.key, 0), settled=_has_settled(each, report, now_s))
+        self.memory.replace(account.node_uid, _sums_of_the_settled(account), now_s)
+        self.renew_expectations(account)
 
-    def _learn(self, account: Account, report: Report, used: Resources, young: int, now_s: float) -> None:
-        """Each share is capped, so that one wrong report cannot outweigh the others for hours."""
-        if now_s - self._memory.learned_s > KEPT_SECONDS:
-            self._memory = _Share()  # Short jobs never settle, so they could not correct what others have left.
-        if report.allocated.cpu_millicores > _MOST_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
+    def renew_expectations(self, account: Account) -> None:
+        for each in _sandboxes(account):
+            if not each.settled:
+                account.set_memory_share(each, self.memory.of(each.namespace, account.node_uid))
+
+    def prepare(self, account: Account, allocation: Allocation) -> None:
+        """Give an allocation that is about to be added what is known of its use."""
+        measured = account.measurement.sandbox_memory
+        allocation.used_memory = measured.get(allocation.key, allocation.used_memory)
+        allocation.memory_share = self.memory.of(allocation.namespace, account.node_uid)
+
+    def _learn_cpu_share(self, account: Account, report: Report, used_cpu: int) -> None:
+        """The share is capped, so that one wrong report cannot outweigh the others for hours."""
+        if report.allocated.cpu_millicores > _MAX_PLAUSIBLE_OVERCOMMIT * account.allocatable.cpu_millicores:
             return
-        active_cpu, settled = report.allocated.cpu_millicores - account.score.warm_cpu, account.ages.settled
+        active_cpu = report.allocated.cpu_millicores - account.score.warm_cpu
         if active_cpu > 0 and len(report.sandboxes) > account.warm:
-            self.cpu.learn(min(1.0, used.cpu_millicores / active_cpu), active_cpu, now_s)
-        if settled:
-            most = min(_MOST_MEMORY_SHARE, 1 + account.burst_memory / (settled + young))
-            self._memory.learn(min(most, used.memory_bytes / (settled + young)), settled, now_s)
+            self.cpu.learn(min(1.0, used_cpu / active_cpu), active_cpu)
 
 
-def _settle(account: Account, report: Report, now_s: float) -> tuple[int, int]:
-    """Settle the Sandboxes that have run long enough. Return what the report's other ones reserve, and their burst."""
-    young = sum(size.memory_bytes for key, size in report.sandboxes.items() if key not in account.allocations)
-    burst = 0
-    for each in account.allocations.values():
-        if each.attempt_id is None or each.settled or each.starting or each.warm:
-            continue
-        if each.attempt_id in report.sandboxes or not report.complete:
-            each.running_since_s = min(each.running_since_s, now_s)
-            if now_s - each.running_since_s >= YOUNG_SECONDS:
-                account.set_settled(each)
-            else:
-                young, burst = young + each.nominal.memory_bytes, burst + each.requests.memory_burst_bytes
-    return young, burst
+def _sandboxes(account: Account) -> Iterator[Allocation]:
+    return (each for each in account.allocations.values() if each.attempt_id is not None)
+
+
+def _is_listed(allocation: Allocation, report: Report) -> bool:
+    if report.complete:
+        return allocation.key in report.sandboxes
+    return allocation.is_observed
+
+
+def _has_settled(allocation: Allocation, report: Report, now_s: float) -> bool:
+    if allocation.starting or allocation.warm or not _is_listed(allocation, report):
+        return allocation.settled
+    allocation.running_since_s = min(allocation.running_since_s, now_s)
+    return now_s - allocation.running_since_s >= YOUNG_SECONDS
+
+
+def _memory_by_sandbox(account: Account, report: Report, total: int) -> Mapping[str, int]:
+    """Return each Sandbox's part of a node's measured memory. The parts never exceed the total."""
+    if report.sandbox_memory is None:
+        return _divided(account, report, total)
+    claimed = sum(report.sandbox_memory.values())
+    if claimed <= total:
+        return report.sandbox_memory
+    return {attempt_id: used * total // claimed for attempt_id, used in report.sandbox_memory.items()}
+
+
+def _divided(account: Account, report: Report, total: int) -> dict[str, int]:
+    """For a report without figures, divide what the other Pods' requests leave among the Sandboxes, by reservation."""
+    if report.complete:
+        reserved = {attempt_id: size.memory_bytes for attempt_id, size in report.sandboxes.items()}
+        allocated = report.allocated.memory_bytes
+    else:
+        reserved = {each.key: each.nominal.memory_bytes for each in _sandboxes(account) if each.is_observed}
+        allocated = account.others.memory + sum(reserved.values())
+    for each in _sandboxes(account):
+        if each.warm:
+            reserved.pop(each.key, None)
+    all_reserved = sum(reserved.values())
+    left = max(0, total - max(0, allocated - all_reserved))
+    parts = {attempt_id: left * size // all_reserved for attempt_id, size in reserved.items() if size}
+    for attempt_id in parts.keys() & account.allocations.keys():
+        parts[attempt_id] = min(parts[attempt_id], account.allocations[attempt_id].memory_limit)
+    return parts
+
+
+def _sums_of_the_settled(account: Account) -> NodeSums:
+    sums = NodeSums(Counter(), Counter(), account.measurement.counts_until_s)
+    for each in _sandboxes(account):
+        if each.settled and each.nominal.memory_bytes:
+            sums.used[each.namespace] += min(each.used_memory, each.memory_limit)
+            sums.reserved[each.namespace] += each.nominal.memory_bytes
+    return sums
 
 
 def _held_cpu_at(report: Report, account: Account) -> int:
@@ -141,5 +183,5 @@ def _held_cpu_at(report: Report, account: Account) -> int:
     """
     if not report.complete:
         return account.reconciled.cpu_millicores
-    ours = sum(item.nominal.cpu_millicores for item in account.allocations.values() if item.attempt_id is not None)
+    ours = sum(each.nominal.cpu_millicores for each in _sandboxes(account))
     return account.held_cpu - ours + sum(size.cpu_millicores for size in report.sandboxes.values())

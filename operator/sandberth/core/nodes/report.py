@@ -37,6 +37,8 @@ class Report:
     used: Resources | None = None
     # The size of each sandbox on the node, by attempt ID.
     sandboxes: Mapping[str, Resources] = field(default_factory=dict)
+    # The part of the used memory that each one has, if the reporter can tell. Some may have ended since.
+    sandbox_memory: Mapping[str, int] | None = None
 
     @property
     def version(self) -> tuple[int, int]:

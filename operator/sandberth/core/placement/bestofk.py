@@ -46,7 +46,7 @@ def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
     """4. Reserve, so that the next decision counts this Sandbox. Return whether the node had its images."""
     ledger, requirements = request.fleet.ledger, request.requirements
     requests = requirements.requests_at(node.overcommit_percent(request.parameters.overcommit_percent))
-    ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests)
+    ledger.reserve(attempt_id, node.facts.uid, requirements.nominal, requests, requirements.namespace)
     if requirements.warm:
         ledger.set_warm(attempt_id, warm=True)
     return expect_pod(request, node)

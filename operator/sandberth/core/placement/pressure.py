@@ -43,7 +43,8 @@ def lacks_unused_memory(node: Node, requirements: Requirements, parameters: Para
 
 
 def memory_with(node: Node, added: Requirements, now_s: float) -> int:
-    return expected_memory(node.account, now_s, added.nominal.memory_bytes, added.requests.memory_burst_bytes)
+    burst = added.requests.memory_burst_bytes
+    return expected_memory(node.account, now_s, added.nominal.memory_bytes, burst, added.namespace)
 
 
 def busy_cpu(node: Node, parameters: Parameters, now_s: float) -> float:

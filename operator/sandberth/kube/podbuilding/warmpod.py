@@ -1,5 +1,6 @@
 """Builds the Pod of a pool, and the patches that hand it to a Sandbox."""
 
+from datetime import datetime
 from typing import Any
 
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
@@ -18,6 +19,7 @@ from sandberth.kube.podbuilding.building import (
     pod_metadata,
     with_protection,
 )
+from sandberth.kube.resources.objects import rfc3339
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 from sandberth.kube.resources.sandboxpool import SandboxPool
@@ -100,12 +102,13 @@ def program_of(sandbox: Sandbox, *, is_non_root: bool = False) -> str:
     return launcher.encode_program(base_pod_spec(spec)["containers"][0], ("HOME",) if has_default_home else ())
 
 
-def claim_patch(sandbox: Sandbox, attempt: int, pod: PodFacts) -> dict[str, Any]:
+def claim_patch(sandbox: Sandbox, attempt: int, pod: PodFacts, now: datetime) -> dict[str, Any]:
     """Return the merge patch that hands this version of a warm Pod to a Sandbox. Raises launcher.ProgramError."""
     given = pod_metadata(sandbox)
     annotations = {
         **with_protection(given["annotations"]),
         names.CLAIMED_ANNOTATION: pod.uid,
+        names.CLAIMED_AT_ANNOTATION: rfc3339(now),
         names.GENERATION_ANNOTATION: str(sandbox.generation),
     }
     if pod.warm is not None and pod.warm.on_claim:

@@ -93,6 +93,7 @@ class Claimed(msgspec.Struct, frozen=True):
     sandbox_name: str
     pool_name: str
     needs_resync: bool
+    at: str | None = None  # Earlier releases did not record it.
 
 
 class Unbound(msgspec.Struct, frozen=True):
@@ -382,7 +383,12 @@ def _controller(metadata: Metadata, spec: PodSpec) -> tuple[str | None, Warm | N
     if owner.kind != names.SANDBOX_KIND:
         return None, None, None
     if annotations.get(names.CLAIMED_ANNOTATION) == metadata.uid:
-        claimed = Claimed(owner.name, labels.get(names.POOL_LABEL, ""), names.RESYNC_ANNOTATION in annotations)
+        claimed = Claimed(
+            sandbox_name=owner.name,
+            pool_name=labels.get(names.POOL_LABEL, ""),
+            needs_resync=names.RESYNC_ANNOTATION in annotations,
+            at=annotations.get(names.CLAIMED_AT_ANNOTATION),
+        )
         return owner.uid, None, claimed
     # A Pod that started cold has its Sandbox's name. With another name, somebody has copied the Pod along with its
     # owner reference, and the copy must not count as the Sandbox's Pod.

@@ -84,7 +84,8 @@ class _Sandbox(NamedTuple):
 class _Node:
     name: str
     running: dict[str, _Sandbox] = field(default_factory=dict)
-    used_bytes: deque[int] = field(default_factory=lambda: deque([0], _OLDEST_SAMPLE_SECONDS))  # Of the last seconds.
+    # The samples of each of the last seconds, by attempt ID.
+    samples: deque[dict[str, float]] = field(default_factory=lambda: deque([{}], _OLDEST_SAMPLE_SECONDS))
     opens_at_s: int = 0
 
 
@@ -118,7 +119,7 @@ class _Replay:
             millicores = round(1000 * settings.node_cpu[index % len(settings.node_cpu)])
             allocatable = Allocatable(millicores, memory.node_bytes, 0, MANY_PODS)
             self._fleet.observe_node(NodeFacts(node.name, node.name, {}, (), True, False, allocatable))
-            self._report(node, 0, 0)
+            self._report(node, 0, {})
 
     def run(self, number: int) -> None:
         seed = f"{self._settings.seed}/{number}"
@@ -129,7 +130,7 @@ class _Replay:
                     break
             for index, node in enumerate(self._nodes.values()):
                 if (now_s + index * _REPORT_SECONDS // len(self._nodes)) % _REPORT_SECONDS == 0:
-                    self._report(node, now_s, rng.choice(node.used_bytes))
+                    self._report(node, now_s, rng.choice(node.samples))
                 self._advance(node, now_s)
 
     def _backlog(self, rng: Random) -> Iterator[_Task]:
@@ -175,7 +176,7 @@ class _Replay:
             node.opens_at_s = now_s + _CLOSED_SECONDS
         if node.opens_at_s - now_s in {0, _CLOSED_SECONDS}:
             self._fleet.observe_node(replace(self._fleet.nodes[node.name].facts, cordoned=now_s < node.opens_at_s))
-        node.used_bytes.append(used_bytes)
+        node.samples.append(samples)
         tally = self._tally
         tally.node_seconds += 1
         tally.sandbox_seconds += len(samples)
@@ -186,8 +187,9 @@ class _Replay:
         self._fleet.ledger.pod_ended(node.running.pop(attempt_id).pod.pod_uid, attempt_id, node.name)
         self._tally.outcomes[outcome] += 1
 
-    def _report(self, node: _Node, now_s: int, used_bytes: int) -> None:
+    def _report(self, node: _Node, now_s: int, samples: dict[str, float]) -> None:
         running = len(node.running)
+        by_sandbox = {attempt_id: round(sample * self._bytes_per_sample) for attempt_id, sample in samples.items()}
         report = Report(
             history=node.name,
             epoch=1,
@@ -195,8 +197,9 @@ class _Replay:
             node_uid=node.name,
             interval_seconds=_REPORT_SECONDS,
             allocated=Resources(running * _SIZE_MILLICORES, running * self._size.reserved_bytes),
-            used=Resources(running * _USED_MILLICORES, used_bytes),
+            used=Resources(running * _USED_MILLICORES, sum(by_sandbox.values())),
             sandboxes=dict.fromkeys(node.running, self._requirements.nominal),
+            sandbox_memory=by_sandbox,
         )
         self._fleet.accept_report(report, now_s)
 

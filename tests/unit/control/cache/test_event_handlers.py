@@ -1,6 +1,8 @@
 """Tests how changes of Pods reach the ledger, the images of nodes and the index of warm Pods."""
 
 import json
+from datetime import UTC, datetime
+from math import inf
 
 import pytest
 
@@ -9,6 +11,7 @@ from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.metrics import Metrics
 from sandberth.core.nodes.images import Presence, full_name
+from sandberth.kube.resources.pods import Claimed
 from tests.unit.control.pool_harness import POOL_UID, PoolHarness
 from tests.unit.fake_api import Harness
 from tests.unit.pods import a_failed_pod, a_pod, a_running_pod
@@ -135,3 +138,15 @@ async def test_warm_pod_chosen_by_two_sandboxes_becomes_available_again_only_whe
 
     warm.release("second")
     assert warm.ready(pool, pod.warm.digest) == {"node-a": {pod.uid: pod}}
+
+
+@pytest.mark.parametrize(("claimed_seconds_ago", "is_old"), [(5, False), (600, True), (None, False)])
+async def test_claimed_pod_that_is_seen_after_a_restart_is_as_old_as_its_claim(harness, claimed_seconds_ago, is_old):
+    def ago(seconds):
+        return seconds and datetime.fromtimestamp(harness.state.wall_s() - seconds, UTC).isoformat()
+
+    claimed = Claimed("box", "pool", needs_resync=False, at=ago(claimed_seconds_ago))
+
+    harness.state.stores.pods.observe(a_running_pod(node_name="node-a", started_at=ago(3600), claimed=claimed))
+
+    assert (harness.state.ledger.attempt("box-uid.1").running_since_s == -inf) == is_old

@@ -155,3 +155,14 @@ def test_metric_of_starting_sandboxes_does_not_count_warm_pods():
         fleet.ledger.pod_observed(a_pod(attempt_id, pod_uid=uid, node_name="a", starting=True))
 
     assert value_of(exposition(fleet, NOW_S, EXACT), "sandberth_node_starting_sandboxes", node="a") == 1
+
+
+def test_metrics_of_a_standby_count_unreported_pods_without_changing_its_ledger():
+    fleet = a_fleet(a_node("a"))
+    fleet.ledger.pod_observed(a_pod(node_name="a", nominal=a_size(2_000)))
+    optimistic = Parameters(mode=AccountingMode.OPTIMISTIC)
+
+    as_standby = exposition(fleet, NOW_S, optimistic, is_standby=True)
+
+    assert value_of(as_standby, "sandberth_node_accounted_cpu_cores", node="a") == 2
+    assert fleet.by_name("a").account.optimistic.delta_cpu == 0

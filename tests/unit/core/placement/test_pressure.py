@@ -34,11 +34,17 @@ def run(fleet, name, requirements, node="a", *, starting=False, warm=False, is_s
     fleet.ledger.set_warm(name, warm=warm)
 
 
-def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0):
+def report(fleet, node="a", *, used_gib=0.0, used_cpu=0, complete=True, age=0, figures=None):
     account = fleet.by_name(node).account
     listed = {each.attempt_id: each.nominal for each in account.allocations.values() if each.attempt_id and complete}
     used, sequence = None if used_gib is None else a_size(used_cpu, int(used_gib * GIB)), account.report.sequence + 1
-    fields = {"allocated": account.held, "used": used, "sandboxes": listed, "complete": complete}
+    fields = {
+        "allocated": account.held,
+        "used": used,
+        "sandboxes": listed,
+        "complete": complete,
+        "sandbox_memory": figures,
+    }
     fleet.accept_report(a_report(account.node_uid, sequence, **fields), NOW_S - age)
 
 
@@ -144,8 +150,9 @@ def test_sandbox_that_would_overcommit_a_node_waits_above_the_ceiling():
 
 
 @pytest.mark.parametrize("mode", [AccountingMode.OPTIMISTIC, AccountingMode.RECONCILED])
-def test_burst_stops_at_the_ceiling_and_an_ended_sandbox_takes_only_its_estimate_along(mode):
+def test_burst_stops_at_the_ceiling_and_an_ended_sandbox_takes_only_its_own_use_along(mode):
     fleet = overcommitted(5.5)
+    report(fleet, used_gib=5.5, figures={"first": GIB, "second": 9 * GIB // 2})
     fleet.ledger.pod_ended("first", "first", "a")
 
     assert len(fill(fleet, BURSTING, replace(ON, mode=mode))) == 3
@@ -155,12 +162,13 @@ def test_burst_stops_at_the_ceiling_and_an_ended_sandbox_takes_only_its_estimate
 @pytest.mark.parametrize(("age", "why"), [(59, Rejection.MEMORY_CEILING), (60, None)])
 def test_idle_sandbox_counts_with_its_reservation_until_it_has_run_for_a_minute(complete, age, why):
     fleet = fleet_of("a")
+    idle = {"used_gib": 6.5, "complete": complete, "figures": {"first": 0}}
     run(fleet, "first", BURSTING, starting=True)
-    report(fleet, used_gib=6.5, complete=complete, age=100)
+    report(fleet, **idle, age=100)
     run(fleet, "first", BURSTING)
-    report(fleet, used_gib=6.5, complete=complete, age=age)
+    report(fleet, **idle, age=age)
 
-    report(fleet, used_gib=6.5, complete=complete)
+    report(fleet, **idle)
 
     assert why_not(fleet) is why
 

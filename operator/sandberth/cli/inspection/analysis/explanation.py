@@ -62,6 +62,13 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True)
+class MemoryUse:
+    used_bytes: int
+    reserved_bytes: int
+    limit_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
 class Explanation:
     """A stored Sandbox and where it would be placed now. `waits` is true if the Sandbox still needs a node.
 
@@ -74,6 +81,7 @@ class Explanation:
     missing_right: ApiError | None = None
     start: Start | None = None  # How the Sandbox started (warm or cold), or None if it has no Pod.
     unbound: UnboundPod | None = None
+    memory: MemoryUse | None = None  # It is None unless the node's last report has a figure for the Sandbox.
 
 
 async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Explanation:
@@ -93,7 +101,9 @@ async def explain(snapshot: ClusterSnapshot, namespace: str, name: str) -> Expla
         # The Pod comes first, because a user who may read only this namespace cannot take the snapshot.
         unbound = await _unbound_pod(snapshot, sandbox) if waits else None
         await snapshot.take()
-        return Explanation(sandbox, waits, await now_of(snapshot, sandbox), None, _start(sandbox, snapshot), unbound)
+        memory = _memory_use(snapshot, sandbox)
+        now = await now_of(snapshot, sandbox)
+        return Explanation(sandbox, waits, now, None, _start(sandbox, snapshot), unbound, memory)
     except ApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
@@ -105,6 +115,17 @@ async def _unbound_pod(snapshot: ClusterSnapshot, sandbox: Sandbox) -> UnboundPo
     if pod is None or all(owner["uid"] != sandbox.uid for owner in pod["metadata"].get("ownerReferences") or ()):
         return None
     return await explain_unbound(snapshot.state.api.client, pod)
+
+
+def _memory_use(snapshot: ClusterSnapshot, sandbox: Sandbox) -> MemoryUse | None:
+    pod = snapshot.state.pod_of(sandbox.uid)
+    node = None if pod is None or pod.terminal else snapshot.fleet.by_name(pod.node_name)
+    report = None if node is None else node.account.report
+    if pod is None or report is None or report.sandbox_memory is None:
+        return None
+    used = report.sandbox_memory.get(pod.attempt_id or "")
+    reserved = pod.nominal.memory_bytes
+    return None if used is None else MemoryUse(used, reserved, reserved + pod.requests.memory_burst_bytes)
 
 
 def _start(sandbox: Sandbox, snapshot: ClusterSnapshot | None) -> Start | None:

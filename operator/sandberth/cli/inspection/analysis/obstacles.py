@@ -122,9 +122,10 @@ def _ceiling(node: Node, _requirements: Requirements, parameters: Parameters) ->
     account, total = node.account, node.facts.allocatable.memory_bytes
     used = expected_memory(account, account.last_report.seen_at_s)
     ceiling = total * parameters.memory_ceiling_percent // 100
+    young = sum(each.nominal.memory_bytes for each in account.allocations.values() if each.attempt_id and each.is_young)
 
     def text(formatted: Callable[[int], str]) -> str:
-        since = f", with {formatted(account.ages.young)} reserved by young Sandboxes" if account.ages.young else ""
+        since = f", with {formatted(young)} reserved by young Sandboxes" if young else ""
         return f"would use {formatted(used)} of memory{since}; its ceiling of {formatted(ceiling)} leaves no room"
 
     return Lack(used - ceiling, text(format_bytes), rounded_text=text(lambda amount: _BYTES.rounded(amount, total)))

@@ -9,6 +9,7 @@ A cold start of a Sandbox that matches a pool is recorded in the status first, o
 
 import logging
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
@@ -200,7 +201,8 @@ class Claims:
             return await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
         began_s = work.memory.claim.hand_over.start(pod.uid, work.now_s)
         try:
-            claimed = convert_pod(await state.api.patch_pod(pod, claim_patch(work.sandbox, work.stored_attempt, pod)))
+            patch = claim_patch(work.sandbox, work.stored_attempt, pod, datetime.fromtimestamp(state.wall_s(), UTC))
+            claimed = convert_pod(await state.api.patch_pod(pod, patch))
         except (ApiError, Unreachable, ProgramError) as error:
             is_final = isinstance(error, ProgramError) or (isinstance(error, ApiError) and error.is_definite_refusal)
             if is_final or work.now_s - began_s > _HAND_OVER_SECONDS:

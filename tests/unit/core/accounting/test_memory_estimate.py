@@ -1,0 +1,253 @@
+"""Tests what a node is expected to use when namespaces, pools and other Pods differ, with and without figures."""
+
+from dataclasses import replace
+from itertools import count
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from sandberth.core.accounting.modes import AccountingMode
+from sandberth.core.accounting.usage import expected_memory
+from sandberth.core.placement.eligibility import rejection
+from sandberth.core.placement.parameters import Parameters
+from sandberth.core.resources import Requests
+from tests.builders import GIB, NOW_S, a_fleet, a_node, a_pod, a_report, a_size, an_allocatable, some_requirements
+from tests.prove.sums import verify_sums
+
+MIB = 2**20
+ON = Parameters(mode=AccountingMode.OPTIMISTIC)
+with_and_without_figures = pytest.mark.parametrize("has_figures", [True, False])
+
+
+class Cluster:
+    """Nodes of 16Gi, and what their Pods really use. Sizes are in MiB."""
+
+    def __init__(self, *nodes, has_figures=True):
+        size = an_allocatable(cpu_millicores=64_000, memory_bytes=16 * GIB)
+        self.fleet = a_fleet(*(a_node(name, allocatable=size) for name in nodes))
+        self.now_s = NOW_S
+        self._has_figures = has_figures
+        self._uses = {}
+        self._numbers = count()
+
+    def run(self, node, *, uses, reserved=512, limit=4096, namespace="team", kind="sandbox", times=1, **fields):
+        for _ in range(times):
+            name = f"pod-{next(self._numbers)}"
+            requests = Requests(100, reserved * MIB, memory_burst_bytes=(limit - reserved) * MIB)
+            pod = a_pod(None if kind == "other" else name, pod_uid=name, node_name=node, nominal=requests.size)
+            self.fleet.ledger.pod_observed(replace(pod, requests=requests, namespace=namespace, **fields))
+            self.fleet.ledger.set_warm(name, warm=kind == "warm")
+            self._uses[name] = uses * MIB
+        return name
+
+    def report(self, *nodes):
+        for node in nodes or [each.facts.name for each in self.fleet.nodes.values()]:
+            account = self.fleet.by_name(node).account
+            uses = {key: self._uses.get(key, 0) for key in account.allocations}
+            listed = {key: each.nominal for key, each in account.allocations.items() if each.attempt_id}
+            report = a_report(
+                account.node_uid,
+                account.report.sequence + 1,
+                allocated=account.held,
+                used=a_size(0, sum(uses.values())),
+                sandboxes=listed,
+                sandbox_memory={key: uses[key] for key in listed} if self._has_figures else None,
+            )
+            self.fleet.accept_report(report, self.now_s)
+
+    def settle(self, *nodes):
+        self.report(*nodes)
+        self.now_s += 60
+        self.report(*nodes)
+
+    def estimate(self, node):
+        verify_sums(self.fleet.ledger)
+        return expected_memory(self.fleet.by_name(node).account, self.now_s) // MIB
+
+    def takes(self, node, namespace="team"):
+        """Fill a node with Sandboxes of 512Mi up to 4Gi, and return their number."""
+        requests = Requests(100, 512 * MIB, memory_burst_bytes=3584 * MIB)
+        requirements = replace(some_requirements(100, 512 * MIB, requests=requests), namespace=namespace)
+        target = self.fleet.by_name(node)
+        taken = 0
+        while rejection(target, requirements, frozenset(), ON, self.now_s) is None:
+            self.fleet.ledger.reserve(f"new-{taken}", target.facts.uid, requests.size, requests, namespace)
+            taken += 1
+        return taken
+
+
+@with_and_without_figures
+@pytest.mark.parametrize("idle_ones", [0, 3])
+def test_idle_sandboxes_of_another_namespace_do_not_hide_what_busy_ones_use(has_figures, idle_ones):
+    cluster = Cluster("a", "b", has_figures=has_figures)
+    cluster.run("a", uses=2048, times=4)
+    if idle_ones:
+        cluster.run("b", uses=100, reserved=4096, namespace="other", times=idle_ones)
+    cluster.settle()
+
+    assert cluster.takes("a") == 2
+
+
+def test_young_sandbox_is_expected_to_use_what_its_own_namespace_does_up_to_its_limit():
+    cluster = Cluster("a", "b")
+    cluster.run("a", uses=2048, times=2)
+    cluster.settle()
+
+    cluster.run("b", uses=0)
+    cluster.run("b", uses=0, limit=1024)
+    cluster.run("b", uses=0, namespace="other")
+
+    assert cluster.estimate("b") == 2048 + 1024 + 512
+
+
+def test_own_node_counts_if_the_namespace_uses_more_there_than_elsewhere():
+    cluster = Cluster("a", "b")
+    cluster.run("a", uses=2048, times=2)
+    cluster.run("b", uses=10, times=20)
+    cluster.settle()
+
+    cluster.run("a", uses=0)
+
+    assert cluster.estimate("a") == 3 * 2048
+
+
+@with_and_without_figures
+@pytest.mark.parametrize("neighbour", [{"kind": "other", "uses": 12_288}, {"kind": "warm", "uses": 12_288}])
+def test_database_or_pool_beside_idle_sandboxes_does_not_close_an_empty_node(has_figures, neighbour):
+    cluster = Cluster("a", "empty", has_figures=has_figures)
+    cluster.run("a", uses=50, times=4)
+    cluster.settle()
+    cluster.run("a", reserved=12_288, limit=12_288, **neighbour)
+    cluster.settle()
+
+    assert cluster.takes("empty") == 25
+
+
+@with_and_without_figures
+def test_memory_of_a_pending_pods_init_container_counts_once(has_figures):
+    cluster = Cluster("a", has_figures=has_figures)
+    cluster.run("a", uses=12_288, reserved=12_288, limit=12_288, starting=True)
+
+    cluster.report()
+
+    assert cluster.estimate("a") == 12_288
+
+
+@with_and_without_figures
+def test_takeover_keeps_what_was_learned_although_one_node_has_long_been_silent(has_figures):
+    cluster = Cluster("silent", "a", "b", "also-silent", has_figures=has_figures)
+    cluster.report()
+    cluster.now_s += 3600
+    cluster.run("a", uses=2048, times=2)
+    cluster.settle("a", "b")
+    cluster.run("b", uses=0)
+
+    cluster.fleet.ledger.rebuild_optimistic_sums()
+
+    assert cluster.estimate("b") == 2048
+
+
+def test_sandboxes_of_a_silent_node_stop_raising_the_expectation_after_ten_minutes():
+    cluster = Cluster("silent", "b")
+    cluster.run("silent", uses=2048)
+    cluster.settle()
+    cluster.run("b", uses=0, starting=True)
+    cluster.now_s += 601
+
+    cluster.report("b")
+
+    assert cluster.estimate("b") == 512
+
+
+def test_ended_sandbox_takes_along_exactly_what_it_used():
+    cluster = Cluster("a")
+    large = cluster.run("a", uses=3000)
+    cluster.run("a", uses=100)
+    cluster.run("a", uses=700, kind="other")
+    cluster.settle()
+
+    cluster.fleet.ledger.pod_ended(large, large, "a")
+
+    assert cluster.estimate("a") == 800
+
+
+def test_figures_that_add_up_to_more_than_the_node_uses_do_not_raise_the_estimate():
+    cluster = Cluster("a")
+    name = cluster.run("a", uses=0, kind="warm")
+    account = cluster.fleet.by_name("a").account
+
+    report = a_report(account.node_uid, 9, used=a_size(0, GIB), sandbox_memory={name: 9 * GIB})
+    cluster.fleet.accept_report(report, NOW_S)
+
+    assert cluster.estimate("a") == 1024
+
+
+NODES = ("a", "b", "c")
+
+
+def pods(namespaces, kinds):
+    fields = {
+        "node": st.sampled_from(NODES),
+        "namespace": st.sampled_from(namespaces),
+        "kind": st.sampled_from(kinds),
+        "uses": st.integers(0, 2048),
+        "reserved": st.sampled_from([64, 512, 2048]),
+    }
+    return st.lists(st.tuples(st.booleans(), st.fixed_dictionaries(fields)), max_size=12)
+
+
+TENANTS = pods(["one", "two"], ["sandbox", "sandbox", "warm", "other"])
+
+
+def cluster_of(pods, *, has_figures=True):
+    """Each Pod comes with whether it is settled. All are measured."""
+    cluster = Cluster(*NODES, has_figures=has_figures)
+    for is_settled in (True, False):
+        for fields in (fields for settles, fields in pods if settles == is_settled):
+            cluster.run(**fields)
+        if is_settled:
+            cluster.settle()
+    cluster.report()
+    return cluster
+
+
+@given(TENANTS, pods(["three"], ["sandbox", "warm"]))
+def test_adding_the_sandboxes_of_another_namespace_never_lowers_an_estimate(present, added):
+    before = cluster_of(present)
+    after = cluster_of(present + added)
+
+    assert all(after.estimate(node) >= before.estimate(node) for node in NODES)
+
+
+@given(TENANTS, pods(["three"], ["sandbox", "warm"]))
+def test_without_figures_another_namespace_on_nodes_of_its_own_changes_no_estimate(present, added):
+    present = [(settles, fields) for settles, fields in present if fields["node"] != "c"]
+    added = [(settles, fields | {"node": "c"}) for settles, fields in added]
+    before = cluster_of(present, has_figures=False)
+    after = cluster_of(present + added, has_figures=False)
+
+    assert [after.estimate(node) for node in "ab"] == [before.estimate(node) for node in "ab"]
+
+
+@given(TENANTS, st.booleans())
+def test_no_memory_counts_twice(pods, has_figures):
+    """Every Sandbox uses just what it reserves, so there is nothing to add to the measurement."""
+    pods = [(settles, fields | {"uses": fields["reserved"]}) for settles, fields in pods]
+    cluster = cluster_of(pods, has_figures=has_figures)
+
+    for node in NODES:
+        assert cluster.estimate(node) == sum(fields["uses"] for _, fields in pods if fields["node"] == node)
+
+
+@given(TENANTS)
+def test_estimate_exceeds_the_measurement_only_by_what_young_sandboxes_lack_to_their_limit(pods):
+    cluster = cluster_of(pods)
+
+    for node in NODES:
+        here = [(settles, fields) for settles, fields in pods if fields["node"] == node]
+        measured = sum(fields["uses"] for _, fields in here)
+        young = [fields for settles, fields in here if not settles and fields["kind"] == "sandbox"]
+        least = sum(max(0, fields["reserved"] - fields["uses"]) for fields in young)
+        most = sum(4096 - fields["uses"] for fields in young)
+        assert measured + least <= cluster.estimate(node) <= measured + most
