@@ -299,7 +299,7 @@ bench-placement: programs ## compare placement with kube-scheduler's: images, lo
 	$(BIN)/python -m tests.bench.scorecard --seed $(SEED) $(OPTIONS)
 
 .PHONY: bench-memory
-bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--help)
+bench-memory: venv docker ## work lost to overcommitted memory on real kubelets, against plain Pods (an hour and 20 GiB; OPTIONS=--prepared, or --help)
 	$(BIN)/python -m tests.bench.memory --seed $(SEED) $(OPTIONS)
 
 bench-gate: programs ## check for performance regressions relative to plain Pods (2 minutes)

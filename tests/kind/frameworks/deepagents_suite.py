@@ -69,7 +69,8 @@ def test_deepagents_backend_runs_ten_commands_at_once_and_kills_them_when_they_a
     opened.exec(["mkdir", "/tmp/pids"], check=True)
 
     async def cancel_once_all_run():
-        calls = asyncio.gather(*(backend.aexecute("touch /tmp/pids/$$; sleep 600") for _ in range(10)))
+        commands = [backend.aexecute("touch /tmp/pids/$$; sleep 600") for _ in range(10)]
+        calls = asyncio.gather(*commands, return_exceptions=True)  # Otherwise it would end with the first of them.
         waiting = ["sh", "-c", "until [ $(ls /tmp/pids | wc -l) = 10 ]; do sleep 0.2; done"]
 
         def wait():
