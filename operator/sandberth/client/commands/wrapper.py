@@ -44,6 +44,7 @@ PROTECTED_MARK_KIB: Final = _SMALLEST_MARK_KIB - 1  # `kill.sh` waits for such a
 # Input up to this size is part of the script. It fits into a pipe, and with escapes still into one argument of printf.
 _MAX_EMBEDDED_BYTES = 32_000
 _NEEDS_ESCAPE = re.compile(rb"[^\w \n.,:;=(){}/]")
+_PREPARATION = re.compile(rb" (\d{1,10}) (frames|raw) ([\w./-]*)\n")
 # wrapper.sh exits with these codes if it cannot switch to the requested user or working directory.
 _WRONG_USER = 77
 _WRONG_CWD = 78
@@ -132,7 +133,8 @@ class Wrapper:
         return _as_one_command(_DEFINITIONS if is_first else "sb_confirm", f"sb_prepare {shlex.join(arguments)}")
 
     def preparation_in(self, output: bytes) -> Preparation | None:
-        answer = re.search(rb"%b (\d{1,10}) (frames|raw) ([\w./-]*)\n" % self.token.encode(), output)
+        _, _, rest = output.partition(self.token.encode())
+        answer = _PREPARATION.match(rest)
         if answer is None:
             return None
         return Preparation(int(answer[1]), answer[2] == b"frames", answer[3].decode())

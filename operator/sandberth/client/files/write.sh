@@ -3,9 +3,10 @@
 # gets if the path is a folder, and its modification time.
 mode=$2 size=$3 temporary_name=$4 upload_name=$5 modified=$6
 
-read_size() {
-  set -- $(stat -Lc %s "$1" 2>/dev/null || wc -c <"$1")
-  bytes=$1
+# Measures the temporary file, and the old file $1 if there is one.
+read_sizes() {
+  set -- $(stat -Lc %s "$temporary" "$@" 2>/dev/null || for file in "$temporary" "$@"; do wc -c <"$file"; done)
+  received_bytes=$1 old_bytes=$2
 }
 
 set_mode() {
@@ -25,8 +26,8 @@ receive() {
   trap '[ ! -e "$temporary" ] || rm -f "$temporary"' EXIT
   cat >&3 || exit
   exec 3>&-
-  read_size "$temporary"
-  [ "$bytes" = "$size" ] || fail "only $bytes of $size bytes have arrived"
+  read_sizes "$@"
+  [ "$received_bytes" = "$size" ] || fail "only $received_bytes of $size bytes have arrived"
 }
 
 # Like tar, an upload also replaces a file that is read-only, is running, or belongs to somebody else.
@@ -49,12 +50,11 @@ overwrite() {
   create_temporary_in "${path%/*}" || create_temporary_in /var/tmp || create_temporary_in /tmp ||
     create_temporary_in /dev/shm || fail "no folder takes a temporary copy: Permission denied"
   exec 3>"$temporary"
-  receive
+  receive "$path"
   [ -z "$mode" ] || { set_mode "$path" && chmod u+w "$path"; } || exit
   # The file first grows to its new size, so that a full disk shows while this can still be undone.
-  read_size "$path"
-  if [ "$size" -gt "$bytes" ] && ! tail -c +$((bytes + 1)) "$temporary" >>"$path"; then
-    dd if=/dev/null of="$path" bs=1 seek=$bytes 2>/dev/null
+  if [ "$size" -gt "$old_bytes" ] && ! tail -c +$((old_bytes + 1)) "$temporary" >>"$path"; then
+    dd if=/dev/null of="$path" bs=1 seek=$old_bytes 2>/dev/null
     exit 1
   fi
   cat "$temporary" >"$path" && set_mode "$path" && set_time "$path"
