@@ -204,10 +204,9 @@ class Harness:
         add_after = queue.add_after
 
         def noted(uid: str, seconds: float) -> None:
-            before = queue._timers.get(uid)
             add_after(uid, seconds)
-            if seconds > 0 and queue._timers.get(uid) is not before:
-                self._pauses[uid] = seconds
+            if seconds > 0:
+                self._pauses[uid] = min(seconds, self._pauses.get(uid, inf))
 
         queue.add_after = noted
 
