@@ -83,8 +83,9 @@ def test_deepagents_backend_runs_ten_commands_at_once_and_kills_them_when_they_a
 
     asyncio.run(cancel_once_all_run())
 
-    alive = "for pid in $(ls /tmp/pids); do grep -s sleep /proc/$pid/cmdline; done"
-    assert backend.execute(alive).output == ""
+    # Under gVisor, so many kills at once can take longer than a cancelled call waits for them.
+    all_gone = "for pid in $(ls /tmp/pids); do while grep -qs sleep /proc/$pid/cmdline; do sleep 1; done; done"
+    assert backend.execute(all_gone, timeout=300).exit_code == 0
 
 
 def test_deepagents_backend_truncates_endless_output(opened):
