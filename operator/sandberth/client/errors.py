@@ -120,8 +120,8 @@ class InvalidSandbox(SandboxError, ValueError):  # noqa: N818
 class ExecError(SandberthError):
     """A command could not be run, or its result is unknown. `exec` sets the output that had arrived until then."""
 
-    stdout = ""
-    stderr = ""
+    stdout: str = ""
+    stderr: str = ""
 
 
 class CommandFailed(ExecError):  # noqa: N818

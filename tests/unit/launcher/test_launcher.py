@@ -39,7 +39,7 @@ def started(folder, content, *command, env=PATH):
     if content is not None:
         (folder / "program").write_text(content)
     argv = [BINARY, "exec" if command else "wait", folder / "program", *(command or [folder / "log"])]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     with subprocess.Popen(argv, env=env, cwd=folder, **pipes) as process:
         try:
             yield process
@@ -235,14 +235,18 @@ def test_exec_command_in_a_warm_pod_gets_the_sandbox_environment_and_its_own_arg
 
 
 @linux
-def test_client_can_kill_an_exec_command_that_is_still_waiting_to_start_in_a_warm_pod(tmp_path):
-    wrapper = Wrapper(Command(("true",), "sandbox"))
+def test_shell_that_starts_late_in_a_warm_pod_runs_nothing_if_its_client_has_left(tmp_path):
+    wrapper = Wrapper(Command(("touch", "ran"), "sandbox"))
     with started(tmp_path, "", *wrapper.shell_command("sh")) as process:
+        process.stdin.write(wrapper.preparing(is_first=True))
+        process.stdin.close()
         assert waits(process)
 
-        subprocess.run(["sh", "-c", wrapper.killing(None, with_grace=False)], check=False)
+        (tmp_path / "program").write_text(HELLO)
 
-        assert process.wait(5) == -signal.SIGKILL
+        assert process.wait(30) == 0
+        assert wrapper.preparation_in(process.stdout.read().encode())
+    assert not (tmp_path / "ran").exists()
 
 
 @pytest.mark.parametrize(
