@@ -62,7 +62,7 @@ def _boolean(value: Any) -> bool:
         return True
     if text in _FALSE:
         return False
-    raise ValueError(text)
+    raise ValueError("must be one of true, false, 1, 0, yes, no, on, off")
 
 
 def _integer(value: Any) -> int:
@@ -70,12 +70,17 @@ def _integer(value: Any) -> int:
         return value
     text = _text(value)
     if not re.fullmatch(r"[+-]?[0-9]{1,100}", text):
-        raise ValueError(text)
+        raise ValueError("must be a whole number")
     return int(text)
 
 
 def _sample_size(value: Any) -> Any:
-    return "all" if _word(value) == "all" else _integer(value)
+    if _word(value) == "all":
+        return "all"
+    try:
+        return _integer(value)
+    except ValueError:
+        raise ValueError('must be a whole number from 1, or "all"') from None
 
 
 Switch = Annotated[bool, BeforeValidator(_boolean)]
@@ -164,23 +169,29 @@ class Problem:
 
     key: str
     value: str
-    message: str
+    cause: str  # The CLI of 0.1.0 finds the Event by these words, so they must not change.
+
+    @property
+    def message(self) -> str:
+        return _requirement(self.key, self.value)
 
     @property
     def claim(self) -> str:
         """The invalid flag and its error, formatted as `key=value: message`."""
         return f"{self.key}={short(self.value)}: {self.message}"
 
+    @property
+    def meant_percent(self) -> int | None:
+        return _meant_percent(self.key, self.value)
+
     def event_message(self, last_good: str) -> str:
         """Return the text of the Event about an invalid flag. `last_good` is the value that the flag keeps."""
-        return f"{self.claim}{_STAYS}{last_good}"
+        return f"{self.key}={short(self.value)}: {self.cause}{_STAYS}{last_good}"
 
     def last_good(self, event_message: str) -> str | None:
         """Return the value in force from the Event of an operator before 0.2.0, or None for an unrelated Event."""
-        claim, stays, value = event_message.rpartition(_STAYS)
-        # That operator may describe the error in other words.
-        is_about_this = claim.startswith(f"{self.key}={short(self.value)}: ")
-        return value if stays and is_about_this else None
+        beginning = self.event_message("")
+        return event_message.removeprefix(beginning) if event_message.startswith(beginning) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,7 +275,7 @@ def read_configmap(
 def read(data: Mapping[str, str] | None, last_good: Flags, installed: Mapping[str, str] | None = None) -> Reading:
     """Read the ConfigMap's data. `installed` has valid values for keys that are absent."""
     present = {key: str(value).removeprefix("\ufeff") for key, value in (data or {}).items() if key in KEYS}
-    problems = [Problem(key, present[key], message) for key, message in sorted(_bad_values(present).items())]
+    problems = [Problem(key, present[key], cause) for key, cause in sorted(_bad_values(present).items())]
     kept = last_good.model_dump(by_alias=True)
     values = present | {problem.key: kept[problem.key] for problem in problems}
     inherited = {key: value for key, value in (installed or {}).items() if key not in present}
@@ -292,8 +303,7 @@ def _bad_values(values: Mapping[str, str]) -> dict[str, str]:
     try:
         Flags.model_validate(values)
     except ValidationError as error:
-        keys = {str(item["loc"][0]) for item in error.errors()}
-        return {key: _requirement(key, values[key]) for key in keys}
+        return {str(item["loc"][0]): item["msg"].removeprefix("Value error, ") for item in reversed(error.errors())}
     return {}
 
 
@@ -309,9 +319,8 @@ def _requirement(key: str, rejected: str) -> str:
     choices = ", or ".join(_valid_values(choice) for choice in schema.get("anyOf", [schema]))
     if key not in _PERCENT_KEYS:
         return f"must be {choices}"
-    meant = _meant_percent(rejected)
-    is_valid = meant is not None and schema["minimum"] <= meant <= schema["maximum"]
-    advice = f", so write {meant}" if is_valid else ""
+    meant = _meant_percent(key, rejected)
+    advice = "" if meant is None else f", so write {meant}"
     return f"must be {choices}, in percent{advice}"
 
 
@@ -325,13 +334,15 @@ def _valid_values(schema: Mapping[str, Any]) -> str:
     return f"one of {', '.join(schema['enum'])}"
 
 
-def _meant_percent(rejected: str) -> int | None:
-    """Return the whole percentage that a value such as 0.5, 4x or 50% stands for."""
+def _meant_percent(key: str, rejected: str) -> int | None:
+    """Return the valid percentage that a value such as 0.5, 4x or 50% stands for."""
     found = _DECIMAL.fullmatch(_word(rejected))
-    if found is None:
+    if found is None or key not in _PERCENT_KEYS:
         return None
     number = Fraction(found["number"])
     has_point_only = "." in found["number"] and not found["unit"]
     is_factor = found["unit"] == "x" or (has_point_only and number <= _MAX_FACTOR)
     percent = number * 100 if is_factor else number
-    return int(percent) if percent.denominator == 1 else None
+    schema = _schemas()[key]
+    is_valid = percent.denominator == 1 and schema["minimum"] <= percent <= schema["maximum"]
+    return int(percent) if is_valid else None

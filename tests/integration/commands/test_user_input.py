@@ -21,7 +21,8 @@ FILES = {
     "device in the wrong place": (GOOD.replace("1Gi", "1Gi, nvidia.com/gpu: 1").encode(), "spec.resources.extended"),
     "device without a domain": (GOOD.replace("1Gi", "1Gi, extended: {tpu: 1}").encode(), "tpu"),
     "Python's spelling": (f"{GOOD}  service_account_name: a".encode(), "spec.service_account_name"),
-    "fraction": (GOOD.replace("cpu: 1", "cpu: 0.5").encode(), "spec.resources.cpu"),
+    "fraction": (GOOD.replace("cpu: 1", "cpu: 0.5").encode(), "1 of 1 fit"),
+    "fraction of a byte": (GOOD.replace("1Gi", "0.5").encode(), "spec.resources.memory"),
     "typo in metadata": (GOOD.replace("box}", "box, lables: {}}").encode(), "metadata.lables"),
 }
 

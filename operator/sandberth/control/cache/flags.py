@@ -105,6 +105,11 @@ class FlagSource:
             (names.INVALID_FLAG, problem.key, problem.event_message(in_force[problem.key]))
             for problem in reading.problems
         ]
+        problems += [
+            ("FlagInPercent", problem.key, problem.claim)
+            for problem in reading.problems
+            if problem.meant_percent is not None
+        ]
         if reading.unknown:
             shown = ", ".join(short(key) + suggestion(key) for key in reading.unknown[:_UNKNOWN_SHOWN])
             more = len(reading.unknown) - _UNKNOWN_SHOWN
