@@ -65,6 +65,16 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
     def placed() -> dict[str, str]:
         return condition_of(cluster.get(names.SANDBOX_KIND, "late", namespace), "Placed")
 
+    def explained_use() -> int:
+        report_now(cluster, node)
+        options = ["--namespace", namespace, "--kubeconfig", cluster.kind.kubeconfig, "--output=json"]
+        printed = subprocess.check_output(
+            [sys.executable, "-m", "sandberth", "explain", "greedy", *options], timeout=60
+        )
+        memory = json.loads(printed)["memory"]
+        assert memory is None or memory["reserved"] == "32Mi"
+        return whole_bytes(memory["used"]) if memory else 0
+
     ceiling = ceil(used_percent()) + 2
     flags.set({"sandbox-placement-optimistic-resource-accounting": "true", "best-of-k-memory-ceiling": str(ceiling)})
     size = {"cpu": "1", "memory": "32Mi", "memoryLimit": str(total)}
@@ -78,10 +88,9 @@ def test_sandbox_waits_while_the_kubelet_reports_a_memory_use_above_the_ceiling(
     assert cluster.wait(placed, "the operator has decided", namespace=namespace)["reason"] == "NoEligibleNode"
     assert used_percent() > ceiling
     assert "MemoryCeiling" in placed()["message"]
-    explain = ["explain", "greedy", "--namespace", namespace, "--kubeconfig", cluster.kind.kubeconfig, "--output=json"]
-    memory = json.loads(subprocess.check_output([sys.executable, "-m", "sandberth", *explain], timeout=60))["memory"]
-    assert memory["reserved"] == "32Mi"
-    assert 0.01 * total < whole_bytes(memory["used"]) < 0.07 * total
+    # The kubelet measures a Pod less often than the whole node.
+    cluster.wait(lambda: explained_use() > 0.05 * total, "the Sandbox's own use is reported", namespace=namespace)
+    assert explained_use() < 0.07 * total
 
     cluster.exec("greedy", "touch", "/dev/shm/free", namespace=namespace)
 
