@@ -6,11 +6,11 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
-from sandberth import Client
+from sandberth import Client, SandboxEnded
 from tests.integration.support.relay import relayed
 from tests.kind.client.test_files_and_ports import ECHO
 from tests.kind.driver import IMAGE
@@ -102,7 +102,8 @@ def test_following_a_log_neither_loses_nor_repeats_bytes_if_the_connection_break
         output = read_until_the_pause(chunks)
 
         relay.disconnect()
-        sandbox.exec(["touch", "/tmp/go"])
+        with suppress(SandboxEnded):  # On a busy node, the program may end before the exit code arrives.
+            sandbox.exec(["touch", "/tmp/go"])
 
         assert output + b"".join(chunks) == PAUSING_OUTPUT
         assert list(sandbox.logs(follow=True, tail=2)) == ["2000", "end"]
