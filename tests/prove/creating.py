@@ -103,7 +103,7 @@ class Creating:
         if request in self.stray:
             self.stray.remove(request)
             if request.kind == "create" and all(
-                sandbox.memory.attempt is None or sandbox.memory.attempt.attempt_id != request.attempt_id
+                sandbox.memory.open_request is None or sandbox.memory.open_request.attempt_id != request.attempt_id
                 for sandbox in self.sandboxes
             ):
                 request.abandoned = True

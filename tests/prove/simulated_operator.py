@@ -18,7 +18,7 @@ from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.warmpods import WarmPods
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.scheduling import binder
-from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
 from sandberth.core.accounting.ledger import Ledger
 from sandberth.core.errors import SandberthError
@@ -73,8 +73,8 @@ class SandboxState:
     request: Request | None = None
 
     @property
-    def attempt(self) -> Attempt | None:
-        return self.memory.attempt
+    def attempt(self) -> OpenRequest | None:
+        return self.memory.open_request
 
 
 class SimulatedOperator:
@@ -209,7 +209,7 @@ class SimulatedOperator:
             "metadata": {"namespace": NAMESPACE, "name": sandbox.name},
             "pod": asked,
         }
-        sandbox.memory.attempt = Attempt(number, attempt_id, node_name, body)
+        sandbox.memory.open_request = OpenRequest(number, attempt_id, node_name, body)
         self.send(sandbox)
 
     def send(self, sandbox: SandboxState) -> None:
@@ -234,7 +234,7 @@ class SimulatedOperator:
         self.ledger.pods_passed(self.pods.resource_version)
         self.ledger.create_answered(allocation_of(facts), facts.resource_version)
 
-    def _settle(self, sandbox: SandboxState, attempt: Attempt) -> None:
+    def _settle(self, sandbox: SandboxState, attempt: OpenRequest) -> None:
         if sandbox.attempt is not attempt:
             self.knowledge.settled(attempt.attempt_id, attempt.body["pod"].node_name)
 

@@ -11,7 +11,7 @@ from sandberth.control import manager
 from sandberth.control.cache.stores import cached_sandbox
 from sandberth.control.leaderelection.leadership import Leadership
 from sandberth.control.manager import Operator
-from sandberth.control.scheduling.attempt import Attempt
+from sandberth.control.scheduling.attempt import OpenRequest
 from sandberth.control.settings import Settings
 from sandberth.control.telemetry.events import About
 from sandberth.kube.api.client import Client
@@ -139,7 +139,7 @@ async def test_terminating_pod_triggers_a_reconcile_if_its_sandbox_is_cached_or_
 ) -> None:
     stores, queue = operator.state.stores, operator.sandboxes.queue
     stores.sandboxes.observe(cached_sandbox(a_sandbox("uid-stays")))
-    operator.sandboxes.memories.ensure("uid-asked").attempts.attempt = Attempt(1, "uid-asked.1", "node-a", {})
+    operator.sandboxes.memories.ensure("uid-asked").attempts.open_request = OpenRequest(1, "uid-asked.1", "node-a", {})
     operator.sandboxes._is_active = True
     queued = [len(queue)]
 

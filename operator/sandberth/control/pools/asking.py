@@ -6,7 +6,7 @@ from sandberth.control.cache.cluster import State
 from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory
 from sandberth.control.pools.template import Template
-from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
 from sandberth.core.nodes.facts import Allocatable, NodeFacts
@@ -37,7 +37,7 @@ async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, in
         pod = as_unbound(template.build(state, memory, node, state.flags.best_of_k_max_overcommit), template.digest)
         pod["spec"]["nodeSelector"] = {**node.labels, **(pod["spec"].get("nodeSelector") or {})}
         memory.creates.append(
-            Attempts(now_s, Attempt(slot, template.pool.attempt_id(slot), "", for_autoscalers(state, pod)))
+            Attempts(now_s, OpenRequest(slot, template.pool.attempt_id(slot), "", for_autoscalers(state, pod)))
         )
 
 

@@ -14,7 +14,7 @@ from sandberth.control.pools.memory import PoolMemory, Problem
 from sandberth.control.pools.preemption import Preemption
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.admission import RECHECK_SECONDS
-from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered, rejection_reason
 from sandberth.control.scheduling.explanation import no_node_message
 from sandberth.core.errors import SandberthError
@@ -88,7 +88,7 @@ class Refill:
     async def send(self, uid: str, memory: PoolMemory) -> None:
         """Send the pool's creates and bindings. Those that get no response are kept for a retry."""
         results = await asyncio.gather(*(self._send(uid, memory, create) for create in memory.creates))
-        memory.creates = [create for create in memory.creates if create.attempt is not None]
+        memory.creates = [create for create in memory.creates if create.open_request is not None]
         if (error := next(filter(None, results), None)) is None:
             memory.backoff.rejections = 0
         elif "violates PodSecurity" in str(error) and memory.non_root_until_s <= self._state.now_s():
@@ -183,7 +183,7 @@ class Refill:
         percent = node.overcommit_percent(state.flags.best_of_k_max_overcommit)
         body = template.build(state, memory, node.facts, percent) if pod is None else binding(pod, node.facts)
         attempt_id, pod_uid = template.pool.attempt_id(slot), "" if pod is None else pod.uid
-        return Attempts(state.now_s(), Attempt(slot, attempt_id, node.facts.name, body, binds_pod_uid=pod_uid))
+        return Attempts(state.now_s(), OpenRequest(slot, attempt_id, node.facts.name, body, binds_pod_uid=pod_uid))
 
     def _no_node(self, template: Template, decision: NodeChoice) -> Problem:
         if self._preemption.kept or Rejection.KEPT in decision.rejected:

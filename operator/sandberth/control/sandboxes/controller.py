@@ -44,7 +44,7 @@ from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
 from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
@@ -191,8 +191,8 @@ class SandboxController:
         # 6. A run or an end that was once seen counts, whatever has become of the Pod. Otherwise a request without a
         #    response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
         pod = self._recall(work, pod)
-        if pod is None and work.memory.attempts.attempt is not None:
-            return await self._repeat_create(work, work.memory.attempts.attempt)
+        if pod is None and work.memory.attempts.open_request is not None:
+            return await self._repeat_create(work, work.memory.attempts.open_request)
 
         # 7. A suspended Sandbox has its Pod deleted, and still expires. A resumed one waits until its old Pod is gone.
         if (step := await self._lifetime.advance_suspension(work, pod)) is not PROCEED:
@@ -220,8 +220,8 @@ class SandboxController:
 
         # 12. The Sandbox needs a node. placing/decision.py says whether it takes a warm Pod, gets a node, or waits.
         #     A binding without a response is repeated first.
-        if work.memory.attempts.attempt is not None:
-            return await self._repeat_create(work, work.memory.attempts.attempt)
+        if work.memory.attempts.open_request is not None:
+            return await self._repeat_create(work, work.memory.attempts.open_request)
         placed = await self._placer.place(work, pod)
         return placed if isinstance(placed, Result) else await self._pods.follow(work, placed)
 
@@ -261,7 +261,7 @@ class SandboxController:
         """Return the Sandbox's Pod, or None if it has none. Delete a second Pod if two leaders each gave it one."""
         pod, pods = self._state.pod_of(work.uid), self._state.stores.pods
         # If a request to create the Sandbox's Pod is still unanswered, this cached Pod may be its result.
-        if pod is not None and work.memory.attempts.attempt is not None:
+        if pod is not None and work.memory.attempts.open_request is not None:
             pod = await self._adopt_cached_pod(work.uid, work.memory.attempts, pod)
         # A Sandbox that has taken a warm Pod may also have a cold Pod, which a former leader created for it. A Pod with
         # the Sandbox's name is such a duplicate unless it has another owner or is from a later placement attempt.
@@ -278,14 +278,14 @@ class SandboxController:
         newest = await self._reader.reread_pod(uid, pod)
         return None if newest is None else self._binder.adopt(attempts, newest)
 
-    async def _repeat_create(self, work: Work, attempt: Attempt) -> Result:
+    async def _repeat_create(self, work: Work, attempt: OpenRequest) -> Result:
         """Repeat a create or binding whose outcome is unknown, respecting Retry-After."""
         if self._lifetime.has_expired(work, None):
             return await self._lifetime.expire(work, None)
         if (seconds_left := attempt.not_before_s - work.now_s) > 0:
             return Result(seconds_left)
         created = await self._placer.create(work)
-        if work.sandbox.spec.suspended and work.memory.attempts.attempt is None:
+        if work.sandbox.spec.suspended and work.memory.attempts.open_request is None:
             return REQUEUE
         if isinstance(created, Result):
             return created
@@ -296,7 +296,7 @@ class SandboxController:
     async def _terminate(self, work: Work, pod: PodFacts | None) -> Result:
         """Delete the Pod of a Sandbox that only a finalizer keeps."""
         self.waits.stop_waiting(work)
-        if pod is None and work.memory.attempts.attempt is not None:
+        if pod is None and work.memory.attempts.open_request is not None:
             if isinstance(created := await self._placer.create(work), Result):
                 return created
             pod = created
@@ -315,20 +315,22 @@ class SandboxController:
         An unanswered binding is not repeated while its Pod exists. Deleting that Pod settles it.
         """
         try:
-            if pod is not None and attempts.attempt is not None:
+            if pod is not None and attempts.open_request is not None:
                 pod = await self._adopt_cached_pod(uid, attempts, pod)
-            return pod if pod is not None or attempts.attempt is None else await self._binder.send(uid, attempts), DONE
+            return pod if pod is not None or attempts.open_request is None else await self._binder.send(
+                uid, attempts
+            ), DONE
         except (Rejected, NameTaken):
             return None, DONE
         except Unanswered as error:
-            return None, Result(self.waits.pause_after_create(attempts.attempt, error.error))
+            return None, Result(self.waits.pause_after_create(attempts.open_request, error.error))
 
     async def _clean_up_deleted(self, uid: str) -> Result:
         """Complete any unanswered create request of a deleted Sandbox, and then delete its Pod by UID."""
         memory, pod = self.memories.get(uid), self._state.pod_of(uid)
         if memory is not None:
             pod, result = await self._settle_create(uid, memory.attempts, pod)
-            if pod is None and memory.attempts.attempt is not None:
+            if pod is None and memory.attempts.open_request is not None:
                 return result
         if pod is None:
             self.waits.forget(uid)
@@ -392,7 +394,7 @@ class SandboxController:
         if pod is None or not pod.deleting or owner_uid in self._state.stores.sandboxes:
             return False
         memory = self.memories.get(owner_uid)
-        return memory is None or memory.attempts.attempt is None
+        return memory is None or memory.attempts.open_request is None
 
     def _may_free_capacity(self, old: PodFacts | None, new: PodFacts | None) -> bool:
         """Return whether a live Pod may have freed capacity: resized, bound elsewhere, or no longer starting."""

@@ -11,7 +11,7 @@ from sandberth.control.queue.unschedulable import NodeQueue, Ticket
 from sandberth.control.queue.workqueue import WorkQueue
 from sandberth.control.sandboxes.memory import Memories
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.attempt import Attempt
+from sandberth.control.scheduling.attempt import OpenRequest
 from sandberth.control.scheduling.priorities import Priorities
 from sandberth.control.scheduling.quota import quota_demand
 from sandberth.control.scheduling.requirements import requirements_of
@@ -192,12 +192,12 @@ class Waits:
             memory.backoff.shorten(PlacedReason.QUOTA_EXCEEDED, self._state.now_s() + after_seconds)
         self._queue.add_after(uid, after_seconds)
 
-    def pause_after_create(self, attempt: Attempt | None, error: SandberthError) -> float:
+    def pause_after_create(self, request: OpenRequest | None, error: SandberthError) -> float:
         """Count a create that got no response, and return in how many seconds to repeat it."""
         self._state.metrics.retries.labels("create", failure_of(error)).inc()
-        pause = pause_after(error, 1 if attempt is None else attempt.tries, self._state.rng)
-        if attempt is not None and retry_after_seconds(error):
-            attempt.not_before_s = self._state.now_s() + pause
+        pause = pause_after(error, 1 if request is None else request.tries, self._state.rng)
+        if request is not None and retry_after_seconds(error):
+            request.not_before_s = self._state.now_s() + pause
         return pause
 
     def pause_after_reconcile(self, uid: str, error: SandberthError) -> float:

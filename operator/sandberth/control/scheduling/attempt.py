@@ -11,7 +11,7 @@ _OVERDUE_SECONDS = 0.75
 
 
 @dataclass(slots=True)
-class Attempt:
+class OpenRequest:
     """Holds a request to create or to bind a Pod, which is repeated unchanged until its outcome is known.
 
     `node_name` is the node that the Pod is bound or pinned to; "" for any. `tries` counts the requests without a
@@ -75,7 +75,7 @@ class Attempts:
     """Tracks the attempts to create a Pod for one Sandbox or pool slot. At most one is in progress."""
 
     first_seen_s: float
-    attempt: Attempt | None = None
+    open_request: OpenRequest | None = None
     record: Record | None = None
     warnings: tuple[str, ...] = ()  # The API server's warnings about the last created Pod.
     last_number: int = 0

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
-from sandberth.control.scheduling.attempt import Attempt, Attempts
+from sandberth.control.scheduling.attempt import Attempts, OpenRequest
 from sandberth.control.scheduling.quota import is_quota_error
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
@@ -51,118 +51,118 @@ class Binder:
 
         Raises Rejected, NameTaken or Unanswered. Unanswered keeps the attempt and its reservation.
         """
-        attempt = attempts.attempt
-        if attempt is None:
-            raise RuntimeError("no attempt to send")
-        if attempt.binds_pod_uid:
-            return await self._bind(attempts, attempt)
+        request = attempts.open_request
+        if request is None:
+            raise RuntimeError("no request to send")
+        if request.binds_pod_uid:
+            return await self._bind(attempts, request)
         try:
-            created, attempts.warnings = await self._state.api.create_pod(attempt.body)
+            created, attempts.warnings = await self._state.api.create_pod(request.body)
             pod = convert_pod(created)
         except SandberthError as error:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
-            if not attempt.node_name and any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
-                self._state.admission.learn_from_quota(attempt.body)
+            if not request.node_name and any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
+                self._state.admission.learn_from_quota(request.body)
             if is_avoidable(str(error)):
-                self._state.admission.learn_from_rejection(attempt.body["metadata"]["namespace"], str(error))
-            return await self._resolve_error(uid, attempts, attempt, error, outcome)
+                self._state.admission.learn_from_rejection(request.body["metadata"]["namespace"], str(error))
+            return await self._resolve_error(uid, attempts, request, error, outcome)
         self._state.metrics.creates.labels(Outcome.CREATED.value).inc()
-        if attempt.requirements is not None:
-            self._state.admission.learn_from_pod(attempt.requirements, attempt.body, created, pod)
+        if request.requirements is not None:
+            self._state.admission.learn_from_pod(request.requirements, request.body, created, pod)
         if pod.unbound is None:
-            self._start_timing(attempts, attempt, pod)
-        return self._record_pod(attempts, attempt, pod)
+            self._start_timing(attempts, request, pod)
+        return self._record_pod(attempts, request, pod)
 
-    async def _bind(self, attempts: Attempts, attempt: Attempt) -> PodFacts | None:
+    async def _bind(self, attempts: Attempts, request: OpenRequest) -> PodFacts | None:
         """The response to a binding does not contain the Pod, so a read follows whatever it says."""
-        state, metadata, rejection = self._state, attempt.body["metadata"], None
+        state, metadata, rejection = self._state, request.body["metadata"], None
         try:
             try:
-                await state.api.bind_pod(attempt.body)
+                await state.api.bind_pod(request.body)
             except ApiError as error:
                 if outcome_of(error) is Outcome.UNKNOWN and not error.conflict:
                     raise
                 rejection = error
             found = await state.api.get(pod_path(metadata["namespace"], metadata["name"]))
         except SandberthError as error:
-            attempt.tries += 1
+            request.tries += 1
             raise Unanswered(error) from error
         pod = None if found is None else convert_pod(found)
-        if pod is None or pod.uid != attempt.binds_pod_uid:
-            self._release(attempts, attempt)
-            if (cached := state.stores.pods.get(attempt.binds_pod_uid)) is not None:
+        if pod is None or pod.uid != request.binds_pod_uid:
+            self._release(attempts, request)
+            if (cached := state.stores.pods.get(request.binds_pod_uid)) is not None:
                 state.stores.pods.observe(cached, deleted=True, in_stream=False)
             return None
         if pod.unbound is not None and rejection is not None:
-            self._release(attempts, attempt)
+            self._release(attempts, request)
             state.unbound.doubt_permission()
             raise Rejected(rejection)
         if pod.bound:
-            self._start_timing(attempts, attempt, pod)
+            self._start_timing(attempts, request, pod)
         return self.adopt(attempts, pod)
 
-    def _start_timing(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> None:
+    def _start_timing(self, attempts: Attempts, request: OpenRequest, pod: PodFacts) -> None:
         now_s = self._state.now_s()
         attempts.pod_age.start(pod.uid, now_s)
-        if attempt.number == 1 and pod.warm is None:
+        if request.number == 1 and pod.warm is None:
             self._state.metrics.placing_seconds.observe(now_s - attempts.first_seen_s)
 
     async def _resolve_error(
-        self, uid: str, attempts: Attempts, attempt: Attempt, error: SandberthError, outcome: Outcome
+        self, uid: str, attempts: Attempts, request: OpenRequest, error: SandberthError, outcome: Outcome
     ) -> PodFacts | None:
         if outcome is Outcome.UNKNOWN:
-            attempt.tries += 1
+            request.tries += 1
             raise Unanswered(error) from error
-        if outcome is Outcome.REJECTED and attempt.tries == 0 and isinstance(error, ApiError):
-            self._release(attempts, attempt)
+        if outcome is Outcome.REJECTED and request.tries == 0 and isinstance(error, ApiError):
+            self._release(attempts, request)
             raise Rejected(error) from error
         # Read the Pod, because either its name is already taken or an earlier, unanswered create request may have
         # succeeded.
         try:
-            metadata = attempt.body["metadata"]
+            metadata = request.body["metadata"]
             found = await self._state.api.get(pod_path(metadata["namespace"], metadata["name"]))
             pod = None if found is None else convert_pod(found)
         except SandberthError as unread:
-            attempt.tries += 1
+            request.tries += 1
             raise Unanswered(unread) from unread
         if pod is None and outcome is Outcome.REJECTED and isinstance(error, ApiError):
-            self._release(attempts, attempt)
+            self._release(attempts, request)
             raise Rejected(error) from error
         if pod is None:  # No Pod has the requested name, so the request to create the Pod can be repeated.
-            attempt.tries += 1
+            request.tries += 1
             raise Unanswered(error) from error
         if pod.controller_uid != uid:
-            self._release(attempts, attempt)
+            self._release(attempts, request)
             which = "is still terminating" if pod.deleting else "is not this Sandbox's"
             raise NameTaken(f"the name belongs to a Pod that {which} (UID {pod.uid})") from error
         return self.adopt(attempts, pod)
 
     def adopt(self, attempts: Attempts, pod: PodFacts) -> PodFacts | None:
         """Accept an existing Pod as the result of the open request. A binding stays open while it could succeed."""
-        attempt = attempts.attempt
-        if attempt is None or (pod.uid == attempt.binds_pod_uid and pod.unbound is not None):
+        request = attempts.open_request
+        if request is None or (pod.uid == request.binds_pod_uid and pod.unbound is not None):
             return pod
-        if pod.attempt_id != attempt.attempt_id:
-            self._state.ledger.release(attempt.attempt_id)
-        if pod.attempt_id != attempt.attempt_id or pod.node_name != attempt.node_name:
+        if pod.attempt_id != request.attempt_id:
+            self._state.ledger.release(request.attempt_id)
+        if pod.attempt_id != request.attempt_id or pod.node_name != request.node_name:
             attempts.record = None
-        return self._record_pod(attempts, attempt, pod)
+        return self._record_pod(attempts, request, pod)
 
-    def _record_pod(self, attempts: Attempts, attempt: Attempt, pod: PodFacts) -> PodFacts | None:
+    def _record_pod(self, attempts: Attempts, request: OpenRequest, pod: PodFacts) -> PodFacts | None:
         pods, ledger = self._state.stores.pods, self._state.ledger
-        attempts.attempt = None
+        attempts.open_request = None
         attempts.concurrent_creates = self._state.api.creates.in_flight
-        attempts.count(attempt.number)
+        attempts.count(request.number)
         if pod.terminal:
-            ledger.release(attempt.attempt_id)
+            ledger.release(request.attempt_id)
             ledger.pod_ended(pod.uid, pod.attempt_id, pod.node_name)
         elif not pod.node_name:  # Release the reservation, because the Pod may yet go to any node.
-            ledger.release(attempt.attempt_id)
+            ledger.release(request.attempt_id)
         else:
             ledger.pods_passed(pods.resource_version)
             ledger.create_answered(allocation_of(pod), pod.resource_version)
-        if ledger.attempt(attempt.attempt_id) is None:
+        if ledger.attempt(request.attempt_id) is None:
             # The reservation is gone, and no watch event may follow, so tell waiting Sandboxes about the freed
             # capacity.
             self._on_release()
@@ -173,9 +173,9 @@ class Binder:
             pods.observe(pod, in_stream=False)
         return pods.get(pod.uid)
 
-    def _release(self, attempts: Attempts, attempt: Attempt) -> None:
-        attempts.attempt = None
-        self._state.ledger.release(attempt.attempt_id)
+    def _release(self, attempts: Attempts, request: OpenRequest) -> None:
+        attempts.open_request = None
+        self._state.ledger.release(request.attempt_id)
         self._on_release()
 
 

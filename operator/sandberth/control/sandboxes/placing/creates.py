@@ -46,9 +46,9 @@ class Creates:
             return rejected(PlacedReason.POD_NAME_TAKEN, str(taken), work.memory.placing.requirements)
         except Unanswered as error:
             self._waits.forget(work.uid)
-            attempt = work.memory.attempts.attempt
-            result = Result(self._waits.pause_after_create(attempt, error.error))
-            if attempt is None or not attempt.is_overdue(self._state.now_s()):
+            request = work.memory.attempts.open_request
+            result = Result(self._waits.pause_after_create(request, error.error))
+            if request is None or not request.is_overdue(self._state.now_s()):
                 return result
             message = f"the {_request_of(work)} is not answered, the same one is sent again: {error}"
             return min(result, await self._report_unanswered(work, message))
@@ -70,8 +70,8 @@ class Creates:
     async def _send_once(self, work: Work) -> PodFacts | None:
         """Send the request to create the Pod, and report in the status if the response is slow."""
         attempts = work.memory.attempts
-        if attempts.attempt is not None and attempts.attempt.began_s is None:
-            attempts.attempt.began_s = work.now_s
+        if attempts.open_request is not None and attempts.open_request.began_s is None:
+            attempts.open_request.began_s = work.now_s
         sending = asyncio.ensure_future(self._binder.send(work.uid, attempts))
         try:
             done, _ = await asyncio.wait({sending}, timeout=_REPORT_SILENCE_AFTER_SECONDS)
@@ -106,5 +106,5 @@ class Creates:
 
 
 def _request_of(work: Work) -> str:
-    attempt = work.memory.attempts.attempt
-    return "binding" if attempt is not None and attempt.binds_pod_uid else "create"
+    request = work.memory.attempts.open_request
+    return "binding" if request is not None and request.binds_pod_uid else "create"

@@ -38,7 +38,7 @@ from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import DryRun, dry_run
-from sandberth.control.scheduling.attempt import Attempt, Record
+from sandberth.control.scheduling.attempt import OpenRequest, Record
 from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
@@ -330,5 +330,7 @@ def _open_attempt(
 ) -> None:
     sandbox, number, attempts = work.sandbox, inputs.attempt, work.memory.attempts
     binds_pod_uid = "" if inputs.pod is None else inputs.pod.uid
-    attempts.attempt = Attempt(number, sandbox.attempt_id(number), node_name, body, inputs.requirements, binds_pod_uid)
+    attempts.open_request = OpenRequest(
+        number, sandbox.attempt_id(number), node_name, body, inputs.requirements, binds_pod_uid
+    )
     attempts.record = record
