@@ -1,5 +1,7 @@
 """The statuses that a kubelet gives a Pod, after `pkg/kubelet` of Kubernetes. Comments name the source's functions."""
 
+from datetime import datetime, timedelta
+
 BEGAN, LATER = "2030-01-01T00:00:00Z", "2030-01-01T01:00:00Z"
 LOW_ON_MEMORY = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 90Mi. "
 OWN_DISK = "Pod ephemeral local storage usage exceeds the total limit of containers 1Gi. "
@@ -31,6 +33,30 @@ def stopped(old, code, **fields):
     if old["phase"] != "Running":
         return status("Failed", MADE_UP, init, **fields)
     return status("Failed" if code else "Succeeded", exited(code), init, **fields)
+
+
+def with_sidecar(found, code):
+    """Add an injected sidecar, which starts with the program and exits with `code`. Statuses are sorted by name."""
+    if "containerStatuses" not in found:
+        return found
+    main = found["containerStatuses"][-1]
+    phase = found["phase"]
+    if phase == "Running":
+        state = RUNNING
+    elif main["state"] == MADE_UP:
+        state = MADE_UP
+    elif phase == "Pending" or main["state"] == exited(128, "StartError"):
+        state = waiting("ContainerCreating")
+    else:
+        state = exited(code)
+        phase = "Failed" if code else phase
+    return found | {"phase": phase, "containerStatuses": [{"name": "proxy", "state": state}, main]}
+
+
+def deletion(seconds_after_exit=0, grace_seconds=30):
+    """Return the metadata that the API server's BeforeDelete sets. Its timestamp is the end of the grace period."""
+    deadline = datetime.fromisoformat(LATER) + timedelta(seconds=seconds_after_exit + grace_seconds)
+    return {"deletionTimestamp": f"{deadline:%Y-%m-%dT%H:%M:%SZ}", "deletionGracePeriodSeconds": grace_seconds}
 
 
 def disrupted(reason, message=""):

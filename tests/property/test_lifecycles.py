@@ -34,10 +34,12 @@ UID = "uid-box"
 BUSY = ApiError(429, "TooManyRequests", "try again")
 NODES = [a_node(f"node-{letter}", labels={"kubernetes.io/arch": "amd64"}) for letter in "abcd"]
 CONTAINERS = {"containers": [{"name": "sandbox", "image": "a"}], "initContainers": [{"name": "init", "image": "a"}]}
+RETRYING = {"name": "sandbox", "image": "a", "restartPolicy": "OnFailure"}
 SPECS = {
     "cold": {},
     "warm": SPEC,
     "init": {"image": None, "podTemplate": {"spec": CONTAINERS | {"restartPolicy": "Always"}}},
+    "retrying": {"image": None, "podTemplate": {"spec": {"containers": [RETRYING]}}},
 }
 CODES = st.sampled_from([0, 143])
 
@@ -49,6 +51,8 @@ class Life:
     uid: str = ""
     ran: bool = False
     main_ran: bool = False
+    has_exited: bool = False  # Its program has, for good. A sidecar may still run.
+    is_restarting: bool = False
     result: str = ""  # The phase that its program has earned by itself.
     is_cleared: bool = False  # Its kubelet has confirmed that it was stopped before anything ran.
     was_evicted: bool = False
@@ -65,6 +69,7 @@ class Lifecycle(RuleBasedStateMachine):
     def teardown(self):
         with closing(self.loop):
             if hasattr(self, "leader"):
+                self.comes_to_rest()
                 self.settle()
 
     @initialize(
@@ -73,9 +78,12 @@ class Lifecycle(RuleBasedStateMachine):
         error=st.sampled_from([None, BUSY]),
         loses_create=st.booleans(),
         runs=st.booleans(),
+        sidecar_code=st.sampled_from([None, None, 0, 143]),
     )
-    def apply(self, kind, recovery, error, loses_create, runs):
+    def apply(self, kind, recovery, error, *, loses_create, runs, sidecar_code=None):
         self.kind, self.recovery, self.write_error = kind, recovery, error
+        self.has_sidecar = sidecar_code is not None and kind != "warm"
+        self.sidecar_code = sidecar_code
         self.leader = PoolHarness("OnClaim") if kind == "warm" else Harness(a_fleet(*NODES))
         self.leader.state.rng.seed(0)
         self.api = self.leader.api
@@ -98,14 +106,18 @@ class Lifecycle(RuleBasedStateMachine):
 
         async def delete_pod(namespace, name, *arguments, **options):
             if is_deleted := await delete(namespace, name, *arguments, **options):
-                self.leader.pod(name)["metadata"] |= {
-                    "deletionTimestamp": kubelet.LATER,
-                    "resourceVersion": self.api.next_version(),
-                }
+                metadata = self.leader.pod(name)["metadata"]
+                if "deletionTimestamp" not in metadata:
+                    metadata |= kubelet.deletion() | {"resourceVersion": self.api.next_version()}
             return is_deleted
 
+        def admit(pod):
+            pod["metadata"]["creationTimestamp"] = kubelet.BEGAN
+            if self.has_sidecar:
+                pod["spec"]["containers"].append({"name": "proxy", "image": "a"})
+
         self.api.put_sandbox_status, self.api.delete_pod = put_status, delete_pod
-        self.api.admit = lambda pod: pod["metadata"].update(creationTimestamp=kubelet.BEGAN)
+        self.api.admit = admit
 
     def start_standby(self):
         self.standby = Harness(a_fleet(*NODES), self.leader.state.metrics)
@@ -130,18 +142,36 @@ class Lifecycle(RuleBasedStateMachine):
         return next((pod["status"]["phase"] for pod in self.pods()), None)
 
     def is_live(self):
-        return self.phase() in {"Pending", "Running"}
+        return self.phase() in {"Pending", "Running"} and not self.life.has_exited
+
+    def is_running(self):
+        return self.phase() == "Running" and not self.life.has_exited
+
+    def is_restarted_after(self, code):
+        return self.kind == "init" or (self.kind == "retrying" and code != 0)
 
     def is_deleting(self):
         return any("deletionTimestamp" in pod["metadata"] for pod in self.pods())
 
     def report(self, status):
         (pod,) = self.pods()
-        pod["status"], pod["metadata"]["resourceVersion"] = status, self.api.next_version()
+        pod["status"] = kubelet.with_sidecar(status, self.sidecar_code) if self.has_sidecar else status
+        self.change_metadata()
+
+    def change_metadata(self, **fields):
+        self.pods()[0]["metadata"] |= fields | {"resourceVersion": self.api.next_version()}
         self.deliver()
 
     def stop(self, code, **fields):
         self.report(kubelet.stopped(self.pods()[0]["status"], code, **fields))
+
+    def exit_before_sidecar(self, state):
+        self.life.has_exited = True
+        self.report(kubelet.status("Running", state))
+
+    def stop_sidecar(self, **fields):
+        state = self.pods()[0]["status"]["containerStatuses"][-1]["state"]
+        self.report(kubelet.status("Failed" if state["terminated"]["exitCode"] else "Succeeded", state, **fields))
 
     # --- the operator and the user ---
 
@@ -201,13 +231,64 @@ class Lifecycle(RuleBasedStateMachine):
         else:
             self.report(kubelet.status("Pending", kubelet.waiting("ErrImagePull")))
 
-    @precondition(lambda self: self.phase() == "Running" and not self.is_deleting())
+    @precondition(lambda self: self.is_running() and not self.is_deleting())
     @rule(how=st.sampled_from(["success", "failure", "disk"]))
     def end_by_itself(self, how):
-        self.life.result = "Succeeded" if how == "success" else "Failed"
-        self.stop(
-            int(how != "success"), **({"reason": "Evicted", "message": kubelet.OWN_DISK} if how == "disk" else {})
-        )
+        code = int(how != "success")
+        if how == "disk":
+            self.life.result = "Failed"
+            self.stop(code, reason="Evicted", message=kubelet.OWN_DISK)
+        elif self.is_restarted_after(code):
+            self.restart_after(code)
+        else:
+            self.life.result = "Failed" if code else "Succeeded"
+            if self.has_sidecar:
+                self.exit_before_sidecar(kubelet.exited(code))
+            else:
+                self.stop(code)
+
+    def restart_after(self, code):
+        running = self.pods()[0]["status"]
+        self.life.is_restarting = True
+        self.report(running | {"containerStatuses": [{"name": "sandbox", "state": kubelet.exited(code)}]})
+        self.reconcile(1, 1)
+        self.life.is_restarting = False
+        self.report(running)
+
+    @precondition(lambda self: self.is_running() and not self.is_deleting())
+    @rule(code=CODES, seconds=st.sampled_from([1, 2, 60]), is_drained=st.booleans(), operator_looks=st.booleans())
+    def report_end_after_deletion(self, code, seconds, is_drained, operator_looks):
+        """The program ends by itself, the Pod is deleted some seconds later, and only then the kubelet reports."""
+        self.change_metadata(**kubelet.deletion(seconds))
+        if operator_looks:
+            self.reconcile(1, 1)
+        if seconds > 1 and not self.is_restarted_after(code):
+            self.life.result = "Failed" if code else "Succeeded"
+        self.stop(code, conditions=kubelet.disrupted("EvictionByEvictionAPI") * is_drained)
+
+    @precondition(lambda self: self.is_running() and not self.is_deleting())
+    @rule(code=CODES)
+    def report_stop_after_forced_delete(self, code):
+        """A deletion stops the program, a forced one moves the timestamp, and a finalizer keeps the Pod."""
+        self.change_metadata(**kubelet.deletion())
+        self.change_metadata(**kubelet.deletion(5, grace_seconds=0))
+        self.stop(code)
+
+    @precondition(lambda self: self.is_running() and self.has_sidecar and self.kind == "cold")
+    @rule()
+    def lose_container(self):
+        self.exit_before_sidecar(kubelet.MADE_UP)
+
+    @precondition(lambda self: self.is_running() and self.has_sidecar and self.kind == "cold")
+    @rule(code=CODES, operator_looks=st.booleans())
+    def evict_slowly(self, code, operator_looks):
+        """The status shows the eviction only once the sidecar has stopped too."""
+        self.life.was_evicted = not self.is_deleting()
+        self.api.evicted[self.life.uid] = kubelet.LOW_ON_MEMORY
+        self.exit_before_sidecar(kubelet.exited(code))
+        if operator_looks:
+            self.reconcile(1, 1)
+        self.stop_sidecar(conditions=kubelet.disrupted("TerminationByKubelet", kubelet.LOW_ON_MEMORY))
 
     @precondition(is_live)
     @rule(code=CODES)
@@ -238,7 +319,7 @@ class Lifecycle(RuleBasedStateMachine):
             if changes_leader:
                 self.change_leader()
 
-    @precondition(lambda self: self.phase() == "Running")
+    @precondition(is_running)
     @rule()
     def reboot(self):
         if self.kind == "init":
@@ -249,15 +330,18 @@ class Lifecycle(RuleBasedStateMachine):
     @precondition(pods)
     @rule(code=CODES)
     def delete_gracefully(self, code):
-        self.pods()[0]["metadata"]["deletionTimestamp"] = kubelet.LATER
-        self.report(self.pods()[0]["status"])
+        if not self.is_deleting():
+            self.change_metadata(**kubelet.deletion())
         if self.is_live():
             self.life.is_cleared = not self.life.ran
             self.stop(code)
+        elif self.phase() == "Running":
+            self.stop_sidecar()
 
     @precondition(pods)
     @rule()
     def remove_pod(self):
+        """The Pod goes at once: after a forced delete, or because its kubelet has finished with it."""
         (pod,) = self.pods()
         self.leader.remove_pod(pod["metadata"]["name"])
         self.standby.deliver_pod_event(pod, deleted=True)
@@ -267,6 +351,16 @@ class Lifecycle(RuleBasedStateMachine):
     @invariant()
     def has_at_most_one_pod(self):
         assert len(self.pods()) <= 1
+
+    def comes_to_rest(self):
+        """Without new events, the operator soon stops writing."""
+        self.write_error = None
+        for _ in range(6):
+            calls = len(self.api.calls)
+            self.reconcile(2, 0)
+            if len(self.api.calls) == calls:
+                return
+        raise AssertionError("it never comes to rest")
 
     def judge(self):
         status = self.leader.status()
@@ -280,6 +374,7 @@ class Lifecycle(RuleBasedStateMachine):
             self.has_ended, life = True, self.life
             if not life.is_excused:
                 assert status["phase"] == (life.result or "Failed")
+                assert not life.is_restarting, "it was given up although its container restarts"
                 assert not life.is_cleared, "it was given up although it has not run"
                 assert not (life.main_ran and "StartDeadlineExceeded" in reasons), "the deadline outlived the start"
 
@@ -330,3 +425,30 @@ def test_promises_hold_when_the_pod_no_longer_shows_that_it_ran(kind, error, ste
 
     machine.teardown()
     assert machine.has_ended == (kind == "cold")
+
+
+@pytest.mark.parametrize("sidecar_code", [0, 143])
+@pytest.mark.parametrize(
+    ("kind", "step", "phase", "pods"),
+    [
+        ("cold", ("lose_container",), "Starting", 2),
+        ("cold", ("report_end_after_deletion", 0, 2, True, True), "Succeeded", 1),
+        ("cold", ("report_end_after_deletion", 143, 2, False, False), "Failed", 1),
+        ("cold", ("report_end_after_deletion", 0, 1, False, True), "Starting", 2),
+        ("init", ("report_end_after_deletion", 0, 60, False, True), "Starting", 2),
+        ("cold", ("report_stop_after_forced_delete", 0), "Starting", 2),
+        ("cold", ("evict_slowly", 0, True), "Starting", 2),
+        ("cold", ("evict_slowly", 143, True), "Starting", 2),
+        ("retrying", ("end_by_itself", "failure"), "Running", 1),
+    ],
+    ids=str,
+)
+def test_promises_hold_beside_an_injected_sidecar(kind, step, phase, pods, sidecar_code):
+    machine = Lifecycle()
+    machine.apply(kind, "Recreate", None, loses_create=False, runs=True, sidecar_code=sidecar_code)
+
+    getattr(machine, step[0])(*step[1:])
+    machine.settle()
+
+    machine.teardown()
+    assert (machine.leader.status()["phase"], machine.api.verbs().count("create")) == (phase, pods)

@@ -6,6 +6,7 @@ from math import inf
 from types import SimpleNamespace
 from typing import Any
 
+from sandberth.control.api import PodEvents
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.eventhandlers import EventHandlers
 from sandberth.control.cache.stores import cached_sandbox
@@ -39,6 +40,7 @@ class FakeApi:
         self.may_bind = True
         self.admit = lambda _pod: None  # Changes a new Pod, as admission would.
         self.priority_classes = []
+        self.evicted = {}  # The message of the kubelet's Event for each evicted Pod's UID.
         self.client = SimpleNamespace(list=self._list_priority_classes)
         self._version = 100
 
@@ -80,6 +82,9 @@ class FakeApi:
 
     async def _list_priority_classes(self, *_, **__):
         return json.dumps({"metadata": {"resourceVersion": "1"}, "items": self.priority_classes}).encode()
+
+    async def list_pod_events(self, _namespace, reason):
+        return {uid: PodEvents(message) for uid, message in self.evicted.items() if reason == "Evicted"}
 
     async def bind_pod(self, binding):
         self.calls.append(("bind", copy.deepcopy(binding)))

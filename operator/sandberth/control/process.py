@@ -52,13 +52,15 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(entry, ensure_ascii=False)
 
 
-def set_up_logging(*, json_logs: bool) -> None:
+def set_up_logging(*, json_logs: bool, debug: bool = False) -> None:
     """Log to stderr, as text or as JSON."""
     handler = logging.StreamHandler()
     handler.addFilter(RepeatFilter())
     text = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter() if json_logs else text)
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
+    if debug:  # Not for libraries, which may log whole objects with their variables.
+        logging.getLogger("sandberth").setLevel(logging.DEBUG)
     for noisy in ("kopf", "aiohttp"):
         logging.getLogger(noisy).setLevel(logging.WARNING)
 
@@ -69,10 +71,10 @@ def tune_garbage_collector() -> None:
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
-def run_process(settings: Settings, *, json_logs: bool = False) -> None:
+def run_process(settings: Settings, *, json_logs: bool = False, debug: bool = False) -> None:
     """Run an operator until SIGTERM or SIGINT; exit code 1 if a part of it failed."""
     sys.setrecursionlimit(_RECURSION_LIMIT)
-    set_up_logging(json_logs=json_logs)
+    set_up_logging(json_logs=json_logs, debug=debug)
     tune_garbage_collector()
     sys.exit(eventloop.run(_run(settings)))
 

@@ -20,6 +20,11 @@ class LogFormat(StrEnum):
     JSON = "json"
 
 
+class LogLevel(StrEnum):
+    INFO = "info"
+    DEBUG = "debug"
+
+
 KubeconfigOption = Annotated[
     Path | None,
     typer.Option(
@@ -107,6 +112,10 @@ def run_operator(
     dashboard_port: DashboardPort = 0,
     dashboard_host: DashboardHost = "127.0.0.1",
     log_format: LogFormatOption = LogFormat.TEXT,
+    log_level: Annotated[
+        LogLevel,
+        typer.Option(envvar="SANDBERTH_LOG_LEVEL", help="debug adds the stage and the step of each reconcile."),
+    ] = LogLevel.INFO,
     scheduler_after: Annotated[
         float | None,
         typer.Option(
@@ -198,4 +207,5 @@ def run_operator(
             seed=seed,
         ),
         json_logs=log_format is LogFormat.JSON,
+        debug=log_level is LogLevel.DEBUG,
     )

@@ -1,8 +1,8 @@
-"""Reconciles one Sandbox at a time, from any state. `SandboxController._reconcile` lists the steps.
+"""Reconciles one Sandbox at a time, from any state.
 
-A reconcile reads the cached Sandbox and Pod and takes one step. The status is written only if it differs, so a repeated
-reconcile changes nothing. An attempt is one try to give a Sandbox a Pod. It is open while the outcome of its create
-or binding is unknown, and the next attempt starts only after the status records its end.
+A reconcile looks once, decides without I/O, and then acts: `stages.py` says where the Sandbox's attempt stands,
+`steps.py` chooses one step, and `_carry_out` takes it. The status is written only if it differs, so a repeated
+reconcile changes nothing.
 
 The next reconcile of a Sandbox is triggered by:
 - a change of the Sandbox, its Pod or its node, or by freed capacity if it waits (the `handle_*` methods);
@@ -26,7 +26,6 @@ from sandberth.control.cache.eventhandlers import CapacityChange, EventHandlers,
 from sandberth.control.cache.stores import NEW, CachedSandbox, lived_seconds
 from sandberth.control.queue.limiter import Limiter
 from sandberth.control.queue.workqueue import WorkQueue
-from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.endings import Ending
 from sandberth.control.sandboxes.evictions import Evictions
@@ -38,14 +37,16 @@ from sandberth.control.sandboxes.placing.creates import Creates
 from sandberth.control.sandboxes.placing.placer import Placer
 from sandberth.control.sandboxes.pods import Pods
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Result
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.stages import Attempt, Stage, observe
 from sandberth.control.sandboxes.starts import FailedStarts
-from sandberth.control.sandboxes.status import terminating_status
 from sandberth.control.sandboxes.statuswriter import StatusWriter
+from sandberth.control.sandboxes.steps import Step, next_step, seconds_until_shutdown
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.control.scheduling.attempt import Attempts, OpenRequest
+from sandberth.control.scheduling.attempt import Attempts
 from sandberth.control.scheduling.binder import Binder, NameTaken, Rejected, Unanswered
+from sandberth.control.telemetry.logfilter import EVERY_ONE
 from sandberth.control.telemetry.metrics import DELETED
 from sandberth.core.errors import SandberthError
 from sandberth.kube import names
@@ -56,6 +57,8 @@ from sandberth.kube.resources.pods import PodFacts
 
 LOG = logging.getLogger(__name__)
 _CREATES, _STATUSES, _STARTS, _DELETES, _CLAIMS = "creates", "statuses", "starts", "deletes", "claims"
+# In these steps a Sandbox keeps its place in the queues. The lost Pod may be an unbound one with which it has waited.
+_WAITING_STEPS = frozenset({Step.PLACE, Step.RESEND, Step.RESUME, Step.RECORD_LOSS})
 
 
 class SandboxController:
@@ -75,8 +78,8 @@ class SandboxController:
         self._claims = Claims(state, reader, writer, waits, self._lifetime)
         creates = Creates(state, reader, self._binder, writer, waits)
         self._placer = Placer(state, reader, writer, remover, waits, self._claims, creates)
-        self._pods = Pods(state, reader, writer, remover, waits, self._lifetime, Evictions(state), FailedStarts(state))
-        self._history = History(state)
+        self._pods = Pods(state, reader, writer, remover, self._lifetime, Evictions(state), FailedStarts(state))
+        self._history = History(state.stores)
         state.stores.sandboxes.subscribe(self._handle_sandbox)
         state.stores.pods.subscribe(self._handle_pod)
         state.networks.subscribe(self._handle_network_change)
@@ -156,92 +159,132 @@ class SandboxController:
             self.waits.forget_errors(uid)
         self.queue.add_after(uid, result.requeue_after_seconds)
 
-    async def _reconcile(self, uid: str) -> Result:  # noqa: C901, PLR0911, PLR0912 - Each step ends in a return.
+    async def _reconcile(self, uid: str) -> Result:
         # 1. A Sandbox that no longer exists only needs its Pod deleted.
         seen = self._state.stores.sandboxes.get(uid)
         if seen is None:
+            LOG.debug("Sandbox %s: deleted, step %s.", uid, Step.CLEAN_UP.name, extra=EVERY_ONE)
             return await self._clean_up_deleted(uid)
 
-        # 2. Read the Sandbox and find its Pod. An unparsable Sandbox only gets a condition that says why.
+        # 2. One that cannot be parsed only gets a condition that says why.
         try:
             work = self._begin_work(seen)
         except ValidationError as error:
             return await self._report_unreadable(seen, seen.problem or describe(error))
-        pod = await self._resolve_pod(work)
-        sandbox, phase = work.sandbox, work.status.phase
 
-        # 3. If the Sandbox is being deleted but a finalizer still holds it, delete its Pod and create no new one.
-        #    An orphaning delete (`--cascade=orphan`) leaves the Pod alone.
-        if sandbox.deletion_timestamp is not None:
-            return await self._terminate(work, pod)
+        # 3. Look, and decide.
+        attempt = self._observe(work, await self._resolve_pod(work))
+        wall_s = self._state.wall_s()
+        step = next_step(attempt, work.sandbox, wall_s)
+        text = "Sandbox %s/%s: stage %s, step %s."
+        LOG.debug(text, seen.namespace, seen.name, attempt.stage.name, step.name, extra=EVERY_ONE)
 
-        # 4. With `shutdownPolicy: Delete`, the Sandbox is deleted at its shutdown time, in any phase. The timer for
-        #    that time is set here, so that an error in a later step cannot delay it.
-        seconds_left = transitions.seconds_until_shutdown(sandbox, self._state.wall_s())
+        # 4. Act. The timer for the shutdown time is set first, so that an error cannot delay it.
+        seconds_left = seconds_until_shutdown(work.sandbox, wall_s)
         if seconds_left > 0:
             self.queue.add_after(uid, seconds_left)
-        elif sandbox.spec.lifetime.shutdown_policy == "Delete":
-            return await self._lifetime.delete_sandbox(work)
+        return await self._carry_out(step, work, attempt)
 
-        # 5. A finished Sandbox has its Pod deleted if that still runs, and is itself deleted after its TTL.
-        if phase is not None and phase.is_terminal:
-            pod, result = await self._settle_create(uid, work.memory.attempts, pod)
-            return min(result, await self._lifetime.clean_up(work, pod))
+    def _observe(self, work: Work, cached: PodFacts | None) -> Attempt:
+        """Return where the attempt stands, and update what is remembered about it."""
+        attempts = work.memory.attempts
+        attempt = observe(work.sandbox, cached, self._history.last_pod(work.uid), attempts)
+        if attempt.pod is None:
+            self._history.forget(work.uid)
+            return attempt
+        attempts.count(work.number_of(attempt.pod))
+        if not attempt.pod_exists and attempt.stage is not Stage.UNANSWERED:
+            self._binder.adopt(attempts, attempt.pod)  # It has come and gone, which answers any open request.
+        return attempt
 
-        # 6. A run or an end that was once seen counts, whatever has become of the Pod. Otherwise a request without a
-        #    response may have made a Pod, so it is repeated before more is decided, until the shutdown time.
-        pod = self._recall(work, pod)
-        if pod is None and work.memory.attempts.open_request is not None:
-            return await self._repeat_create(work, work.memory.attempts.open_request)
+    async def _carry_out(self, step: Step, work: Work, attempt: Attempt) -> Result:  # noqa: C901, PLR0911, PLR0912 - One case for each step.
+        if step not in _WAITING_STEPS:
+            self.waits.stop_waiting(work)
+        match step, attempt.pod:
+            case Step.PLACE, unbound:
+                return await self._go_on(work, await self._placer.place(work, unbound))
+            case Step.RESEND, _:
+                return await self._resend(work)
+            case Step.HAND_OVER, _:
+                return await self._hand_over(work, attempt)
+            case Step.FOLLOW, PodFacts() as pod:
+                return await self._follow(work, pod) if await self._can_trust(work, attempt) else REQUEUE
+            case Step.RECORD_END, PodFacts() as pod:
+                return await self._pods.record_end(work, pod) if await self._can_trust(work, attempt) else REQUEUE
+            case Step.RECORD_LOSS, last:
+                return await self._lifetime.record_loss(work, last)
+            case Step.WITHDRAW, PodFacts() as pod:
+                return await self._lifetime.withdraw(work, pod, pod_exists=attempt.pod_exists)
+            case Step.DELETE_POD, PodFacts() as pod:
+                return await self._remover.remove(work, pod)
+            case Step.DELETE_UNSTARTED, PodFacts() as pod:
+                return await self._remover.remove_unstarted(work, pod)
+            case Step.SUSPEND, _:
+                return await self._lifetime.suspend(work, attempt)
+            case Step.RESUME, _:
+                return await self._resume(work, attempt)
+            case Step.EXPIRE, _:
+                return await self._lifetime.expire(work, attempt)
+            case Step.CLEAN_UP, _:
+                return await self._clean_up_finished(work, attempt)
+            case Step.DELETE_SANDBOX, _:
+                return await self._lifetime.delete_sandbox(work)
+            case Step.TERMINATE, _:
+                return await self._lifetime.terminate(work, attempt.existing_pod)
+        raise RuntimeError(f"the step {step.name} needs a Pod")
 
-        # 7. A suspended Sandbox has its Pod deleted, and still expires. A resumed one waits until its old Pod is gone.
-        if (step := await self._lifetime.advance_suspension(work, pod)) is not PROCEED:
-            return step
+    async def _advance(self, work: Work, attempt: Attempt) -> Result:
+        """Decide again after a step has changed the attempt, which saves a turn through the queue."""
+        step = next_step(attempt, work.sandbox, self._state.wall_s())
+        return await self._carry_out(step, work, attempt)
 
-        # 8. If the status names a warm Pod, that Pod is handed over to the Sandbox. If it is gone, step 11 applies.
-        if pod is None and seen.claimed_pod and (step := await self._claims.complete(work)) is not PROCEED:
-            return step
+    async def _go_on(self, work: Work, answer: PodFacts | Result) -> Result:
+        if isinstance(answer, Result):
+            return answer
+        return await self._advance(work, self._observe(work, answer))
 
-        # 9. At its shutdown time a Sandbox becomes Succeeded if its program has started, and otherwise Failed.
-        #    The next reconcile deletes its Pod in step 5.
-        if self._lifetime.has_expired(work, pod):
-            return await self._lifetime.expire(work, pod)
+    async def _resend(self, work: Work) -> Result:
+        attempts = work.memory.attempts
+        if attempts.open_request is not None and attempts.open_request.not_before_s > work.now_s:
+            return Result(attempts.open_request.not_before_s - work.now_s)  # The API server has sent Retry-After.
+        answer = await self._placer.create(work)
+        if work.sandbox.spec.suspended and attempts.open_request is None:
+            return REQUEUE  # The suspension must not wait for the backoff of a rejected request.
+        return await self._go_on(work, answer)
 
-        # 10. The Sandbox has a Pod, so its status follows that Pod. If it has ended or cannot start, the table in
-        #     endings.py says what comes next. An unbound Pod goes on to step 12.
-        if pod is not None and not transitions.awaits_binding(work, pod):
-            return min(await self._follow(work, pod), await self._claims.remind_kubelet(work, pod))
+    async def _hand_over(self, work: Work, attempt: Attempt) -> Result:
+        result = await self._claims.complete(work)
+        if result is None:
+            return await self._advance(work, Attempt(Stage.MISSING, attempt.pod))
+        return result
 
-        # 11. The Sandbox's Pod is missing. Once the API server confirms that, the same table applies.
-        if pod is None and transitions.expects_pod(work):
-            if not await self._reader.confirm_pod_gone(work):
-                return DONE
-            return await self._lifetime.end_attempt(work, transitions.ending_of_missing(work), None)
-
-        # 12. The Sandbox needs a node. placing/decision.py says whether it takes a warm Pod, gets a node, or waits.
-        #     A binding without a response is repeated first.
-        if work.memory.attempts.open_request is not None:
-            return await self._repeat_create(work, work.memory.attempts.open_request)
-        placed = await self._placer.place(work, pod)
-        return placed if isinstance(placed, Result) else await self._pods.follow(work, placed)
-
-    def _recall(self, work: Work, pod: PodFacts | None) -> PodFacts | None:
-        """Return the Pod with its history. If its end was seen, it is returned even after its deletion."""
-        last = work.last_pod = self._history.recall(work, pod)
-        if last is None:
-            return pod
-        if pod is None:
-            work.memory.attempts.count(work.number_of(last))
-        if last.terminal or (pod is None and last.bound and work.sandbox.spec.recovery == "Never"):
-            self._binder.adopt(work.memory.attempts, last)  # Repeating its create would start the program again.
-        return last if pod is not None or (last.terminal and not transitions.is_outdated(work, last)) else None
+    async def _can_trust(self, work: Work, attempt: Attempt) -> bool:
+        """Return whether the Pod may be written to the status. If it is older than that, the API server is asked."""
+        if attempt.pod is None or not attempt.is_behind_status:
+            return True
+        return await self._reader.confirm_pod_current(work.uid, attempt.pod)
 
     async def _follow(self, work: Work, pod: PodFacts) -> Result:
         """Follow a Pod, unless it is unschedulable and a pool now offers a better start."""
         outcome = await self._claims.reconsider(work, pod)
         if isinstance(outcome, Ending):
             return await self._lifetime.end_attempt(work, outcome, pod)
-        return min(outcome, await self._pods.follow(work, pod))
+        followed = await self._pods.follow(work, pod)
+        reminded = await self._claims.remind_kubelet(work, pod)
+        return min(outcome, followed, reminded)
+
+    async def _resume(self, work: Work, attempt: Attempt) -> Result:
+        waiting = await self._lifetime.wait_for_old_pod(work)
+        if waiting is not None:
+            return waiting
+        return await self._carry_out(Step.PLACE, work, attempt)
+
+    async def _clean_up_finished(self, work: Work, attempt: Attempt) -> Result:
+        result = DONE
+        if attempt.stage is Stage.UNANSWERED:
+            created, result = await self._settle_request(work.uid, work.memory.attempts)
+            attempt = self._observe(work, created)
+        return min(result, await self._lifetime.clean_up(work, attempt.existing_pod))
 
     def _begin_work(self, seen: CachedSandbox) -> Work:
         sandbox, memory = seen.parse(), self.memories.ensure(seen.uid)
@@ -266,7 +309,7 @@ class SandboxController:
         # A Sandbox that has taken a warm Pod may also have a cold Pod, which a former leader created for it. A Pod with
         # the Sandbox's name is such a duplicate unless it has another owner or is from a later placement attempt.
         cold = pods.by_name(work.sandbox.namespace, work.sandbox.name) if work.seen.claimed_pod else None
-        if cold is None or cold.owner_uid != work.uid or cold.claimed or work.number_of(cold) > work.stored_attempt:
+        if cold is None or cold.owner_uid != work.uid or cold.claimed or work.number_of(cold) > work.status.attempt:
             return pod
         # Delete the duplicate cold Pod. Return the claimed warm Pod only if the Sandbox already owns it.
         await self._remover.remove(work, cold)
@@ -278,48 +321,10 @@ class SandboxController:
         newest = await self._reader.reread_pod(uid, pod)
         return None if newest is None else self._binder.adopt(attempts, newest)
 
-    async def _repeat_create(self, work: Work, attempt: OpenRequest) -> Result:
-        """Repeat a create or binding whose outcome is unknown, respecting Retry-After."""
-        if self._lifetime.has_expired(work, None):
-            return await self._lifetime.expire(work, None)
-        if (seconds_left := attempt.not_before_s - work.now_s) > 0:
-            return Result(seconds_left)
-        created = await self._placer.create(work)
-        if work.sandbox.spec.suspended and work.memory.attempts.open_request is None:
-            return REQUEUE
-        if isinstance(created, Result):
-            return created
-        if self._lifetime.has_expired(work, created):
-            return await self._lifetime.expire(work, created)
-        return await self._pods.follow(work, created)
-
-    async def _terminate(self, work: Work, pod: PodFacts | None) -> Result:
-        """Delete the Pod of a Sandbox that only a finalizer keeps."""
-        self.waits.stop_waiting(work)
-        if pod is None and work.memory.attempts.open_request is not None:
-            if isinstance(created := await self._placer.create(work), Result):
-                return created
-            pod = created
-        if pod is None or (work.sandbox.is_orphaning and pod.unbound is None):  # Nobody would bind an orphan.
-            return DONE
-        result = await self._remover.remove(work, pod)
-        if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
-            await self._writer.write(work, terminating_status(work.status, work.stamp))
-        return result
-
-    async def _settle_create(
-        self, uid: str, attempts: Attempts, pod: PodFacts | None
-    ) -> tuple[PodFacts | None, Result]:
-        """Repeat the unanswered create of a Sandbox that needs no Pod any more, to learn what must be cleaned up.
-
-        An unanswered binding is not repeated while its Pod exists. Deleting that Pod settles it.
-        """
+    async def _settle_request(self, uid: str, attempts: Attempts) -> tuple[PodFacts | None, Result]:
+        """Repeat the open request of a Sandbox that needs no Pod any more, to learn what must be cleaned up."""
         try:
-            if pod is not None and attempts.open_request is not None:
-                pod = await self._adopt_cached_pod(uid, attempts, pod)
-            return pod if pod is not None or attempts.open_request is None else await self._binder.send(
-                uid, attempts
-            ), DONE
+            return await self._binder.send(uid, attempts), DONE
         except (Rejected, NameTaken):
             return None, DONE
         except Unanswered as error:
@@ -327,9 +332,13 @@ class SandboxController:
 
     async def _clean_up_deleted(self, uid: str) -> Result:
         """Complete any unanswered create request of a deleted Sandbox, and then delete its Pod by UID."""
-        memory, pod = self.memories.get(uid), self._state.pod_of(uid)
-        if memory is not None:
-            pod, result = await self._settle_create(uid, memory.attempts, pod)
+        memory = self.memories.get(uid)
+        pod = self._state.pod_of(uid)
+        if pod is not None and memory is not None and memory.attempts.open_request is not None:
+            # A binding is not repeated while its Pod exists. Deleting that Pod settles it.
+            pod = await self._adopt_cached_pod(uid, memory.attempts, pod)
+        if pod is None and memory is not None and memory.attempts.open_request is not None:
+            pod, result = await self._settle_request(uid, memory.attempts)
             if pod is None and memory.attempts.open_request is not None:
                 return result
         if pod is None:

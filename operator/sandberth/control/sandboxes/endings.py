@@ -1,6 +1,6 @@
 """Says whether an attempt's program may have run, what ended the attempt, and what follows. It changes nothing.
 
-`_RULES` is the whole policy, and only `outcome_of` reads it. The Pods that are judged here come from `history.py`, so
+`_RULES` is the whole policy, and only `outcome_of` reads it. The Pods that are judged here come from `stages.py`, so
 they show every run that was ever seen, even if their kubelet has forgotten it.
 """
 
@@ -69,7 +69,7 @@ class Ending(NamedTuple):
     may_have_run: bool
     what: str
     why: str = ""
-    is_last_try: bool = False  # The Sandbox has used up the Pods or the nodes that it gets for this cause.
+    is_last_try: bool = False  # The Sandbox has reached MAX_FAILED_STARTS or MAX_EVICTIONS, or has no node left to try.
 
 
 class Finish(NamedTuple):
@@ -105,8 +105,8 @@ def outcome_of(ending: Ending, recovery: str) -> Finish | Retry | None:
 
 def may_have_run(pod: PodFacts) -> bool:
     """Judge a Pod that has ended or is gone. Once it has had a node, only its kubelet's last word can clear it."""
-    is_kubelets_word = pod.terminal and pod.reason != "NodeLost" and pod.disruption != "DeletionByPodGC"
-    return pod.ran or (pod.bound and not is_kubelets_word)
+    is_reported_by_kubelet = pod.terminal and pod.reason != "NodeLost" and pod.disruption != "DeletionByPodGC"
+    return pod.ran or (pod.bound and not is_reported_by_kubelet)
 
 
 def cause_of(pod: PodFacts) -> Cause:  # noqa: PLR0911 - Each cause has its own return.
@@ -119,7 +119,8 @@ def cause_of(pod: PodFacts) -> Cause:  # noqa: PLR0911 - Each cause has its own 
         return Cause.NODE_RAN_SHORT
     if pod.reason == "DeadlineExceeded" and pod.phase == "Failed":
         return Cause.OWN_FAULT
-    if pod.deleting or pod.reason in _LOSSES or pod.disruption is not None or pod.exit_reason in UNSEEN_EXITS:
+    was_told_to_stop = (pod.deleting or pod.disruption is not None) and not pod.ended_by_itself
+    if was_told_to_stop or pod.reason in _LOSSES or pod.exit_reason in UNSEEN_EXITS:
         return Cause.LOST
     if pod.phase == "Succeeded":
         return Cause.COMPLETED

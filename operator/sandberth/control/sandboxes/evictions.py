@@ -1,11 +1,12 @@
 """Finds the evictions that a Pod's status hides.
 
 A kubelet evicts a Pod that exceeds its own disk limit without setting the condition DisruptionTarget. If the program
-then exits with 0, the kubelet also drops the reason Evicted, and the Pod looks like any that has succeeded. Only an
-Event tells the difference, which the kubelet records before it stops the Pod.
+then exits with 0, the kubelet also drops the reason Evicted, and the Pod looks like any that has succeeded. Other
+evictions show only once all containers have stopped, which is too late if a sidecar outlives the program. Only an Event
+tells the difference, which the kubelet records before it stops the Pod.
 
-To list Events, the API server reads all those of the namespace. So only Pods with a disk limit are checked, all Pods of
-a namespace that have ended share one list, and a slow list is followed by a long pause.
+To list Events, the API server reads all those of the namespace. So only Pods with a disk limit or such a sidecar are
+checked, all Pods of a namespace that have ended share one list, and a slow list is followed by a long pause.
 """
 
 import logging
@@ -41,7 +42,7 @@ class _Listing:
 
 
 class Evictions:
-    """Checks whether a Pod that seems to have succeeded was evicted."""
+    """Checks whether a Pod that seems to have ended by itself was evicted."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -50,15 +51,13 @@ class Evictions:
 
     async def reveal(self, work: Work, pod: PodFacts) -> PodFacts | Result:
         """Return a terminal Pod with the cause that its status hides, if any, or when to ask again."""
-        if cause_of(pod) is not Cause.COMPLETED:
-            return pod
-        if pod.limits_disk or _limits_a_volume(work.sandbox.spec):
+        if _may_hide_eviction(pod, work.sandbox.spec):
             messages = await self._list_since(work, pod.namespace, work.memory.pod.ended.start(pod.uid, work.now_s))
             if isinstance(messages, Result):
                 return messages
             if pod.uid in messages:
                 return replace(pod, reason="Evicted", message=messages[pod.uid])
-        if work.sandbox.spec.command in IDLE_COMMANDS:
+        if cause_of(pod) is Cause.COMPLETED and work.sandbox.spec.command in IDLE_COMMANDS:
             # An idle command ends only on a signal, so even exit code 0 is not a success. The idle command of earlier
             # releases, which some Sandboxes still use, exits with 0 on SIGTERM.
             return replace(pod, reason="Terminated", message="its idle command got SIGTERM")
@@ -98,6 +97,13 @@ class Evictions:
         finally:
             now_s = self._state.now_s()
             listing.next_s = now_s + max(pause, _PAUSE_FACTOR * (now_s - began_s))
+
+
+def _may_hide_eviction(pod: PodFacts, spec: SandboxSpec) -> bool:
+    cause = cause_of(pod)
+    if pod.has_sidecar_left:
+        return cause in {Cause.COMPLETED, Cause.OWN_FAULT}
+    return cause is Cause.COMPLETED and (pod.limits_disk or _limits_a_volume(spec))
 
 
 def _limits_a_volume(spec: SandboxSpec) -> bool:

@@ -1,108 +1,110 @@
-"""Remembers what was seen of each Sandbox's last Pod, until the status records the end of its attempt.
+"""Remembers what was seen of each Sandbox's last Pod, and corrects a Pod by it.
 
 The Pod alone is a poor witness. It may be deleted before the status is written, a restarted kubelet forgets that it
 ran, and an injected sidecar keeps it alive after the program's end. Every replica keeps this history, so it survives
 a change of leader.
 """
 
-from contextlib import suppress
-
 from msgspec.structs import replace
-from pydantic import ValidationError
 
-from sandberth.control.cache.cluster import State
-from sandberth.control.cache.stores import CachedSandbox
-from sandberth.control.sandboxes.work import Work
-from sandberth.kube.names import Phase, PlacedReason
+from sandberth.control.cache.stores import CachedSandbox, Stores
+from sandberth.kube.names import Phase
 from sandberth.kube.podbuilding.building import CONTAINER
+from sandberth.kube.resources.podexits import FinalExit
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import SandboxSpec
 
 _FINAL_PHASES = (Phase.SUCCEEDED, Phase.FAILED)
-_GIVEN_UP_UNSTARTED = (PlacedReason.NODES_REFUSED, PlacedReason.UNSCHEDULABLE)
+# These disruptions end a Pod without any deletion, and are reported only afterwards.
+_ENDING_DISRUPTIONS = frozenset({"TerminationByKubelet", "DeletionByPodGC"})
 
 
 class History:
-    def __init__(self, state: State) -> None:
-        self._state = state
+    def __init__(self, stores: Stores) -> None:
+        self._stores = stores
         self._by_sandbox: dict[str, PodFacts] = {}
-        state.stores.pods.subscribe(self._handle_pod)
-        state.stores.sandboxes.subscribe(self._handle_sandbox)
+        stores.pods.subscribe(self._handle_pod)
+        stores.sandboxes.subscribe(self._handle_sandbox)
 
-    def recall(self, work: Work, pod: PodFacts | None) -> PodFacts | None:
-        """Return the Pod of the current attempt, even if it is gone. `pod` is the cached one.
+    def last_pod(self, uid: str) -> PodFacts | None:
+        return self._by_sandbox.get(uid)
 
-        It shows any run that was seen or that the status records, and the first end that was seen.
-        """
-        if pod is not None:
-            self._observe(pod)
-        last = self._by_sandbox.get(work.uid)
-        if last is None or not _is_current(work, last):
-            if pod is None:
-                self._by_sandbox.pop(work.uid, None)
-            return None
-        status, placement = work.status, work.status.placement
-        if status.node_name is None or placement is None or placement.attempt != work.number_of(last):
-            return last
-        return _with_runs(last, ran=bool(placement.ran), main_ran=status.started_at is not None)
-
-    def _observe(self, pod: PodFacts) -> None:
-        if pod.owner_uid is None:
-            return
-        seen, known = self._state.stores.sandboxes.get(pod.owner_uid), self._by_sandbox.get(pod.owner_uid)
-        if seen is not None and seen.phase in _FINAL_PHASES:
-            return
-        if seen is not None and pod.exits:
-            with suppress(ValidationError):
-                pod = without_sidecars(seen.parse().spec, pod)
-        if known is not None and known.uid == pod.uid:
-            kept, other = (known, pod) if known.terminal else (pod, known)
-            pod = _with_runs(kept, ran=other.ran, main_ran=other.main_ran)
-        self._by_sandbox[pod.owner_uid or ""] = pod
+    def forget(self, uid: str) -> None:
+        self._by_sandbox.pop(uid, None)
 
     def _handle_pod(self, old: PodFacts | None, new: PodFacts | None) -> None:
         if new is not None and new.owner_uid is not None:
-            self._observe(new)
-        elif old is not None and old.owner_uid not in self._state.stores.sandboxes:
-            self._by_sandbox.pop(old.owner_uid or "", None)
+            self._remember(new.owner_uid, new)
+        elif old is not None and old.owner_uid is not None and old.owner_uid not in self._stores.sandboxes:
+            self.forget(old.owner_uid)
+
+    def _remember(self, uid: str, pod: PodFacts) -> None:
+        seen = self._stores.sandboxes.get(uid)
+        if seen is None or seen.phase not in _FINAL_PHASES:
+            self._by_sandbox[uid] = with_earlier(pod, self.last_pod(uid))
 
     def _handle_sandbox(self, old: CachedSandbox | None, new: CachedSandbox | None) -> None:
-        if (seen := new or old) is not None and (new is None or new.phase in _FINAL_PHASES):
-            self._by_sandbox.pop(seen.uid, None)
+        if new is None and old is not None:
+            self.forget(old.uid)
+        elif new is not None and new.phase in _FINAL_PHASES:
+            self.forget(new.uid)
 
 
-def _is_current(work: Work, pod: PodFacts) -> bool:
-    ahead = work.number_of(pod) - work.stored_attempt
-    if ahead < 0 or pod.namespace != work.sandbox.namespace:
-        return False
-    if work.has_stored_end_of(pod):
-        # A kubelet can start a Pod just as it is given up, and its attempt then goes on.
-        return pod.ran and work.seen.waits_for in _GIVEN_UP_UNSTARTED
-    return ahead > 0 or work.seen.claimed_pod in {"", pod.uid}
+def with_earlier(pod: PodFacts, earlier: PodFacts | None) -> PodFacts:
+    """Add what an earlier version of a Pod has shown. Any run counts, and so does the first report of an end."""
+    if earlier is None or earlier is pod or earlier.uid != pod.uid:
+        return pod
+    if earlier.terminal:
+        return with_runs(earlier, ran=pod.ran, main_ran=pod.main_ran)
+    if earlier.exits:
+        first_reports = {each.container: each for each in earlier.exits}
+        pod = replace(pod, exits=tuple(first_reports.get(each.container, each) for each in pod.exits))
+    return with_runs(pod, ran=earlier.ran, main_ran=earlier.main_ran)
 
 
-def _with_runs(pod: PodFacts, *, ran: bool, main_ran: bool) -> PodFacts:
+def with_runs(pod: PodFacts, *, ran: bool, main_ran: bool) -> PodFacts:
     if (ran and not pod.ran) or (main_ran and not pod.main_ran):
         return replace(pod, ran=True, main_ran=main_ran or pod.main_ran)
     return pod
 
 
-def without_sidecars(spec: SandboxSpec, pod: PodFacts) -> PodFacts:
-    """Return a Pod as terminal if only containers that the Sandbox did not ask for are left, and else unchanged."""
+def with_own_end(pod: PodFacts, spec: SandboxSpec) -> PodFacts:
+    """Judge a Pod's end by the containers that its Sandbox asked for, so that an injected sidecar has no say."""
     if not pod.exits:
         return pod
-    template = spec.pod_template.spec if spec.pod_template else {"containers": [{"name": CONTAINER}]}
-    names, policy = [each.get("name") for each in template["containers"]], template.get("restartPolicy") or "Never"
-    exits = [(name, how) for name, how in pod.exits if name in names]
-    name, failed = next(((name, how) for name, how in exits if how.exit_code), ("", None))
-    if len(exits) < len(names) or policy == "Always" or (failed is not None and policy != "Never"):
+    own_names = _container_names(spec)
+    own = [each for each in pod.exits if each.container in own_names]
+    if len(own) < len(own_names):
         return pod
+    if not pod.terminal and not all(each.is_outlived for each in own):
+        return pod  # Everything has ended, so the kubelet is about to say why.
+    is_voluntary = all(each.is_voluntary for each in own) and pod.disruption not in _ENDING_DISRUPTIONS
+    pod = replace(pod, ended_by_itself=is_voluntary)
+    if not pod.terminal:
+        return replace(_with_result_of(own, pod), has_sidecar_left=True)
+    sidecar_names = {each.container for each in pod.exits} - own_names
+    if pod.exit_container in sidecar_names and not pod.reason:
+        return _with_result_of(own, pod)
+    return pod
+
+
+def _container_names(spec: SandboxSpec) -> set[str]:
+    if spec.pod_template is None:
+        return {CONTAINER}
+    return {each.get("name") for each in spec.pod_template.spec["containers"]}
+
+
+def _with_result_of(exits: list[FinalExit], pod: PodFacts) -> PodFacts:
+    finished_at = max(each.how.finished_at or "" for each in exits) or None
+    pod = replace(pod, finished_at=finished_at)
+    failed = next((each for each in exits if each.how.exit_code != 0), None)
+    if failed is None:
+        return replace(pod, phase="Succeeded", exit_container="", exit_code=None, exit_reason="", exit_message="")
     return replace(
         pod,
-        phase="Succeeded" if failed is None else "Failed",
-        finished_at=max(how.finished_at or "" for _, how in exits) or None,
-        exit_container=name,
-        exit_code=None if failed is None else failed.exit_code,
-        exit_reason="" if failed is None else failed.reason,
-        exit_message="" if failed is None else failed.message,
+        phase="Failed",
+        exit_container=failed.container,
+        exit_code=failed.how.exit_code,
+        exit_reason=failed.how.reason,
+        exit_message=failed.how.message,
     )

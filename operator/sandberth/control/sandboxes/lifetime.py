@@ -4,16 +4,16 @@ from dataclasses import dataclass
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
 from sandberth.control.sandboxes.endings import Cause, Ending, Finish, outcome_of
-from sandberth.control.sandboxes.history import without_sidecars
+from sandberth.control.sandboxes.messages import after_shutdown_time, missing_ending, outdated_ending
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Proceed, Result
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
+from sandberth.control.sandboxes.stages import Attempt, Stage
 from sandberth.control.sandboxes.statuswriter import StatusWriter
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
-from sandberth.kube.names import PlacedReason, SandboxCondition
+from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 
 _MOST_CLOCK_SKEW_SECONDS = 86_400.0
@@ -50,14 +50,40 @@ class Lifetime:
             work.memory.backoff.count_loss(number, work.now_s, self._state.rng)
         return await self._writer.write_attempt_ended(work, number, outcome, ending.cause)
 
-    def has_expired(self, work: Work, pod: PodFacts | None) -> bool:
-        """Return whether the shutdown time ends a Sandbox now. It does not if its Pod has ended by itself."""
-        if work.sandbox.spec.lifetime.shutdown_policy == "Delete" or (pod is not None and pod.terminal):
-            return False
-        return transitions.seconds_until_shutdown(work.sandbox, self._state.wall_s()) <= 0
+    async def record_loss(self, work: Work, last: PodFacts | None) -> Result:
+        ending = missing_ending(work.status, last, work.memory.pod.taken_by or "")
+        return await self._end_if_pod_is_gone(work, ending)
 
-    async def expire(self, work: Work, pod: PodFacts | None) -> Result:
-        return await self.finish(work, transitions.after_shutdown_time(work.sandbox, pod), pod)
+    async def withdraw(self, work: Work, pod: PodFacts, *, pod_exists: bool) -> Result:
+        """Delete an outdated Pod, and close its attempt once it is gone. If no other may follow, finish at once."""
+        ending = outdated_ending(pod)
+        if not pod_exists:
+            return await self._end_if_pod_is_gone(work, ending)
+        outcome = outcome_of(ending, work.sandbox.spec.recovery)
+        if isinstance(outcome, Finish):
+            return await self.finish(work, outcome, pod)
+        return await self._remover.remove(work, pod)
+
+    async def _end_if_pod_is_gone(self, work: Work, ending: Ending) -> Result:
+        if not await self._reader.confirm_pod_gone(work):
+            return DONE
+        return await self.end_attempt(work, ending, None)
+
+    async def expire(self, work: Work, attempt: Attempt) -> Result:
+        pod = attempt.existing_pod
+        if pod is not None and (pod.terminal or attempt.stage is Stage.SUSPENDED):
+            pod = None  # Its end must not be taken for the Sandbox's.
+        return await self.finish(work, after_shutdown_time(work.sandbox, pod), pod)
+
+    async def terminate(self, work: Work, pod: PodFacts | None) -> Result:
+        if pod is None:
+            return DONE
+        if work.sandbox.is_orphaning and pod.unbound is None:  # An unbound Pod goes, as nobody would bind an orphan.
+            return DONE
+        result = await self._remover.remove(work, pod)
+        if not pod.terminal and work.status.phase not in {Phase.SUCCEEDED, Phase.FAILED, Phase.TERMINATING}:
+            await self._writer.write(work, statuses.terminating_status(work.status, work.stamp))
+        return result
 
     async def delete_sandbox(self, work: Work) -> Result:
         """Delete the Sandbox only if it is unchanged, so that a concurrent extension of its lifetime is respected."""
@@ -72,11 +98,10 @@ class Lifetime:
 
     async def clean_up(self, work: Work, pod: PodFacts | None) -> Result:
         """Delete a finished Sandbox's running Pod, update observedGeneration, and delete the Sandbox after its TTL."""
-        self._waits.stop_waiting(work)
         ttl, age = work.sandbox.spec.lifetime.ttl_seconds_after_finished, work.now_s - self._start_ttl(work)
-        if pod is None or pod.terminal:
+        if pod is None or (pod.terminal and not pod.has_sidecar_left):
             result = DONE
-        elif age < _READ_RESULT_SECONDS and without_sidecars(work.sandbox.spec, pod).terminal:
+        elif pod.has_sidecar_left and age < _READ_RESULT_SECONDS:
             result = Result(_READ_RESULT_SECONDS - age)
         else:
             result = await self._remover.remove(work, pod)
@@ -97,36 +122,28 @@ class Lifetime:
             work.memory.ended_s = work.now_s - max(0.0, age - _MOST_CLOCK_SKEW_SECONDS)
         return work.memory.ended_s
 
-    async def advance_suspension(self, work: Work, pod: PodFacts | None) -> Result | Proceed:
-        """Take the next step of a suspension. Proceed if there is none, or once it is over.
+    async def suspend(self, work: Work, attempt: Attempt) -> Result:
+        """Close the attempt, and then delete its Pod.
 
-        The status ends the attempt before its Pod is deleted, and says Suspended until that Pod is gone, also after a
-        resume. So no leader mistakes the program's exit for a result, or starts a second Pod.
+        The status says Suspended until that Pod is gone, also after a resume. So no leader mistakes the program's exit
+        for a result, or starts a second Pod.
         """
-        if not transitions.is_suspending(work, pod):
-            return PROCEED
-        current = None if transitions.has_stored_suspension(work, pod) else pod
-        if self.has_expired(work, current):
-            return await self.expire(work, current)
-        if work.sandbox.spec.suspended:
-            await self._store_suspension(work, pod)
-        if pod is not None:
-            return await self._remover.remove(work, pod)
-        if work.sandbox.spec.suspended:
-            self._discard_warm_pod(work)
-            return DONE
+        status = statuses.suspended_status(work.status, attempt.pod, attempt=work.next_attempt - 1, stamp=work.stamp)
+        await self._writer.write(work, status)
+        self._state.warm.release(work.uid)
+        work.memory.reset_for_suspension()
+        if attempt.existing_pod is not None:
+            return await self._remover.remove(work, attempt.existing_pod)
+        self._discard_warm_pod(work)
+        return DONE
+
+    async def wait_for_old_pod(self, work: Work) -> Result | None:
+        """Return when a resumed Sandbox should look again, or None if no Pod from before its suspension is left."""
         if not await self._reader.confirm_pod_gone(work) or self._discard_warm_pod(work):
             return Result(_RECHECK_SECONDS)
         # Restart the measurement of start latency, so that it leaves out the time spent suspended.
         work.memory.attempts.first_seen_s = work.now_s
-        return PROCEED
-
-    async def _store_suspension(self, work: Work, pod: PodFacts | None) -> None:
-        self._waits.stop_waiting(work)
-        number = max(work.next_attempt - 1, 0 if pod is None else work.number_of(pod))
-        await self._writer.write(work, statuses.suspended_status(work.status, pod, attempt=number, stamp=work.stamp))
-        self._state.warm.release(work.uid)
-        work.memory.reset_for_suspension()
+        return None
 
     def _discard_warm_pod(self, work: Work) -> bool:
         """Have the pool delete the warm Pod that a suspended Sandbox was claiming.

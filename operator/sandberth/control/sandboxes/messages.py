@@ -1,4 +1,4 @@
-"""Words how a Pod has ended, and which field of its Sandbox would prevent that."""
+"""Builds the messages for the end of an attempt or a Sandbox, with the field that would prevent it."""
 
 from sandberth.control.sandboxes.endings import (
     LOW_ON,
@@ -6,15 +6,18 @@ from sandberth.control.sandboxes.endings import (
     OWN_DISK_LIMIT,
     Cause,
     Ending,
+    Finish,
     cause_of,
     may_have_run,
 )
+from sandberth.control.sandboxes.status import never_started_message
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.quantity import bytes_text
+from sandberth.kube.names import FinishedReason, Phase
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import UNSEEN_EXITS, PodFacts
-from sandberth.kube.resources.sandbox import SandboxSpec
+from sandberth.kube.resources.sandbox import Sandbox, SandboxSpec, SandboxStatus
 
 _NEARLY_FULL = 0.8
 _WRONG_FORMAT_CODES = frozenset({1, 126, 255})  # What runtimes and shells exit with after "exec format error".
@@ -38,6 +41,39 @@ def terminal_ending(pod: PodFacts, spec: SandboxSpec, fleet: Fleet, *, failed_st
     else:
         what = f"the Pod was lost on {node}"
     return Ending(cause, ran, what, why, is_last_try)
+
+
+def missing_ending(status: SandboxStatus, last: PodFacts | None, why: str) -> Ending:
+    """Describe the attempt of a Pod that is gone without a terminal status."""
+    node = status.node_name
+    if not node and last is not None and may_have_run(last):
+        node = last.node_name
+    if not node:
+        return Ending(Cause.LOST, may_have_run=False, what="the Pod went before it was recorded", why=why)
+    return Ending(Cause.LOST, may_have_run=True, what=f"the Pod on {node} is gone", why=why)
+
+
+def outdated_ending(pod: PodFacts) -> Ending:
+    return Ending(Cause.WITHDRAWN, pod.ran, "the Sandbox was changed after its Pod had been created")
+
+
+def after_shutdown_time(sandbox: Sandbox, pod: PodFacts | None) -> Finish:
+    """Return the final status of an expired Sandbox. It has succeeded only if its program has started."""
+    if sandbox.status.started_at is not None or (pod is not None and pod.started_at and pod.ran):
+        return Finish(Phase.SUCCEEDED, FinishedReason.EXPIRED, "the shutdown time has come")
+    return Finish(Phase.FAILED, FinishedReason.EXPIRED, never_started_message(sandbox.status))
+
+
+def after_start_deadline(sandbox: Sandbox, pod: PodFacts) -> Finish:
+    """Return the final status of a Sandbox whose Pod did not run in time."""
+    message = f"the Pod did not run within {sandbox.spec.lifetime.start_deadline_seconds} s"
+    if not pod.bound:
+        message += ": kube-scheduler did not bind it"
+    if pod.start_failure and pod.lacks_network:
+        message += f": {pod.start_failure}"
+    elif pod.waiting_reason:
+        message += f": {pod.waiting_reason} {pod.waiting_message}".rstrip()
+    return Finish(Phase.FAILED, FinishedReason.START_DEADLINE_EXCEEDED, message)
 
 
 def exit_message(pod: PodFacts) -> str:

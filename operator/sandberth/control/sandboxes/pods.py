@@ -7,31 +7,24 @@ from msgspec.structs import replace
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.sandboxes import status as statuses
-from sandberth.control.sandboxes import transitions
 from sandberth.control.sandboxes.deletes import Remover
-from sandberth.control.sandboxes.endings import (
-    MAX_EVICTIONS,
-    MAX_FAILED_STARTS,
-    Cause,
-    Ending,
-    Finish,
-    cause_of,
-    outcome_of,
-)
+from sandberth.control.sandboxes.endings import MAX_EVICTIONS, MAX_FAILED_STARTS, Cause, Ending, cause_of
 from sandberth.control.sandboxes.evictions import Evictions
 from sandberth.control.sandboxes.lifetime import Lifetime
-from sandberth.control.sandboxes.messages import terminal_ending
+from sandberth.control.sandboxes.messages import after_start_deadline, terminal_ending
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import REQUEUE, Result
+from sandberth.control.sandboxes.result import Result
 from sandberth.control.sandboxes.starts import FailedStarts
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.core.placement.fit import Requirements
 from sandberth.kube.names import Phase, PlacedReason, SandboxCondition
 from sandberth.kube.resources.pods import PodFacts
 
 _REPORT_UNBOUND_AFTER_SECONDS = 1.5
+_STATUS_DELAY_SECONDS = 0.05
+_STATUS_DELAY_PER_CREATE_SECONDS = 0.2
+_MAX_STATUS_DELAY_SECONDS = 10.0  # Clients give up on a Sandbox that shows no node.
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,32 +33,23 @@ class Pods:
     _reader: Reader
     _writer: StatusWriter
     _remover: Remover
-    _waits: Waits
     _lifetime: Lifetime
     _evictions: Evictions
     _failed_starts: FailedStarts
 
     async def follow(self, work: Work, pod: PodFacts) -> Result:
-        """Update the status from an existing Pod."""
-        self._waits.stop_waiting(work)
-        work.memory.attempts.count(work.number_of(pod))
-        if _may_be_gone(work, pod):
-            newest = await self._reader.reread_pod(work.uid, pod)
-            if newest is None or newest.resource_version != pod.resource_version:
-                return REQUEUE
-        if transitions.is_outdated(work, pod):
-            outcome = outcome_of(transitions.ending_of_outdated(pod), work.sandbox.spec.recovery)
-            if isinstance(outcome, Finish):
-                return await self._lifetime.finish(work, outcome, pod)
-            return await self._remover.remove(work, pod)
-        if pod.terminal and work.has_stored_end_of(pod) and work.last_pod is None:
-            return await self._remover.remove(work, pod)
-        if pod.terminal:
-            revealed = await self._evictions.reveal(work, pod)
-            return revealed if isinstance(revealed, Result) else await self._follow_terminal(work, revealed)
-        return await self._follow_bound(work, pod) if pod.bound else await self._follow_unbound(work, pod)
+        """Update the status from a live Pod."""
+        if pod.bound:
+            return await self._follow_bound(work, pod)
+        return await self._follow_unbound(work, pod)
 
-    async def _follow_terminal(self, work: Work, pod: PodFacts) -> Result:
+    async def record_end(self, work: Work, pod: PodFacts) -> Result:
+        revealed = await self._evictions.reveal(work, pod)
+        if isinstance(revealed, Result):
+            return revealed
+        return await self._record_end(work, revealed)
+
+    async def _record_end(self, work: Work, pod: PodFacts) -> Result:
         excluded, cause, fleet = work.memory.excluded, cause_of(pod), self._state.fleet
         is_last_try = cause is Cause.NODE_RAN_SHORT and work.evictions + 1 >= MAX_EVICTIONS
         if cause is Cause.START_FAILED and pod.start_failure:
@@ -80,12 +64,10 @@ class Pods:
         return await self._lifetime.end_attempt(work, ending, pod)
 
     async def _follow_bound(self, work: Work, pod: PodFacts) -> Result:
-        if transitions.is_given_up(work, pod) and not pod.ran:
-            return await self._remover.remove_unstarted(work, pod)
         outcome = await self._failed_starts.judge(work, pod)
         if isinstance(outcome, Ending):
             return await self._lifetime.end_attempt(work, outcome, pod)
-        delay = transitions.first_status_delay_seconds(work, pod)
+        delay = _first_status_delay_seconds(work, pod)
         if delay is not None and (seconds_left := delay - _age_seconds(work, pod)) > 0:
             return min(outcome, Result(seconds_left))
         return min(outcome, await self._update_status(work, pod))
@@ -99,7 +81,7 @@ class Pods:
         elif (seconds_left := _seconds_to_start_deadline(work, pod)) > 0:
             result = Result(seconds_left)
         else:
-            return await self._lifetime.finish(work, transitions.after_start_deadline(work.sandbox, pod), pod)
+            return await self._lifetime.finish(work, after_start_deadline(work.sandbox, pod), pod)
         node = self._state.fleet.by_name(pod.node_name)
         record, message = work.record_of(pod)
         status = statuses.pod_status(
@@ -130,9 +112,6 @@ class Pods:
             metrics.count_start(now_s - memory.attempts.first_seen_s, warm=False)
 
     async def _follow_unbound(self, work: Work, pod: PodFacts) -> Result:
-        if work.has_stored_end_of(pod):
-            # Delete the Pod only if it is unchanged, because kube-scheduler may have just bound it.
-            return await self._remover.remove(work, pod, only_if_unchanged=True)
         if pod.node_name:
             return await self._follow_pinned(work, pod)
         if pod.deleting:
@@ -204,10 +183,14 @@ def _seconds_to_start_deadline(work: Work, pod: PodFacts) -> float:
     return work.sandbox.spec.lifetime.start_deadline_seconds - _age_seconds(work, pod)
 
 
-def _may_be_gone(work: Work, pod: PodFacts) -> bool:
-    """Return whether the Sandbox's status shows that this cached Pod's attempt is over, so the Pod may be deleted.
+def _first_status_delay_seconds(work: Work, pod: PodFacts) -> float | None:
+    """Return how long to delay the first status for a new Pod, or None if the Pod is not new.
 
-    A new leader's watches may deliver that status before the Pod's deletion.
+    The delay lets one write cover placement and start. It grows in a burst, when saving a write matters more.
     """
-    behind = work.stored_attempt - work.number_of(pod)
-    return behind > 0 or (behind == 0 and work.status.node_name is None and pod.bound and not pod.terminal)
+    is_new = pod.phase == "Pending" and not (pod.deleting or pod.waiting_message or pod.ran)
+    if not is_new or work.status.node_name is not None or work.status.attempt >= work.number_of(pod):
+        return None
+    others = max(0, work.memory.attempts.concurrent_creates - 1)
+    delay = _STATUS_DELAY_SECONDS + _STATUS_DELAY_PER_CREATE_SECONDS * others
+    return min(delay, _MAX_STATUS_DELAY_SECONDS, work.sandbox.spec.lifetime.start_deadline_seconds)

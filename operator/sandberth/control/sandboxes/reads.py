@@ -97,6 +97,12 @@ class Reader:
             self._state.stores.pods.observe(convert_pod(found), in_stream=False)
         return self._state.pod_of(uid)
 
+    async def confirm_pod_current(self, uid: str, pod: PodFacts) -> bool:
+        """Return whether the cache has the newest version of a Sandbox's Pod."""
+        cached = self._state.stores.pods.get(pod.uid)
+        newest = await self.reread_pod(uid, pod)
+        return newest is not None and newest is cached
+
     async def confirm_node_gone(self, pod: PodFacts) -> bool:
         """Return whether a Pod's Node is deleted or replaced. Reads a Node that the cache does not have."""
         node = self._state.fleet.by_name(pod.node_name)

@@ -1,6 +1,5 @@
 """What a step of the reconcile returns. Steps set no timers; the controller does, from the result."""
 
-from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
 
@@ -11,12 +10,5 @@ class Result(NamedTuple):
     requeue_after_seconds: float
 
 
-class Proceed(Enum):
-    """A step had nothing left to do, so the reconcile goes on with the next one."""
-
-    PROCEED = auto()
-
-
 DONE: Final = Result(inf)
 REQUEUE: Final = Result(0.0)
-PROCEED: Final = Proceed.PROCEED

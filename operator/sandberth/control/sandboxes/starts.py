@@ -16,11 +16,15 @@ from sandberth.core.nodes.health import HICCUP_SECONDS
 from sandberth.core.placement.eligibility import can_ever_fit, rejection
 from sandberth.kube.resources.pods import NO_PLATFORM, PodFacts
 
-# Registries and runtimes word it differently that an image does not exist. Each wording has a space, so that the
-# name of an image cannot match.
+# What runtimes say if the registry does not have an image. A bare "not found" proves nothing, because they also say it
+# about a layer that the node has collected during the pull. Each wording has a space, so no image's name can match.
 _NO_SUCH_IMAGE = re.compile(
-    "not found|code = NotFound|manifest unknown|does not exist|no such (image|manifest)", re.IGNORECASE
+    r"failed to resolve (reference|image).*: not found"  # containerd
+    r"|(manifest|name) unknown|repository does not exist|manifest for \S+ not found|no such manifest",
+    re.IGNORECASE,
 )
+# What runc and crun say about a wrong command. containerd then fails the Pod, but CRI-O lets the kubelet keep trying.
+_NO_SUCH_PROGRAM = re.compile(r"CreateContainerError: .*(exec: \\*\"|executable file|open executable)", re.DOTALL)
 _PULL_FAILURES = ("ErrImagePull", "ImagePullBackOff")
 # That leaves time for the kubelet's second pull, in case the image or its pull secret was about to be created.
 _NO_SUCH_IMAGE_SECONDS = 20.0
@@ -47,7 +51,8 @@ class FailedStarts:
         ):
             return Result(_ROOM_POLL_SECONDS)
         is_last_try = not await self.count_and_look_elsewhere(work, pod)
-        ending = Ending(Cause.STUCK, pod.ran, f"unable to start on {pod.node_name}", pod.start_failure, is_last_try)
+        cause = Cause.START_FAILED if _NO_SUCH_PROGRAM.match(pod.start_failure) else Cause.STUCK
+        ending = Ending(cause, pod.ran, f"unable to start on {pod.node_name}", pod.start_failure, is_last_try)
         return ending if outcome_of(ending, work.sandbox.spec.recovery) else self._judge_missing_image(work, pod)
 
     async def count_and_look_elsewhere(self, work: Work, pod: PodFacts) -> bool:

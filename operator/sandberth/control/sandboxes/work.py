@@ -6,13 +6,11 @@ from datetime import datetime
 from sandberth.control.cache.stores import CachedSandbox
 from sandberth.control.queue.unschedulable import Ticket
 from sandberth.control.sandboxes.memory import SandboxMemory
+from sandberth.control.sandboxes.stages import attempt_number
 from sandberth.control.sandboxes.status import Stamp
-from sandberth.kube.names import Network
+from sandberth.kube.names import Network, RunAs
 from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Decision, Sandbox, SandboxStatus
-
-# A Pod's attempt number above this limit is treated as forged, unless the Sandbox has really had that many attempts.
-_MOST_ATTEMPTS = 1_000_000
 
 
 @dataclass(slots=True)
@@ -25,7 +23,6 @@ class Work:
     memory: SandboxMemory
     now_s: float
     now: datetime
-    last_pod: PodFacts | None = None  # What `history.py` recalls.
 
     @property
     def status(self) -> SandboxStatus:
@@ -45,30 +42,21 @@ class Work:
         return Ticket(created_s, self.memory.first_version, self.uid, self.sandbox.namespace)
 
     @property
-    def stored_attempt(self) -> int:
-        """The number of the last attempt in the status, 0 before the first."""
-        return self.status.placement.attempt if self.status.placement is not None else 0
-
-    @property
     def next_attempt(self) -> int:
-        return 1 + max(self.memory.attempts.last_number, self.stored_attempt)
+        return 1 + max(self.memory.attempts.last_number, self.status.attempt)
 
     @property
     def evictions(self) -> int:
         return self.status.placement.evictions or 0 if self.status.placement is not None else 0
 
-    def has_stored_end_of(self, pod: PodFacts) -> bool:
-        """Return whether the status says that this Pod's attempt has ended."""
-        return self.status.node_name is None and self.stored_attempt >= self.number_of(pod)
-
     def number_of(self, pod: PodFacts) -> int:
-        """Return the n of a Pod's attempt ID `<uid>.<n>`; 1 if the label was tampered with.
+        return attempt_number(self.status, pod)
 
-        The number is limited so that the number of the following attempt still fits into the status.
-        """
-        text = (pod.attempt_id or "").rpartition(".")[2]
-        number = int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
-        return number if 1 <= number <= max(_MOST_ATTEMPTS, self.stored_attempt + 1) else 1
+    def run_as(self, default: str) -> RunAs:
+        """Return whether the Sandbox's next Pod runs as root or as non-root."""
+        if self.memory.placing.root_is_forbidden:
+            return RunAs.NON_ROOT
+        return RunAs(self.sandbox.spec.run_as or default)
 
     def network_notes(self, pod: PodFacts) -> list[str]:
         """Return a note for the condition Placed if a Pod is closed in another way than its Sandbox asked for."""

@@ -1,6 +1,6 @@
 """Sends one request to create or to bind a Pod, and records the result in the ledger of node allocations.
 
-An attempt with an unknown outcome is repeated unchanged until the API server answers. No other one starts meanwhile.
+A request with an unknown outcome is repeated unchanged until the API server answers. No other one starts meanwhile.
 The Pod's name is fixed, so a repeated create cannot make a second one, and a Pod can be bound only once.
 """
 
@@ -49,7 +49,7 @@ class Binder:
     async def send(self, uid: str, attempts: Attempts) -> PodFacts | None:
         """Send the request once and record the response. Return the Pod, or None if it is already deleted.
 
-        Raises Rejected, NameTaken or Unanswered. Unanswered keeps the attempt and its reservation.
+        Raises Rejected, NameTaken or Unanswered. Unanswered keeps the request open, with its reservation.
         """
         request = attempts.open_request
         if request is None:

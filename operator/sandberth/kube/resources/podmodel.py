@@ -28,6 +28,7 @@ class Metadata(Slim):
     resource_version: str = "0"
     creation_timestamp: str | None = None
     deletion_timestamp: str | None = None
+    deletion_grace_period_seconds: int | None = None
     labels: dict[str, str] | None = None
     annotations: dict[str, str] | None = None
     owner_references: list[OwnerReference] | None = None
@@ -45,6 +46,15 @@ class ContainerPort(Slim):
     host_ip: str | None = msgspec.field(default=None, name="hostIP")
 
 
+class ExitCodes(Slim):
+    operator: str = ""
+    values: list[int] | None = None
+
+
+class RestartRule(Slim):
+    exit_codes: ExitCodes | None = None
+
+
 class ContainerSpec(Slim):
     name: str = ""
     image: str | None = None
@@ -55,6 +65,7 @@ class ContainerSpec(Slim):
     resources: ResourceRequirements | None = None
     ports: list[ContainerPort] | None = None
     restart_policy: str | None = None
+    restart_policy_rules: list[RestartRule] | None = None
     security_context: Any = None
 
 
@@ -62,6 +73,8 @@ class PodSpec(Slim):
     containers: list[ContainerSpec]
     init_containers: list[ContainerSpec] | None = None
     node_name: str | None = None
+    restart_policy: str | None = None
+    termination_grace_period_seconds: int | None = None
     resources: ResourceRequirements | None = None
     overhead: Quantities | None = None
     host_network: bool | None = None

@@ -21,6 +21,7 @@ from sandberth.kube import names
 from sandberth.kube.names import Network
 from sandberth.kube.resources.mismatch import describe_mismatch
 from sandberth.kube.resources.network import network_of
+from sandberth.kube.resources.podexits import FinalExit, final_exits
 from sandberth.kube.resources.podmodel import (
     Condition,
     ContainerPort,
@@ -170,7 +171,10 @@ class PodFacts(msgspec.Struct, frozen=True):
     # Why the node could not start a container. `control/nodes/stuckpods.py` adds the causes that only Events show.
     start_failure: str = ""
     start_hash: int = 0  # A hash of what decides whether the Pod can start, or 0 if it uses the host's network.
-    exits: tuple[tuple[str, Terminated], ...] = ()  # The containers that have ended while another has not, by name.
+    exits: tuple[FinalExit, ...] = ()  # Only for a Sandbox's Pod.
+    # The next two are set by `control/sandboxes/history.py`, which knows the containers that a Sandbox asked for.
+    ended_by_itself: bool = False  # They had all ended before anybody told the Pod to stop.
+    has_sidecar_left: bool = False  # They have all ended, so it counts as terminal, but its kubelet does not say so.
     ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
     by_extender: bool = False  # Whether the Pod belongs to the scheduler that asks the extender.
     marks_full_node: bool = False
@@ -246,7 +250,11 @@ def pod_facts(pod: Pod) -> PodFacts:
     failed_name, failed = _failed(every, spec)
     requests = effective_requests(_shape(spec, status))
     conditions = {condition.type: condition for condition in status.conditions or ()}
-    ready, disruption = conditions.get("Ready"), conditions.get("DisruptionTarget")
+    ready = conditions.get("Ready")
+    disruption = conditions.get("DisruptionTarget")
+    if disruption is not None and disruption.status != "True":
+        disruption = None
+    owner_uid = None if warm else controller_uid
     bound_to = spec.node_name or ""
     chosen = status.nominated_node_name if controller_uid is None else annotations.get(names.NODE_NAME_ANNOTATION, "")
     exits = () if status.phase in _TERMINAL else _exits(main)
@@ -261,7 +269,7 @@ def pod_facts(pod: Pod) -> PodFacts:
         node_name=sys.intern(bound_to or chosen),
         node_uid="" if is_bound_elsewhere else sys.intern(annotations.get(names.NODE_UID_ANNOTATION, "")),
         attempt_id=_attempt_id(controller_uid, metadata.labels or {}),
-        owner_uid=None if warm else controller_uid,
+        owner_uid=owner_uid,
         warm=warm,
         claimed=claimed,
         unbound=None if bound_to or controller_uid is None else _unbound(pod, conditions.get("PodScheduled")),
@@ -286,13 +294,13 @@ def pod_facts(pod: Pod) -> PodFacts:
         exit_code=failed.exit_code if failed else None,
         exit_reason=failed.reason if failed else "",
         exit_message=failed.message if failed else "",
-        disruption=disruption.reason or "" if disruption and disruption.status == "True" else None,
-        disruption_message=disruption.message or "" if disruption and disruption.status == "True" else "",
+        disruption=None if disruption is None else disruption.reason or "",
+        disruption_message="" if disruption is None else disruption.message or "",
         limits_disk=status.phase == "Succeeded" and _limits_disk(spec),
         exit_container=failed_name if len(every) > 1 else "",
         bound=bool(bound_to),
         ended=", ".join(f"{name} ended with exit code {how.exit_code}" for name, how in exits),
-        exits=exits if len(exits) < len(main) else (),
+        exits=() if owner_uid is None else final_exits(pod, is_disrupted=disruption is not None),
         start_failure=next(filter(None, map(_start_failure, every)), ""),
         start_hash=0 if spec.host_network else _start_hash(spec),
         unschedulable=None if bound_to else _unschedulable(conditions.get("PodScheduled")),

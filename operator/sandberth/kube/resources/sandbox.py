@@ -329,6 +329,11 @@ class SandboxStatus(ApiModel):
         return next((item for item in self.conditions if item.type == condition_type), None)
 
     @property
+    def attempt(self) -> int:
+        """The number of the last attempt that this status knows, or 0 before the first."""
+        return 0 if self.placement is None else self.placement.attempt
+
+    @property
     def is_suspended(self) -> bool:
         """Whether the operator has suspended the Sandbox and not tried to place it since."""
         placed = self.condition(SandboxCondition.PLACED) if self.phase is Phase.PENDING else None

@@ -140,7 +140,37 @@ async def test_mistyped_command_fails_with_its_cause_after_at_most_three_nodes(n
 
 
 @pytest.mark.parametrize(
-    ("answer", "phase"), [(NOT_FOUND, "Failed"), ('pulling "acme/notfound-page": 503', "Starting")]
+    ("message", "phase"),
+    [
+        (r'container create failed: msg="runc create failed: exec: \"/typo\": stat /typo: no such file"', "Failed"),
+        ('container create failed: exec: "typo": executable file not found in $PATH', "Failed"),
+        ("container create failed: executable file `typo` not found in $PATH: No such file or directory", "Failed"),
+        ("container create failed: open executable: Permission denied", "Failed"),
+        ("context deadline exceeded", "Starting"),
+    ],
+)
+async def test_mistyped_command_fails_on_its_third_node_under_cri_o_too(message, phase):
+    cluster = Cluster()
+    await cluster.start()
+
+    for _ in range(3):
+        await cluster.report(waits("CreateContainerError", message))
+
+    assert (cluster.status()["phase"], len(set(cluster.nodes_tried()))) == (phase, 3)
+    assert message in cluster.message("Ready")
+
+
+@pytest.mark.parametrize(
+    ("answer", "phase"),
+    [
+        (NOT_FOUND, "Failed"),
+        ("rpc error: code = NotFound desc = failed to resolve image: example.com/typo:1: not found", "Failed"),
+        ("failed to resolve reference: pull access denied, repository does not exist or may require login", "Failed"),
+        ("reading manifest 1 in example.com/typo: manifest unknown", "Failed"),
+        ('pulling "acme/notfound-page": 503', "Starting"),
+        ("cannot unpack a layer: parent snapshot sha256:0a1b does not exist: not found", "Starting"),
+        ("rpc error: code = NotFound desc = failed to extract layer: content digest sha256:0a: not found", "Starting"),
+    ],
 )
 async def test_third_pod_waits_for_its_image_unless_the_registry_says_that_there_is_none(answer, phase):
     cluster = Cluster()
@@ -153,7 +183,7 @@ async def test_third_pod_waits_for_its_image_unless_the_registry_says_that_there
     await cluster.report(waits("ImagePullBackOff"))
 
     assert (cluster.status()["phase"], len(cluster.nodes_tried())) == (phase, 3)
-    assert (answer in str(cluster.status())) == (phase == "Failed")
+    assert (answer in cluster.message("Ready")) == (phase == "Failed")
 
 
 @pytest.mark.parametrize(("other_policy", "blamed"), [("IfNotPresent", []), ("Never", ["uid-of-a"])])

@@ -4,6 +4,7 @@ import pytest
 
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path
+from tests.property import kubelet
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 RESULTS = pytest.mark.parametrize(("code", "phase"), [(0, "Succeeded"), (3, "Failed")])
@@ -17,6 +18,14 @@ def ended(code, name="sandbox"):
 def with_template(*names, **fields):
     containers = [{"name": name, "image": "busybox"} for name in names]
     return {"image": None, "podTemplate": {"spec": {"containers": containers, **fields}}}
+
+
+def with_container(**fields):
+    return {"image": None, "podTemplate": {"spec": {"containers": [{"name": "sandbox", "image": "busybox", **fields}]}}}
+
+
+def restart_if(operator, code):
+    return [{"action": "Restart", "exitCodes": {"operator": operator, "values": [code]}}]
 
 
 async def running(**spec):
@@ -57,7 +66,11 @@ async def test_create_without_a_response_is_not_repeated_once_its_pod_was_seen_t
 
 
 @RESULTS
-@pytest.mark.parametrize("spec", [{}, with_template("sandbox")], ids=["image", "template"])
+@pytest.mark.parametrize(
+    "spec",
+    [{}, with_template("sandbox"), with_container(restartPolicy="Never", restartPolicyRules=restart_if("In", 42))],
+    ids=["image", "template", "rule for another code"],
+)
 async def test_injected_sidecar_does_not_keep_a_sandbox_alive_and_is_stopped_soon_after(spec, code, phase):
     harness = await running(**spec)
 
@@ -79,8 +92,11 @@ async def test_injected_sidecar_does_not_keep_a_sandbox_alive_and_is_stopped_soo
         (with_template("sandbox", "proxy"), [ended(0), PROXY]),
         (with_template("sandbox", restartPolicy="Always"), [ended(0), PROXY]),
         (with_template("sandbox", restartPolicy="OnFailure"), [ended(1), PROXY]),
+        (with_container(restartPolicy="OnFailure"), [ended(1), PROXY]),
+        (with_container(restartPolicy="Never", restartPolicyRules=restart_if("In", 42)), [ended(42), PROXY]),
+        (with_container(restartPolicy="Never", restartPolicyRules=restart_if("NotIn", 0)), [ended(1), PROXY]),
     ],
-    ids=["only the sidecar ended", "its own second container", "Always", "OnFailure"],
+    ids=["only the sidecar ended", "its own second container", "Always", "OnFailure", "own policy", "In", "NotIn"],
 )
 async def test_sandbox_runs_on_while_one_of_its_own_containers_runs_or_will_restart(spec, statuses):
     harness = await running(**spec)
@@ -89,6 +105,38 @@ async def test_sandbox_runs_on_while_one_of_its_own_containers_runs_or_will_rest
     await harness.step("uid-box")
 
     assert harness.status()["phase"] == "Running"
+
+
+async def test_exit_before_the_sidecar_does_not_count_if_the_kubelet_then_reports_an_eviction_without_an_event():
+    harness = await running()
+    harness.set_pod_status(containerStatuses=[ended(0), PROXY])
+    eviction = kubelet.disrupted("TerminationByKubelet")
+    harness.set_pod_status(phase="Succeeded", containerStatuses=[ended(0), ended(0, "proxy")], conditions=eviction)
+
+    await harness.step("uid-box")
+
+    assert harness.status()["phase"] == "Pending"
+
+
+@pytest.mark.parametrize(
+    ("own_grace", "deletion", "phase"),
+    [
+        (30, kubelet.deletion(2), "Succeeded"),
+        (30, kubelet.deletion(1), "Pending"),
+        (30, kubelet.deletion(2, grace_seconds=1), "Pending"),
+        (1, kubelet.deletion(2, grace_seconds=1), "Succeeded"),
+        (30, {"deletionTimestamp": "2031-01-01T00:00:00Z"}, "Pending"),
+    ],
+    ids=["2 s before", "1 s before", "shortened grace period", "its own short grace period", "no grace period"],
+)
+async def test_end_reported_after_the_deletion_counts_only_if_it_was_clearly_earlier(own_grace, deletion, phase):
+    harness = await running(**with_template("sandbox", terminationGracePeriodSeconds=own_grace))
+    harness.pod()["metadata"] |= deletion
+    harness.set_pod_status(**kubelet.status("Succeeded", kubelet.exited(0)))
+
+    await harness.step("uid-box")
+
+    assert harness.status()["phase"] == phase
 
 
 async def test_sandbox_expires_while_its_create_is_unanswered_and_the_late_pod_is_deleted():

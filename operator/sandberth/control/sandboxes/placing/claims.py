@@ -16,9 +16,9 @@ from sandberth.control.sandboxes import status as statuses
 from sandberth.control.sandboxes.endings import Cause, Ending
 from sandberth.control.sandboxes.lifetime import Lifetime
 from sandberth.control.sandboxes.reads import Reader
-from sandberth.control.sandboxes.result import DONE, PROCEED, REQUEUE, Proceed, Result
+from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import seconds_until_shutdown
+from sandberth.control.sandboxes.steps import seconds_until_shutdown
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import check_admission, is_admitted
@@ -92,7 +92,7 @@ class Claims:
     async def reconsider(self, work: Work, pod: PodFacts) -> Ending | Result:
         """Give up an unschedulable Pod if a warm Pod or a cleared node is ready. Otherwise say when to look again."""
         warm = self._state.warm
-        if pod.unschedulable is None or pod.deleting or work.has_stored_end_of(pod) or not warm.pools:
+        if pod.unschedulable is None or pod.deleting or not warm.pools:
             return DONE
         cleared = warm.cleared.get(work.uid)
         if cleared is not None and cleared.for_pod_uid == pod.uid and warm.pods.keys().isdisjoint(cleared.deleted_uids):
@@ -170,8 +170,8 @@ class Claims:
             self._state.warm.notify(miss.cached.pool.uid)
         work.memory.claim.missed_attempt, work.memory.claim.miss_message = work.next_attempt, miss.message
 
-    async def complete(self, work: Work) -> Result | Proceed:
-        """Hand the Sandbox the warm Pod that its status names. Proceed if that Pod is gone or unusable."""
+    async def complete(self, work: Work) -> Result | None:
+        """Hand the Sandbox the warm Pod that its status names. Return None if that Pod is gone or unusable."""
         work.memory.claim.forget_hit()
         work.memory.placing.forget_requirements()
         if work.memory.deleted_pod_uid == work.seen.claimed_pod and work.memory.claim.rejection:
@@ -182,7 +182,7 @@ class Claims:
         if pod is None or pod.controller_uid is None or pod.namespace != work.sandbox.namespace:
             # The lost warm Pod may already have run the Sandbox's command, so `spec.recovery` decides whether the
             # Sandbox gets another Pod.
-            return PROCEED
+            return None
         if pod.owner_uid == work.uid:
             return REQUEUE
         if pod.warm is None:
@@ -201,7 +201,7 @@ class Claims:
             return await self._withdraw(work, pod, f"the warm Pod {pod.name} was not handed over in time")
         began_s = work.memory.claim.hand_over.start(pod.uid, work.now_s)
         try:
-            patch = claim_patch(work.sandbox, work.stored_attempt, pod, datetime.fromtimestamp(state.wall_s(), UTC))
+            patch = claim_patch(work.sandbox, work.status.attempt, pod, datetime.fromtimestamp(state.wall_s(), UTC))
             claimed = convert_pod(await state.api.patch_pod(pod, patch))
         except (ApiError, Unreachable, ProgramError) as error:
             is_final = isinstance(error, ProgramError) or (isinstance(error, ApiError) and error.is_definite_refusal)

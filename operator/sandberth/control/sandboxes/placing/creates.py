@@ -12,7 +12,6 @@ from sandberth.control.sandboxes.placing.decision import Wait, rejected
 from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import needs_non_root
@@ -59,7 +58,7 @@ class Creates:
     def _adapt(self, work: Work, error: ApiError) -> bool:
         """Return whether the next Pod is built in another way, so that it need not wait for a backoff."""
         memory = work.memory.placing
-        if needs_non_root(work.sandbox, run_as(work, self._state.settings.run_as), error):
+        if needs_non_root(work.sandbox, work.run_as(self._state.settings.run_as), error):
             memory.root_is_forbidden = True
             return True
         if is_avoidable(error.message) and not memory.has_adapted:

@@ -34,7 +34,6 @@ from sandberth.control.sandboxes.reads import Reader
 from sandberth.control.sandboxes.result import DONE, REQUEUE, Result
 from sandberth.control.sandboxes.starts import failing_nodes
 from sandberth.control.sandboxes.statuswriter import StatusWriter
-from sandberth.control.sandboxes.transitions import run_as
 from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import DryRun, dry_run
@@ -88,14 +87,14 @@ class Placer:
                 await self._claims.record_cold_start(work)
             case Create(node, pod):
                 record = self._reserve(work, inputs, action, seconds)
-                _open_attempt(work, inputs, node.facts.name, pod, record)
+                _open_request(work, inputs, node.facts.name, pod, record)
                 return await self.create(work)
             case CreateUnbound(pod):
-                _open_attempt(work, inputs, "", for_autoscalers(self._state, pod), None)
+                _open_request(work, inputs, "", for_autoscalers(self._state, pod), None)
                 return await self.create(work)
             case Bind(node, facts):
                 record = self._reserve(work, inputs, action, seconds)
-                _open_attempt(work, inputs, node.facts.name, binding(facts, node.facts), record)
+                _open_request(work, inputs, node.facts.name, binding(facts, node.facts), record)
                 return await self.create(work)
             case Replace(facts, why):
                 work.memory.pod.taken_by = why
@@ -104,7 +103,7 @@ class Placer:
             case Delegate(pod, choice):
                 self._count(choice, seconds)
                 self._waits.for_node.remove(work.uid)
-                _open_attempt(work, inputs, "", pod, None)
+                _open_request(work, inputs, "", pod, None)
                 return await self.create(work)
             case Wait():
                 self._count(action.choice, seconds)
@@ -123,7 +122,7 @@ class Placer:
         return action
 
     async def create(self, work: Work) -> PodFacts | Result:
-        """Send the request of the open attempt, for the first time or again."""
+        """Send the open request, for the first time or again."""
         with self._state.admission.creating(work.sandbox.namespace):
             answer = await self._creates.send(work)
         return await self._wait(work, answer) if isinstance(answer, Wait) else answer
@@ -133,7 +132,7 @@ class Placer:
     async def _gather(self, work: Work, unbound: PodFacts | None) -> SandboxInputs | None:  # noqa: PLR0911 - Each read may end it.
         """Return None if the Sandbox has changed meanwhile. Stop early if it must wait anyway, to save requests."""
         state, sandbox, memory = self._state, work.sandbox, work.memory
-        inputs = SandboxInputs(work.next_attempt, run_as(work, state.settings.run_as), work.seen.waits_for)
+        inputs = SandboxInputs(work.next_attempt, work.run_as(state.settings.run_as), work.seen.waits_for)
         if unbound is not None:
             inputs.pod, inputs.attempt = unbound, work.number_of(unbound)
             memory.attempts.count(inputs.attempt)
@@ -319,18 +318,17 @@ class Placer:
         return min(Result(wait.retry_seconds), Result(pause), written)
 
     def _record_no_node(self, work: Work, choice: NodeChoice, message: str) -> Decision:
-        record = decision_record(choice, work.stored_attempt, self._state.flags.parameters, work.now)
+        record = decision_record(choice, work.status.attempt, self._state.flags.parameters, work.now)
         if work.uid not in self._waits.for_node:  # Log only the first decision, because retries would flood the log.
             self._state.decisions.add(work.sandbox.namespace, work.sandbox.name, record, message)
         return record
 
 
-def _open_attempt(
+def _open_request(
     work: Work, inputs: SandboxInputs, node_name: str, body: dict[str, Any], record: Record | None
 ) -> None:
-    sandbox, number, attempts = work.sandbox, inputs.attempt, work.memory.attempts
+    attempts = work.memory.attempts
+    attempt_id = work.sandbox.attempt_id(inputs.attempt)
     binds_pod_uid = "" if inputs.pod is None else inputs.pod.uid
-    attempts.open_request = OpenRequest(
-        number, sandbox.attempt_id(number), node_name, body, inputs.requirements, binds_pod_uid
-    )
+    attempts.open_request = OpenRequest(inputs.attempt, attempt_id, node_name, body, inputs.requirements, binds_pod_uid)
     attempts.record = record

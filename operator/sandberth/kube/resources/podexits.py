@@ -1,0 +1,62 @@
+"""Finds the containers of a Pod that have ended for good, and whether they did so before it was told to stop."""
+
+import msgspec
+
+from sandberth.kube.resources.objects import moment
+from sandberth.kube.resources.podmodel import ContainerSpec, ExitCodes, Pod, Terminated
+
+# Both times are cut to whole seconds, and they come from the clocks of different machines.
+_CLOCK_MARGIN_SECONDS = 1
+
+
+class FinalExit(msgspec.Struct, frozen=True):
+    """The end of a container that its kubelet does not restart."""
+
+    container: str
+    how: Terminated
+    is_outlived: bool  # Another container of the Pod had yet to end.
+    is_voluntary: bool  # Nobody had deleted the Pod or marked it as disrupted. False if in doubt.
+
+
+def final_exits(pod: Pod, *, is_disrupted: bool) -> tuple[FinalExit, ...]:
+    statuses = pod.status.container_statuses or []
+    ended = {each.name: each.state.terminated for each in statuses if each.state and each.state.terminated}
+    if not ended:
+        return ()
+    for container in pod.spec.containers:
+        how = ended.get(container.name)
+        if how is not None and _is_restarted(container, pod.spec.restart_policy, how.exit_code):
+            del ended[container.name]
+    is_outlived = len(ended) < len(statuses)
+    is_undisturbed = pod.metadata.deletion_timestamp is None and not is_disrupted
+    return tuple(
+        FinalExit(name, how, is_outlived, is_voluntary=is_undisturbed or _ended_before_deletion(pod, how))
+        for name, how in ended.items()
+    )
+
+
+def _is_restarted(container: ContainerSpec, pod_policy: str | None, exit_code: int) -> bool:
+    """A container's own rules come first, then its own policy, and then that of its Pod."""
+    for rule in container.restart_policy_rules or ():
+        if rule.exit_codes is not None and _matches(rule.exit_codes, exit_code):
+            return True
+    policy = container.restart_policy or pod_policy
+    return policy == "Always" or (policy == "OnFailure" and exit_code != 0)
+
+
+def _matches(codes: ExitCodes, exit_code: int) -> bool:
+    is_listed = exit_code in (codes.values or ())
+    return is_listed if codes.operator == "In" else not is_listed
+
+
+def _ended_before_deletion(pod: Pod, how: Terminated) -> bool:
+    deadline = moment(pod.metadata.deletion_timestamp)
+    grace_seconds = pod.metadata.deletion_grace_period_seconds
+    finished = moment(how.finished_at)
+    if deadline is None or grace_seconds is None or finished is None:
+        return False
+    if grace_seconds <= 1 and grace_seconds != pod.spec.termination_grace_period_seconds:
+        # This may be a second delete, such as the kubelet's own. Newer API servers then store the time of that one.
+        return False
+    seconds_before_deletion = (deadline - finished).total_seconds() - grace_seconds
+    return seconds_before_deletion > _CLOCK_MARGIN_SECONDS
