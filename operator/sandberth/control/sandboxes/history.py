@@ -69,22 +69,23 @@ def with_runs(pod: PodFacts, *, ran: bool, main_ran: bool) -> PodFacts:
 
 
 def with_own_end(pod: PodFacts, spec: SandboxSpec) -> PodFacts:
-    """Judge a Pod's end by the containers that its Sandbox asked for, so that an injected sidecar has no say."""
+    """Judge a Pod's end by the containers that its Sandbox asked for, and not by an injected sidecar."""
     if not pod.exits:
         return pod
     own_names = _container_names(spec)
     own = [each for each in pod.exits if each.container in own_names]
     if len(own) < len(own_names):
         return pod
-    if not pod.terminal and not all(each.is_outlived for each in own):
+    is_outlived = all(each.is_outlived for each in own)
+    if not pod.terminal and not is_outlived:
         return pod  # Everything has ended, so the kubelet is about to say why.
     is_voluntary = all(each.is_voluntary for each in own) and pod.disruption not in _ENDING_DISRUPTIONS
     pod = replace(pod, ended_by_itself=is_voluntary)
     if not pod.terminal:
         return replace(_with_result_of(own, pod), has_sidecar_left=True)
     sidecar_names = {each.container for each in pod.exits} - own_names
-    if pod.exit_container in sidecar_names and not pod.reason:
-        return _with_result_of(own, pod)
+    if pod.exit_container in sidecar_names and not pod.reason and (is_outlived or pod.deleting):
+        return _with_result_of(own, pod)  # A sidecar has failed after the program's end, or was stopped.
     return pod
 
 

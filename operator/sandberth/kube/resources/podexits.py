@@ -1,8 +1,9 @@
 """Finds the containers of a Pod that have ended for good, and whether they did so before it was told to stop."""
 
+from datetime import datetime
+
 import msgspec
 
-from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.podmodel import ContainerSpec, ExitCodes, Pod, Terminated
 
 # Both times are cut to whole seconds, and they come from the clocks of different machines.
@@ -50,13 +51,15 @@ def _matches(codes: ExitCodes, exit_code: int) -> bool:
 
 
 def _ended_before_deletion(pod: Pod, how: Terminated) -> bool:
-    deadline = moment(pod.metadata.deletion_timestamp)
+    deadline = pod.metadata.deletion_timestamp
     grace_seconds = pod.metadata.deletion_grace_period_seconds
-    finished = moment(how.finished_at)
-    if deadline is None or grace_seconds is None or finished is None:
+    if deadline is None or grace_seconds is None or how.finished_at is None:
         return False
     if grace_seconds <= 1 and grace_seconds != pod.spec.termination_grace_period_seconds:
         # This may be a second delete, such as the kubelet's own. Newer API servers then store the time of that one.
         return False
-    seconds_before_deletion = (deadline - finished).total_seconds() - grace_seconds
-    return seconds_before_deletion > _CLOCK_MARGIN_SECONDS
+    try:
+        until_deadline = datetime.fromisoformat(deadline) - datetime.fromisoformat(how.finished_at)
+    except ValueError:  # The API server accepts years that Python does not.
+        return False
+    return until_deadline.total_seconds() - grace_seconds > _CLOCK_MARGIN_SECONDS
