@@ -1,5 +1,6 @@
 """What Karpenter does for a pool, in a drain, and for a Sandbox that no node holds."""
 
+import pytest
 from typer.testing import CliRunner
 
 from sandberth.cli.root import app
@@ -9,6 +10,7 @@ from tests.integration.support.pools import Pool
 from tests.integration.support.sandboxes import Sandboxes, ready_pod, simulate
 
 NEW_NODE_SECONDS = 120
+GROWING = {"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "4Gi"}}
 
 
 def test_pool_without_nodes_buys_those_that_it_needs_and_fills(new_fleet, objects):
@@ -59,15 +61,46 @@ def test_sandbox_that_no_instance_type_holds_buys_nothing_and_explain_gives_karp
     assert fleet.purchases == {}
 
 
-def test_sandboxes_that_wait_at_the_memory_ceiling_get_a_second_node(cluster, new_fleet, objects):
-    fleet = new_fleet("ceiling")
+def add_placeholder(fleet, objects):
+    """Run a Pod that any other may preempt, as the autoscalers' manuals advise for headroom."""
+    metadata = {"name": "placeholder"}
+    objects.create({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": metadata, "value": -10})
+    spec = fleet.pod_spec() | {"priorityClassName": "placeholder"}
+    spec["containers"][0]["resources"] = {"requests": {"cpu": "100m", "memory": "1Gi"}}
+    objects.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata | {"namespace": fleet.name}, "spec": spec})
+    wait_for(lambda: "placeholder" in fleet.running_at, NEW_NODE_SECONDS, "the placeholder runs")
+
+
+@pytest.mark.parametrize("name", ["ceiling", "placeholder"])
+def test_sandboxes_that_wait_at_the_memory_ceiling_get_a_second_node(cluster, new_fleet, objects, name):
+    fleet = new_fleet(name)
     sandboxes = Sandboxes(objects, fleet.name)
-    spec = fleet.sandbox_spec() | {"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "4Gi"}}
+    if name == "placeholder":
+        add_placeholder(fleet, objects)
 
     for number in range(30):
-        sandboxes.apply(f"box-{number}", spec)
+        sandboxes.apply(f"box-{number}", fleet.sandbox_spec() | GROWING)
 
     sandboxes.all_run(30, NEW_NODE_SECONDS)
     assert len(fleet.purchases) == 2
-    run_kubectl(cluster, "delete", "sandboxes", "--all", "--namespace", fleet.name)
+    run_kubectl(cluster, "delete", "sandboxes,pods", "--all", "--namespace", fleet.name, "--wait=false")
     wait_for(lambda: not fleet.node_claims(), NEW_NODE_SECONDS, "no node is left")
+
+
+def test_pool_on_a_node_at_its_ceiling_gets_a_second_node_and_serves_again(new_fleet, objects):
+    fleet = new_fleet("pool-ceiling")
+    sandboxes = Sandboxes(objects, fleet.name)
+    template = fleet.sandbox_spec() | {"resources": {"cpu": "1", "memory": "3Gi", "memoryLimit": "4Gi"}}
+    pool = Pool(objects, fleet.name, template, ready=2)
+    wait_for(lambda: pool.status().get("ready") == 2, NEW_NODE_SECONDS, lambda: f"full: {pool.status()}")
+    first = set(pool.pods())
+
+    for number in range(24):
+        sandboxes.apply(f"box-{number}", fleet.sandbox_spec() | GROWING)
+    sandboxes.all_run(24)
+
+    wait_for(lambda: first.isdisjoint(pool.pods()), NEW_NODE_SECONDS, lambda: f"its Pods have moved: {pool.status()}")
+    assert len(fleet.purchases) == 2
+    warm = set(pool.pods())
+    sandboxes.apply("claims", template)
+    assert sandboxes.running("claims")["podName"] in warm

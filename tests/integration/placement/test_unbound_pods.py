@@ -141,7 +141,7 @@ def test_quota_on_affinity_across_namespaces_does_not_keep_a_sandbox_from_asking
     objects.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": spec})
     wait_for(lambda: objects.get("ResourceQuota", "none", namespace)["status"].get("used"), what="the quota applies")
 
-    node_group.apply("box")
+    node_group.apply("box", a_sized_template({"cpu": "100m", "memory": "1Gi"}, {"memory": "8Gi"}))
 
     assert "namespaceSelector" not in str(asking_pods(objects, namespace, 1)["box"]["spec"]["affinity"])
 

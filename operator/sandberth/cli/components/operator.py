@@ -130,7 +130,7 @@ def run_operator(
         typer.Option(
             envvar="SANDBERTH_UNSCHEDULABLE_AFTER",
             min=0.1,
-            help="Seconds after which a Pod that kube-scheduler cannot bind is tried on another node.",
+            help="Seconds after which a Pod that kube-scheduler cannot bind is tried on another node, at the latest.",
         ),
     ] = 30.0,
     run_as: Annotated[

@@ -225,6 +225,9 @@ def _print_now(snapshot: "ClusterSnapshot", now: "Now", *, waits: bool, wide: bo
     if now.spare:
         target = snapshot.parameters.target_load_percent
         typer.echo(f"  {len(now.spare)} spare at the target load of {target}%: used only if no other node can serve")
+    if now.short_of_disk:
+        nodes = counted(len(now.short_of_disk), "node")
+        typer.echo(f"  {nodes} used last, such as {now.short_of_disk[0]}: the disk may be too small for the images")
     if now.by_image is not None:
         node, choice = now.by_image
         typer.echo(printable(f"  {node} would come first, because it {choice.reason} {choice.image}"))
@@ -279,6 +282,7 @@ def _now_entry(now: "Now") -> dict[str, Any]:
                 "accounted": format_cpu(each.accounted_cpu),
                 "inProgress": each.in_progress,
                 "spare": each.node.facts.name in now.spare,
+                "shortOfDisk": each.node.facts.name in now.short_of_disk,
                 "reportAgeSeconds": None if each.report_age_seconds is None else round(each.report_age_seconds, 1),
             }
             for each in now.candidates

@@ -50,11 +50,14 @@ def image_use_of(pod: PodFacts | None) -> ImageUse | None:
     if pod is None or not pod.bound:
         return None
     if pod.phase in {"Running", "Succeeded"} or (pod.ran and len(pod.images) == 1):
-        return ImageUse(pod.node_name, pod.images, Presence.PRESENT)
-    if pod.waiting_reason in _PULL_FAILURES:
-        return ImageUse(pod.node_name, pod.images, Presence.ABSENT)
-    is_starting = pod.waiting_reason in ORDINARY_WAITS and not pod.terminal and not pod.deleting
-    return ImageUse(pod.node_name, pod.images, Presence.PULLING) if is_starting else None
+        presence = Presence.PRESENT
+    elif pod.waiting_reason in _PULL_FAILURES:
+        presence = Presence.ABSENT
+    elif pod.waiting_reason in ORDINARY_WAITS and not pod.terminal and not pod.deleting:
+        presence = Presence.PULLING
+    else:
+        return None
+    return ImageUse(pod.node_name, pod.images, presence, pod.namespace)
 
 
 def report_of(history: str, report: StoredReport) -> Report:

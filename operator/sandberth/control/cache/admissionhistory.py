@@ -13,9 +13,7 @@ from typing import Any
 
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.quantity import cpu_millicores
-from sandberth.kube.names import UNBOUND_SCHEDULER_NAME
 from sandberth.kube.podbuilding.admitted import changes_placement
-from sandberth.kube.podbuilding.unbound import looks_into_all_namespaces
 from sandberth.kube.resources.pods import PodFacts
 
 _MOST_NAMESPACES = 10_000
@@ -69,11 +67,8 @@ class AdmissionHistory:
             known.most_ratio = cpu_millicores(ratio[1]) / 1000 if ratio else known.most_ratio
             known.limit_range_s = self._now_s()
 
-    def learn_from_quota(self, pod: dict[str, Any]) -> None:
-        """A quota's rejection does not say whether its scope is CrossNamespacePodAffinity, so try the other form."""
-        if pod["spec"].get("schedulerName") == UNBOUND_SCHEDULER_NAME:
-            until_s = self._now_s() + _NARROW_AFFINITY_SECONDS if looks_into_all_namespaces(pod) else -inf
-            self._of(pod["metadata"]["namespace"]).narrow_affinity_until_s = until_s
+    def forbid_wide_affinity(self, namespace: str) -> None:
+        self._of(namespace).narrow_affinity_until_s = self._now_s() + _NARROW_AFFINITY_SECONDS
 
     def allows_wide_affinity(self, namespace: str) -> bool:
         return self._now_s() >= self._of(namespace).narrow_affinity_until_s

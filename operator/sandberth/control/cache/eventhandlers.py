@@ -119,7 +119,7 @@ class EventHandlers:
         known = fleet.nodes.get(facts.uid)
         was_ready = known is not None and known.facts.ready
         has_changed = fleet.observe_node(facts)
-        fleet.images.set_listed(facts.name, new.status.image_sizes)
+        fleet.images.set_listed(facts.name, new.status.image_sizes, is_unpacked=new.status.lists_unpacked_sizes)
         if not has_changed:
             return
         if known is None:
@@ -266,7 +266,8 @@ class EventHandlers:
         starts, start = self._state.fleet.starts, start_of(new)
         # nodes/stuckpods.py counts missing addresses, and no node is to blame for its architecture.
         if new.start_failure and not (old.start_failure or new.lacks_network or NO_PLATFORM.search(new.start_failure)):
-            starts.count_failure(node.health, start, new.start_failure, self._state.now_s())
+            now_s = self._state.now_s()
+            starts.count_failure(node.health, start, new.start_failure, now_s, blames_node=new.lacks_disk)
         elif new.main_ran and not new.start_failure:
             starts.count_start(node.health, start, self._state.now_s())
 

@@ -83,5 +83,5 @@ class FullNodes:
             return
         if new.marks_full_node:
             self._labelled[new.uid] = new
-        if new.unbound is not None and new.unbound.asks_for_node:
+        if new.unbound is not None and new.unbound.asks_for_node and new.full_node_term is not None:
             self._waiting[new.uid] = as_admitted(Requirements(new.nominal, new.requests, namespace=new.namespace), new)

@@ -36,9 +36,8 @@ async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, in
         node = _future_node(state, template)
         pod = as_unbound(template.build(state, memory, node, state.flags.best_of_k_max_overcommit), template.digest)
         pod["spec"]["nodeSelector"] = {**node.labels, **(pod["spec"].get("nodeSelector") or {})}
-        memory.creates.append(
-            Attempts(now_s, OpenRequest(slot, template.pool.attempt_id(slot), "", for_autoscalers(state, pod)))
-        )
+        pod = for_autoscalers(state, pod, template.requirements)
+        memory.creates.append(Attempts(now_s, OpenRequest(slot, template.pool.attempt_id(slot), "", pod)))
 
 
 def _future_node(state: State, template: Template) -> NodeFacts:

@@ -290,15 +290,19 @@ class PoolController:
 
 
 def _take_blocking(memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
-    """Take outdated Pods to delete early, to make room for their replacements. Give up if that has not helped."""
-    is_stuck = memory.backoff.problem is not None and memory.backoff.problem.reason in _NO_CAPACITY
-    if not is_stuck or inventory.starting or inventory.terminating or inventory.useless:
+    """Take Pods to delete early, to make room for their replacements. Give up if that has not helped."""
+    reason = None if memory.backoff.problem is None else memory.backoff.problem.reason
+    if reason not in _NO_CAPACITY or inventory.starting or inventory.terminating or inventory.useless:
         return []
-    taken = [pod for pod in inventory.outdated if pod.uid in inventory.blocking][: inventory.surge]
+    blocking = [pod for pod in inventory.outdated if pod.uid in inventory.blocking]
+    if reason == PlacedReason.QUOTA_EXCEEDED:
+        blocking += inventory.unclaimable
+    taken = blocking[: inventory.surge]
     if not taken or memory.deleted_blocking >= max(2 * inventory.surge, inventory.wanted // 2):
         return []
     uids = {pod.uid for pod in taken}
     inventory.outdated = [pod for pod in inventory.outdated if pod.uid not in uids]
+    inventory.unclaimable = [pod for pod in inventory.unclaimable if pod.uid not in uids]
     memory.deleted_blocking += len(taken)
     memory.backoff.problem = None
     return taken

@@ -7,6 +7,7 @@ from sandberth.control.cache.warmpods import is_ready
 from sandberth.control.pools.memory import PoolMemory
 from sandberth.core.placement.eligibility import admits
 from sandberth.core.placement.fit import Requirements
+from sandberth.core.placement.pressure import exceeds_ceiling
 from sandberth.kube.podbuilding.warmpod import slot_of
 from sandberth.kube.resources.objects import moment
 from sandberth.kube.resources.pods import ORDINARY_WAITS, PodFacts
@@ -14,6 +15,7 @@ from sandberth.kube.resources.sandboxpool import SandboxPool
 
 _SURGE_DIVISOR = 10
 _MOST_MOVES = 2
+_CEILING_SECONDS = 30.0  # A burst of young Sandboxes closes a node only briefly.
 
 
 @dataclass(slots=True)
@@ -26,6 +28,8 @@ class Inventory:
     unbound: list[PodFacts] = field(default_factory=list)  # They still count as missing.
     # Ready warm Pods that are too old, or were built from an earlier template of the pool.
     outdated: list[PodFacts] = field(default_factory=list)
+    # Ready warm Pods whose node has long been at its memory ceiling. They count as missing, and stay until replaced.
+    unclaimable: list[PodFacts] = field(default_factory=list)
     # Warm Pods that have ended, did not become ready before their start deadline, or should try another node.
     failed: list[PodFacts] = field(default_factory=list)
     # Warm Pods to delete without counting them as failed, for example because their node is no longer usable.
@@ -58,7 +62,8 @@ class Inventory:
         """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
         surplus, self.unbound = self.unbound[self.missing :], self.unbound[: self.missing]
         lacking = max(0, self.wanted - len(self.ready))
-        for pods, kept in ((self.starting, lacking), (self.outdated, lacking), (self.ready, self.wanted)):
+        limits = ((self.starting, lacking), (self.outdated, lacking), (self.unclaimable, lacking))
+        for pods, kept in (*limits, (self.ready, self.wanted)):
             count = max(0, len(pods) - kept)
             surplus += pods[:count]
             del pods[:count]
@@ -104,6 +109,8 @@ def take_inventory(
         else:
             inventory.starting.append(pod)
     _take_stuck(inventory, memory)
+    if requirements is not None:
+        _take_unclaimable(state, inventory, memory, requirements)
     inventory.blocking = {pod.uid for pod in inventory.outdated if _has_usable_node(state, pod, requirements)}
     return inventory
 
@@ -117,6 +124,18 @@ def _take_stuck(inventory: Inventory, memory: PoolMemory) -> None:
         memory.moves += 1
         inventory.failed += stuck.values()
         inventory.starting = [pod for pod in inventory.starting if pod.uid not in stuck]
+
+
+def _take_unclaimable(state: State, inventory: Inventory, memory: PoolMemory, requirements: Requirements) -> None:
+    now_s = state.now_s()
+    nodes = filter(None, map(state.fleet.by_name, {pod.node_name for pod in inventory.ready}))
+    memory.at_ceiling_since_s = {
+        node.facts.name: memory.at_ceiling_since_s.get(node.facts.name, now_s)
+        for node in nodes
+        if exceeds_ceiling(node, requirements, state.flags.parameters, now_s, adds_pod=False)
+    }
+    closed = {name for name, since_s in memory.at_ceiling_since_s.items() if now_s - since_s >= _CEILING_SECONDS}
+    inventory.unclaimable = inventory.take_ready([pod for pod in inventory.ready if pod.node_name in closed])
 
 
 def problem_of(pod: PodFacts) -> str:

@@ -7,7 +7,7 @@ from itertools import chain
 from math import inf
 
 from sandberth.control.cache.cluster import State
-from sandberth.control.pools import sparenodes, unclaimable
+from sandberth.control.pools import sparenodes
 from sandberth.control.pools.asking import ask_for_nodes
 from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory, Problem
@@ -97,15 +97,14 @@ class Refill:
             self._back_off(memory, error)
 
     def take_misplaced(self, template: Template, memory: PoolMemory, inventory: Inventory) -> list[PodFacts]:
-        """Remove and return the ready Pods that should be replaced because their node is spare or at its ceiling."""
+        """Remove and return the ready Pods that should be replaced because their node is spare."""
         state = self._state
         if not inventory.ready:
-            memory.spare_since_s, memory.at_ceiling_since_s = {}, {}
+            memory.spare_since_s = {}
             return []
         requirements = self._as_admitted(template.requirements, inventory.ready[-1])
         unusable = memory.backoff.refresh_avoided_nodes(state.now_s()) | self._nodes_without_launcher(template.pool)
-        arguments = state, requirements, memory, inventory, frozenset(unusable)
-        return unclaimable.take_pods(*arguments) or sparenodes.take_pods(*arguments)
+        return sparenodes.take_pods(state, requirements, memory, inventory, frozenset(unusable))
 
     async def _send(self, uid: str, memory: PoolMemory, create: Attempts) -> SandberthError | None:
         try:

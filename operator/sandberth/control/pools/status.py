@@ -34,7 +34,7 @@ async def write_status(
         generation=generation,
     )
     new = PoolStatus(
-        ready=len(inventory.ready) + len(inventory.outdated),
+        ready=len(inventory.ready) + len(inventory.outdated) + len(inventory.unclaimable),
         starting=len(inventory.starting),
         outdated=len(inventory.outdated),
         used=len(state.warm.used.get((pool.metadata.namespace, pool.name), ())),

@@ -19,7 +19,7 @@ _LONGEST_EXCLUSION_SECONDS = 300.0
 _FIRST_BLIND_RETRY_SECONDS = 15.0
 _FAILED_START_SECONDS = 60.0
 _LOSSES_FORGOTTEN_SECONDS = 600.0
-_NODES_BEFORE_BACKOFF = 3
+_NODES_BEFORE_BACKOFF = 10
 
 
 @dataclass(slots=True)
@@ -159,18 +159,20 @@ class ExcludedNodes:
 
     def count_failed_binding(
         self, pod_uid: str, node: Node | None, now_s: float, rng: Random, *, fingerprint: int, first_pause: float
-    ) -> bool:
-        """Exclude a node after a failed binding. Return whether the Sandbox must back off after so many failures."""
+    ) -> float:
+        """Exclude a node until all others have been tried. Return for how many seconds to pause before the next."""
         if self._counted_pod == pod_uid:
-            return False
+            return 0.0
         self._counted_pod = pod_uid
         self._failed_bindings += 1
-        pauses, tries_since = divmod(self._failed_bindings, _NODES_BEFORE_BACKOFF)
-        pause = pause_seconds(pauses + 1, rng, first=first_pause, longest=_LONGEST_EXCLUSION_SECONDS)
-        self.retry_unbindable_at_s = now_s + pause
+        batches, tries_since = divmod(self._failed_bindings, _NODES_BEFORE_BACKOFF)
+        longest = _LONGEST_EXCLUSION_SECONDS
+        self.retry_unbindable_at_s = now_s + pause_seconds(batches + 1, rng, first=first_pause, longest=longest)
+        refused = [uid for uid, each in self._by_uid.items() if each.fingerprint == fingerprint]
         if node is not None:
-            self._by_uid[node.facts.uid] = _Exclusion(now_s + pause, fingerprint=fingerprint)
-        return tries_since == 0
+            refused.append(node.facts.uid)
+        self._by_uid |= {uid: _Exclusion(inf, fingerprint=fingerprint) for uid in refused}
+        return 0.0 if tries_since else pause_seconds(batches, rng, longest=longest)
 
     def forget_counts(self) -> None:
         """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""
@@ -196,5 +198,5 @@ class ExcludedNodes:
         """Set `retry_unbindable_at_s` as the expiry of node exclusions that have none. Return whether any changed."""
         unlimited = [each for each in self._by_uid.values() if each.expires_s == inf]
         for each in unlimited:
-            each.expires_s = self.retry_unbindable_at_s
+            each.until_s = each.expires_s = self.retry_unbindable_at_s
         return bool(unlimited)

@@ -27,6 +27,7 @@ class Cause(Enum):
     REJECTED = auto()  # The kubelet did not admit it. One that restarts checks the running Pods again.
     START_FAILED = auto()  # It failed while starting, which may be its own fault or the node's.
     STUCK = auto()  # The same, but the kubelet keeps trying.
+    DISK_FULL = auto()  # It is stuck because its node has no space left for its image.
     NOT_BOUND = auto()  # kube-scheduler cannot bind it.
     WITHDRAWN = auto()  # It no longer suits the Sandbox, or could not be handed over by its pool.
 
@@ -37,6 +38,7 @@ class _Next(Enum):
     WAIT = auto()
     RETRY = auto()
     RECOVER = auto()  # Retry, unless the Sandbox has `recovery: Never`.
+    MOVE = auto()  # Retry, but wait if the Sandbox has `recovery: Never`.
 
 
 class _Rule(NamedTuple):
@@ -56,6 +58,7 @@ _RULES = {
     Cause.NODE_RAN_SHORT: _Rule(_Next.RETRY,   _Next.RECOVER, _Next.FAIL),
     Cause.START_FAILED:   _Rule(_Next.RETRY,   _Next.FAIL,    _Next.FAIL, reason=PlacedReason.NODES_REFUSED),
     Cause.STUCK:          _Rule(_Next.RETRY,   _Next.WAIT,    _Next.WAIT, reason=PlacedReason.NODES_REFUSED),
+    Cause.DISK_FULL:      _Rule(_Next.RETRY,   _Next.MOVE,    _Next.WAIT, reason=PlacedReason.NODES_REFUSED),
     Cause.REJECTED:       _Rule(_Next.RETRY,   _Next.RECOVER,             reason=PlacedReason.NODES_REFUSED),
     Cause.NOT_BOUND:      _Rule(_Next.RETRY,   _Next.RECOVER,             reason=PlacedReason.UNSCHEDULABLE),
 }
@@ -83,7 +86,7 @@ class Retry(NamedTuple):
     message: str
 
 
-def outcome_of(ending: Ending, recovery: str) -> Finish | Retry | None:
+def outcome_of(ending: Ending, recovery: str) -> Finish | Retry | None:  # noqa: PLR0911 - One for each case.
     """Return the Sandbox's final status, or why it gets another Pod, or None if it keeps waiting for this one."""
     rule = _RULES[ending.cause]
     step = rule.if_it_may_have_run if ending.may_have_run else rule.if_not_run
@@ -97,7 +100,9 @@ def outcome_of(ending: Ending, recovery: str) -> Finish | Retry | None:
             return Finish(Phase.FAILED, FinishedReason.FAILED, f"{ending.what}, and recovery is Never{why}")
         case _Next.RECOVER:
             return Retry(PlacedReason.POD_LOST, ending.what + why)
-        case _Next.RETRY:
+        case _Next.MOVE if recovery == "Never":
+            return None
+        case _Next.RETRY | _Next.MOVE:
             return Retry(rule.reason, ending.what + why)
         case _Next.WAIT:
             return None

@@ -108,6 +108,8 @@ def _eviction_advice(pod: PodFacts, spec: SandboxSpec) -> str:
         reserved = f"{bytes_text(pod.requests.memory_bytes)} of" if pod.requests.memory_bytes else "no"
         field = "the memory requests in podTemplate" if spec.pod_template else "resources.memory"
         return f"it had reserved {reserved} memory, so raise {field}"
+    if said.startswith(f"{LOW_ON}ephemeral-storage") and not pod.main_ran:
+        return "it had not started, and no reservation covers images, so its nodes need larger disks"
     if said.startswith(f"{LOW_ON}ephemeral-storage"):
         return f"reserve the disk that it needs with {disk}"
     if OWN_DISK_LIMIT.match(said):

@@ -1,5 +1,6 @@
 """Follows a Sandbox's Pod: writes its state to the status, and ends the attempt if the Pod ends or cannot be bound."""
 
+import re
 from dataclasses import dataclass
 from math import inf
 
@@ -25,6 +26,12 @@ _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 _STATUS_DELAY_SECONDS = 0.05
 _STATUS_DELAY_PER_CREATE_SECONDS = 0.2
 _MAX_STATUS_DELAY_SECONDS = 10.0  # Clients give up on a Sandbox that shows no node.
+# What kube-scheduler says if waiting for a node is in vain. It is not if a volume is still being provisioned.
+_LASTING_REFUSAL = re.compile(
+    "affinity rules|topology spread constraints|volume node affinity conflict|PersistentVolume's node affinity"
+    "|no available (disk|volume zone)|max volume count|available persistent volumes|enough free storage"
+    "|cannot allocate all claims"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +127,7 @@ class Pods:
         return await self._report_no_node(work, pod)
 
     async def _follow_pinned(self, work: Work, pod: PodFacts) -> Result:
-        """Give up the node that an unbound Pod is pinned to, if kube-scheduler takes too long."""
+        """Give up the node that an unbound Pod is pinned to, if kube-scheduler refuses it or takes too long."""
         timer, limit = work.memory.pod.unschedulable, self._state.settings.unschedulable_after_seconds
         if pod.deleting:
             return await self._update_unbound_status(work, pod)
@@ -129,6 +136,10 @@ class Pods:
         if pod.unschedulable is None:
             timer.stop()
             return await self._update_status(work, pod)
+        # On the last node the Pod stays: kube-scheduler binds it as soon as it can, and warm Pods may give way to it.
+        is_refused = _LASTING_REFUSAL.search(pod.unschedulable) and not pod.is_preempting
+        if is_refused and await self._failed_starts.has_another_node(work, pod, with_room=True):
+            return await self._give_up_node(work, pod, f"kube-scheduler refused it: {pod.unschedulable}")
         if (seconds_left := timer.start(pod.uid, work.now_s) + limit - work.now_s) > 0:
             return min(Result(seconds_left), await self._update_unbound_status(work, pod))
         return await self._give_up_node(work, pod, f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}")
@@ -162,13 +173,16 @@ class Pods:
         return await self._writer.write_waiting(work, PlacedReason.NO_ELIGIBLE_NODE, message, requirements=size)
 
     async def _give_up_node(self, work: Work, pod: PodFacts, why: str) -> Result:
-        """End the attempt and exclude the node on which the Pod could not be bound. Back off after a few such nodes."""
-        state, excluded, fingerprint = self._state, work.memory.excluded, work.sandbox.spec.fingerprint
-        node, first = state.fleet.by_name(pod.node_name), state.settings.unschedulable_after_seconds / 2
-        if excluded.count_failed_binding(
-            pod.uid, node, work.now_s, state.rng, fingerprint=fingerprint, first_pause=first
-        ):
-            work.memory.backoff.pause_until(excluded.retry_unbindable_at_s, PlacedReason.UNSCHEDULABLE, fingerprint)
+        """End the attempt, and exclude the node on which the Pod could not be bound."""
+        state = self._state
+        fingerprint = work.sandbox.spec.fingerprint
+        node = state.fleet.by_name(pod.node_name)
+        first_pause = state.settings.unschedulable_after_seconds / 2
+        pause = work.memory.excluded.count_failed_binding(
+            pod.uid, node, work.now_s, state.rng, fingerprint=fingerprint, first_pause=first_pause
+        )
+        if pause:
+            work.memory.backoff.pause_until(work.now_s + pause, PlacedReason.UNSCHEDULABLE, fingerprint)
         ending = Ending(Cause.NOT_BOUND, pod.ran, f"not bound to {pod.node_name}", why)
         return await self._lifetime.end_attempt(work, ending, pod)
 

@@ -59,7 +59,7 @@ def observe(sandbox: Sandbox, cached: PodFacts | None, history: PodFacts | None,
 
 def _stage_with_pod(sandbox: Sandbox, pod: PodFacts, attempts: Attempts) -> Stage:  # noqa: PLR0911 - One for each stage.
     status = sandbox.status
-    if _is_closed(status, pod):
+    if _is_closed(sandbox, pod):
         if status.is_suspended:
             return Stage.SUSPENDED
         if pod.terminal:
@@ -111,20 +111,23 @@ def _as_it_counts(sandbox: Sandbox, pod: PodFacts) -> PodFacts:
     return with_own_end(pod, sandbox.spec)
 
 
-def _is_closed(status: SandboxStatus, pod: PodFacts) -> bool:
+def _is_closed(sandbox: Sandbox, pod: PodFacts) -> bool:
     """Return whether the status has closed this Pod's attempt."""
+    status = sandbox.status
     number = attempt_number(status, pod)
     if status.node_name is not None or number > status.attempt:
         return False
-    # A kubelet can start a Pod just as it is given up, and its attempt then goes on.
-    started_after_all = pod.ran and number == status.attempt and _waits_for(status) in _GIVEN_UP_UNSTARTED
+    # A kubelet can start a Pod just as it is given up, and its attempt then goes on. An init container does not count
+    # if the Sandbox may repeat it.
+    has_started = pod.ran if sandbox.spec.recovery == "Never" else pod.main_ran
+    started_after_all = has_started and number == status.attempt and _waits_for(status) in _GIVEN_UP_UNSTARTED
     return not started_after_all
 
 
 def _belongs_to_this_attempt(sandbox: Sandbox, pod: PodFacts) -> bool:
     status = sandbox.status
     number = attempt_number(status, pod)
-    if pod.namespace != sandbox.namespace or _is_closed(status, pod):
+    if pod.namespace != sandbox.namespace or _is_closed(sandbox, pod):
         return False
     if number == status.attempt:
         # A former leader may have created a cold Pod for the same attempt that has claimed a warm one.

@@ -47,12 +47,12 @@ class FailedStarts:
         if (
             pod.lacks_network
             and work.now_s < work.memory.pod.no_address.start(pod.uid, work.now_s) + HICCUP_SECONDS
-            and not await self._has_another_node(work, pod, with_room=True)
+            and not await self.has_another_node(work, pod, with_room=True)
         ):
             return Result(_ROOM_POLL_SECONDS)
         is_last_try = not await self.count_and_look_elsewhere(work, pod)
-        cause = Cause.START_FAILED if _NO_SUCH_PROGRAM.match(pod.start_failure) else Cause.STUCK
-        ending = Ending(cause, pod.ran, f"unable to start on {pod.node_name}", pod.start_failure, is_last_try)
+        what = f"unable to start on {pod.node_name}"
+        ending = Ending(_cause_of_wait(pod), pod.ran, what, pod.start_failure, is_last_try)
         return ending if outcome_of(ending, work.sandbox.spec.recovery) else self._judge_missing_image(work, pod)
 
     async def count_and_look_elsewhere(self, work: Work, pod: PodFacts) -> bool:
@@ -61,9 +61,9 @@ class FailedStarts:
         excluded.count_failed_start(pod.uid, node, work.now_s, lacks_address=pod.lacks_network)
         if node is not None and NO_PLATFORM.search(pod.start_failure):
             excluded.avoid_architecture_of(node, work.sandbox.spec)
-        return excluded.failed_starts < MAX_FAILED_STARTS and await self._has_another_node(work, pod, with_room=False)
+        return excluded.failed_starts < MAX_FAILED_STARTS and await self.has_another_node(work, pod, with_room=False)
 
-    async def _has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
+    async def has_another_node(self, work: Work, pod: PodFacts, *, with_room: bool) -> bool:
         """Return whether an untried node could take the Sandbox: now, or else after others have ended."""
         state, tried = self._state, work.memory.excluded
         requirements, parameters = (await Validator(state).validate(work.sandbox)).requirements, state.flags.parameters
@@ -74,6 +74,7 @@ class FailedStarts:
         )
         others = (node for node in state.fleet.nodes.values() if node.facts.name != pod.node_name)
         if with_room:
+            excluded |= tried.refresh(state.fleet.nodes, work.now_s, work.sandbox.spec)
             return any(rejection(node, requirements, excluded, parameters, work.now_s) is None for node in others)
         return any(can_ever_fit(node, requirements, excluded, parameters) for node in others)
 
@@ -88,6 +89,12 @@ class FailedStarts:
         if (seconds_left := memory.no_image.began_s + _NO_SUCH_IMAGE_SECONDS - work.now_s) > 0:
             return Result(seconds_left)
         return Ending(Cause.OWN_FAULT, pod.ran, memory.no_image_message)
+
+
+def _cause_of_wait(pod: PodFacts) -> Cause:
+    if _NO_SUCH_PROGRAM.match(pod.start_failure):
+        return Cause.START_FAILED
+    return Cause.DISK_FULL if pod.lacks_disk else Cause.STUCK
 
 
 def _image_problem(failure: str) -> str:

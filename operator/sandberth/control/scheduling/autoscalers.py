@@ -3,14 +3,15 @@
 from typing import Any
 
 from sandberth.control.cache.cluster import State
+from sandberth.core.errors import SandberthError
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.choice import NodeChoice
-from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, rejection
+from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, own_rules_may_apply, rejection
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet
 from sandberth.core.placement.parameters import Parameters
 from sandberth.core.placement.preemption import fits_by_requests
-from sandberth.kube.podbuilding.unbound import avoiding_full_nodes, unschedulable_patch
+from sandberth.kube.podbuilding.unbound import avoiding_full_nodes, looks_into_all_namespaces, unschedulable_patch
 from sandberth.kube.resources.objects import utc
 from sandberth.kube.resources.pods import PodFacts, convert_pod
 
@@ -28,13 +29,37 @@ _OWN_RULES = frozenset(
 )
 
 
-def for_autoscalers(state: State, pod: dict[str, Any]) -> dict[str, Any]:
-    """Return an unbound Pod that avoids the nodes which `nodes/fullnodes.py` marks."""
+def for_autoscalers(state: State, pod: dict[str, Any], requirements: Requirements) -> dict[str, Any]:
+    """Return an unbound Pod that avoids the nodes which `nodes/fullnodes.py` marks.
+
+    The term stays after the binding, where a descheduler may hold it against the Pod, so it is added only if needed.
+    """
     if state.settings.scheduler_after_seconds is None:
         return pod
-    return avoiding_full_nodes(
-        pod, in_all_namespaces=state.admission.allows_wide_affinity(pod["metadata"]["namespace"])
-    )
+    if not own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters):
+        return pod
+    namespace = pod["metadata"]["namespace"]
+    return avoiding_full_nodes(pod, in_all_namespaces=state.admission.allows_wide_affinity(namespace))
+
+
+async def learn_from_quota(state: State, pod: dict[str, Any]) -> None:
+    """Find out whether a quota has rejected a Pod only because that term looks into other namespaces.
+
+    The rejection does not name the quota's scope. The second dry run rules out that quota was freed meanwhile.
+    """
+    if not looks_into_all_namespaces(pod):
+        return
+    narrow = avoiding_full_nodes(pod, in_all_namespaces=False)
+    if await _is_accepted(state, narrow) and not await _is_accepted(state, pod):
+        state.admission.forbid_wide_affinity(pod["metadata"]["namespace"])
+
+
+async def _is_accepted(state: State, pod: dict[str, Any]) -> bool:
+    try:
+        await state.api.try_pod(pod)
+    except SandberthError:
+        return False
+    return True
 
 
 async def ask_for_node(state: State, pod: PodFacts) -> None:

@@ -10,6 +10,7 @@ from sandberth.control.cache.accounting import allocation_of
 from sandberth.control.cache.admissionhistory import is_avoidable
 from sandberth.control.cache.cluster import State
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
+from sandberth.control.scheduling.autoscalers import learn_from_quota
 from sandberth.control.scheduling.quota import is_quota_error
 from sandberth.core.errors import SandberthError
 from sandberth.kube.api.errors import ApiError
@@ -63,7 +64,7 @@ class Binder:
             outcome = outcome_of(error)
             self._state.metrics.creates.labels(outcome.value).inc()
             if not request.node_name and any(f"{word} quota" in str(error) for word in ("exceeded", "insufficient")):
-                self._state.admission.learn_from_quota(request.body)
+                await learn_from_quota(self._state, request.body)
             if is_avoidable(str(error)):
                 self._state.admission.learn_from_rejection(request.body["metadata"]["namespace"], str(error))
             return await self._resolve_error(uid, attempts, request, error, outcome)

@@ -1,6 +1,6 @@
 """Chooses a warm Pod for a Sandbox, or says why there is none. This module reserves no Pod."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from sandberth.control.cache.cluster import State
 from sandberth.control.cache.warmpods import CachedPool, TemplateVersion
@@ -125,7 +125,8 @@ def _find_in(
         ready if preferred is None else ready.keys() & {preferred},
         lambda node: node.facts.uid not in excluded and admits_claim(node, requirements, parameters, now_s),
     )
-    decision = choose(request := state.request(requirements, offer=offer))
+    request = state.request(replace(requirements, images=()), offer=offer)  # A warm Pod already has its images.
+    decision = choose(request)
     if decision.chosen is None:
         where = "" if preferred is None else " on spec.placement.preferredNode"
         nodes = filter(None, map(state.fleet.by_name, ready))

@@ -1,8 +1,8 @@
 """Finds the nodes on which starts fail. Such a node stays empty, so by its score it would get every Sandbox.
 
 A mistyped image or command fails everywhere. So a failure counts against a node only once the same workload has started
-on another, and any start on the node clears it. After two such failures the node is failing, and gets only an
-occasional try.
+on another, or if it names the node's full disk. Any start on the node clears it. After two such failures the node is
+failing, and gets only an occasional try.
 
 A tenant can write a workload that fails on one node alone. So a failing node is closed only to the namespace whose
 starts failed there, until those of a second namespace fail too.
@@ -130,10 +130,12 @@ class StartHistory:
         by_node = self._unconfirmed.get(workload, {})
         return [health for health, failures in by_node.items() if now_s - failures[-1].at_s < LONGEST_PAUSE_SECONDS]
 
-    def count_failure(self, health: Health, start: Start, cause: str, now_s: float) -> None:
+    def count_failure(
+        self, health: Health, start: Start, cause: str, now_s: float, *, blames_node: bool = False
+    ) -> None:
         failure = _Failure(start, cause[:_LONGEST_CAUSE], health.starts, now_s)
         other, created_at = self._newest.get(start.workload, (health, ""))
-        if other is not health and created_at >= start.created_at:
+        if blames_node or (other is not health and created_at >= start.created_at):
             self._confirm(health, failure, now_s)
             return
         by_node = self._unconfirmed.get(start.workload, {})

@@ -8,10 +8,12 @@ All image names are in the form that `full_name` returns, and nodes are identifi
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
+
+from sandberth.core.nodes.disks import ImageDisks
 
 LONGEST_NAME = 512  # Longer image names are invalid, and are ignored.
 MOST_REMEMBERED = 4_000
@@ -36,6 +38,7 @@ class ImageUse(NamedTuple):
     node_name: str
     images: tuple[str, ...]
     presence: Presence
+    namespace: str = ""
 
 
 # Besides saving time, `lru_cache` lets all nodes and Pods share one string for each image name.
@@ -62,6 +65,7 @@ class Images:
     """Holds the evidence about the images of all nodes. Its size does not grow with the number of past images."""
 
     def __init__(self) -> None:
+        self.disks = ImageDisks()
         self._listed: dict[str, Mapping[str, int]] = {}  # For each node, the sizes of the images that its Node lists.
         # Counts live Pods by node, by image, and by whether the image is present or being pulled.
         self._pods: Counter[tuple[str, str, Presence]] = Counter()
@@ -96,11 +100,13 @@ class Images:
     def size_bytes(self, image: str) -> int | None:
         return self._size_bytes.get(image)
 
-    def set_listed(self, node_name: str, sizes: Mapping[str, int]) -> None:
+    def set_listed(self, node_name: str, sizes: Mapping[str, int], *, is_unpacked: bool = False) -> None:
         former = self._listed.pop(node_name, {})
         if sizes:
             self._listed[node_name] = sizes
         self._size_bytes.update(sizes)
+        if sizes != former:
+            self.disks.set_sizes(node_name, sizes, is_unpacked=is_unpacked)
         for image in sizes.keys() - former.keys():
             self._count(node_name, image, 1)
             # The Node's status now lists the image, so the operator no longer has to remember that the node probably
@@ -112,11 +118,13 @@ class Images:
     def forget_node(self, node_name: str) -> None:
         """Drop what is known about a deleted Node, because a new Node of the same name has a new disk."""
         self.set_listed(node_name, {})
+        self.disks.forget_expected(node_name)
         for name, image in [key for key in self._remembered if key[0] == node_name]:
             self._forget(name, image)
 
-    def expect_pull(self, node_name: str, images: Iterable[str], now_s: float) -> Presence:
+    def expect_pull(self, node_name: str, images: Sequence[str], now_s: float, namespace: str = "") -> Presence:
         """Count the images that a chosen node lacks as being pulled, and return their lowest presence before that."""
+        self.disks.expect_pod(node_name, images, namespace, now_s, now_s + EXPECTED_SECONDS)
         lowest = Presence.PRESENT
         for image in images:
             presence = self.presence(node_name, image, now_s)
@@ -127,6 +135,7 @@ class Images:
 
     def add_pod(self, use: ImageUse) -> None:
         """Count a live Pod as evidence for its images."""
+        self.disks.add_pod(use.node_name, use.images, use.namespace)
         for image in use.images:
             self._pods[use.node_name, image, use.presence] += 1
             self._count(use.node_name, image, 1)
@@ -136,6 +145,7 @@ class Images:
 
     def remove_pod(self, use: ImageUse, now_s: float) -> None:
         """Undo `add_pod`. The images of a Pod that has run are assumed to stay on the node for a while."""
+        self.disks.remove_pod(use.node_name, use.images, now_s)
         for image in use.images:
             if use.presence is Presence.PRESENT and image not in self._listed.get(use.node_name, ()):
                 self._remember(use.node_name, image, Presence.PRESENT, now_s + KEPT_AFTER_USE_SECONDS)
@@ -164,3 +174,4 @@ class Images:
         if not nodes:
             del self._evidence[image]
             self._size_bytes.pop(image, None)
+            self.disks.forget_size(image)

@@ -54,9 +54,10 @@ def reserve(request: Request, attempt_id: str, node: Node) -> Presence:
 
 def expect_pod(request: Request, node: Node) -> Presence:
     """Count a placement everywhere but in the ledger. The extender, which only recommends a node, calls just this."""
-    count_towards_target(request.fleet, request.requirements, request.parameters)
-    node.health.count_placement(request.requirements.namespace, request.now_s)
-    return request.fleet.images.expect_pull(node.facts.name, request.requirements.images, request.now_s)
+    requirements = request.requirements
+    count_towards_target(request.fleet, requirements, request.parameters)
+    node.health.count_placement(requirements.namespace, request.now_s)
+    return request.fleet.images.expect_pull(node.facts.name, requirements.images, request.now_s, requirements.namespace)
 
 
 def rank_all(request: Request) -> tuple[tuple[ScoredNode, ...], dict[Rejection, list[Node]]]:

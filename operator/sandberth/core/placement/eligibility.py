@@ -1,5 +1,6 @@
 """The filter of Best-of-K: decides whether one node can take a Sandbox."""
 
+from collections.abc import Collection
 from dataclasses import replace
 from math import inf
 
@@ -7,7 +8,7 @@ from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.fit import Requirements, shortage
 from sandberth.core.placement.fleet import Node
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.pressure import exceeds_ceiling
+from sandberth.core.placement.pressure import exceeds_ceiling, overcommits_memory
 
 FULL_BY_OWN_RULES = (Rejection.MEMORY_CEILING, Rejection.MAX_SANDBOXES)
 
@@ -26,13 +27,19 @@ def rejection(
     why = constraints.rejection(node.facts) if node.restricted or constraints.selective else None
     if why is not None:
         return why
+    # The cap on starts comes last, because it passes by itself, and so is no reason to ask for another node.
+    return _lack_of_room(node, requirements, parameters, now_s) or _too_many_starting(node, parameters)
+
+
+def _lack_of_room(node: Node, requirements: Requirements, parameters: Parameters, now_s: float) -> Rejection | None:
     why = _full(node, requirements, parameters)
     if not exceeds_ceiling(node, requirements, parameters, now_s, adds_pod=why is None):
         return why
     # Warm Pods would serve the Sandbox or give way to it, so they are not what keeps it off.
     if why is not None and node.account.warm:
         others = (each for each in node.account.allocations.values() if not each.warm)
-        why = _full(node.with_only(others), requirements, parameters) and why
+        if _full(node.with_only(others), requirements, parameters) is None:
+            return Rejection.MEMORY_CEILING
     return why or Rejection.MEMORY_CEILING
 
 
@@ -40,11 +47,23 @@ def _full(node: Node, requirements: Requirements, parameters: Parameters) -> Rej
     settings = node.settings
     if settings.max_sandboxes is not None and node.account.sandboxes + node.account.warm >= settings.max_sandboxes:
         return Rejection.MAX_SANDBOXES
-    if parameters.starting_cap is not None:
-        cap = parameters.starting_cap if settings.max_starting is None else settings.max_starting
-        if node.account.starting >= cap:
-            return Rejection.STARTING
     return shortage(node, requirements, node.overcommit_percent(parameters.overcommit_percent))
+
+
+def _too_many_starting(node: Node, parameters: Parameters) -> Rejection | None:
+    if parameters.starting_cap is None:
+        return None
+    cap = parameters.starting_cap if node.settings.max_starting is None else node.settings.max_starting
+    return Rejection.STARTING if node.account.starting >= cap else None
+
+
+def own_rules_may_apply(nodes: Collection[Node], requirements: Requirements, parameters: Parameters) -> bool:
+    """Return whether a node could reject a Sandbox for a reason in `FULL_BY_OWN_RULES`."""
+    if any(node.settings.max_sandboxes is not None for node in nodes):
+        return True
+    if not parameters.has_memory_ceiling:
+        return False
+    return requirements.requests.memory_burst_bytes > 0 or any(overcommits_memory(node, requirements) for node in nodes)
 
 
 def admits(node: Node, requirements: Requirements) -> bool:

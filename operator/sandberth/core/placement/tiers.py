@@ -1,6 +1,7 @@
 """Ranks the eligible nodes that are a bad bet. Those of a later tier are used only if no earlier one has any.
 
-To add a rule, write a function that says whether a node has the drawback, and list it in `_DRAWBACKS`.
+To add a rule, write a function that says whether a node has the drawback, and list it in `_DRAWBACKS`. It may also
+return `_SEVERE`, which ranks behind the nodes that merely have it.
 """
 
 from sandberth.core.accounting.modes import AccountingMode
@@ -9,6 +10,9 @@ from sandberth.core.placement.pressure import busy_cpu, lacks_unused_memory
 from sandberth.core.placement.request import Request
 
 BEST_TIER = 0
+_SEVERE = 2
+_USABLE_DISK_SHARE = 0.85  # By default a kubelet evicts Pods once less than 15 % of the images' disk is free.
+_SEVERE_DISK_FACTOR = 1.5
 
 
 def _is_unmeasured(node: Node, request: Request) -> bool:
@@ -43,9 +47,23 @@ def _lacks_memory(node: Node, request: Request) -> bool:
     return lacks_unused_memory(node, request.requirements, request.parameters, request.now_s)
 
 
+def disk_shortage(node: Node, request: Request) -> int:
+    """Has two degrees, so that images still spread once the estimate says that no disk has room."""
+    needs = request.requirements
+    usable_bytes = _USABLE_DISK_SHARE * node.facts.allocatable.ephemeral_storage_bytes
+    if not needs.images or not usable_bytes:
+        return 0
+    image_bytes = request.fleet.images.disks.bytes_with(node.facts.name, needs.images, needs.namespace, request.now_s)
+    reserved_bytes = node.account.requested.ephemeral_storage + needs.requests.ephemeral_storage_bytes
+    if image_bytes + reserved_bytes > _SEVERE_DISK_FACTOR * usable_bytes:
+        return _SEVERE
+    return image_bytes + reserved_bytes > usable_bytes
+
+
 # The worst comes first, and weighs more than all later ones together. The words are for the Sandbox's status.
 _DRAWBACKS = (
     (_lacks_memory, "its reported memory use leaves no room, and no node with more unused memory was eligible"),
+    (disk_shortage, "its disk may be too small for the images, and no node with more free disk was eligible"),
     (_is_avoided, ""),
     (_hides_load, ""),
     (_is_too_small, "it has less CPU or memory than the Sandbox may use, and no larger node was eligible"),
@@ -58,7 +76,7 @@ _DRAWBACKS = (
 def tier_of(node: Node, request: Request) -> int:
     tier = BEST_TIER
     for applies, _ in _DRAWBACKS:
-        tier = 2 * tier + applies(node, request)
+        tier = (_SEVERE + 1) * tier + applies(node, request)
     return tier
 
 

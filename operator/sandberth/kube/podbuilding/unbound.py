@@ -14,6 +14,11 @@ from sandberth.kube.resources.pods import PodFacts
 from sandberth.kube.resources.sandbox import Sandbox
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+_NARROW_TERM = {
+    "topologyKey": "kubernetes.io/hostname",
+    "labelSelector": {"matchLabels": {names.NODE_FULL_LABEL: "true"}},
+}
+_WIDE_TERM = _NARROW_TERM | {"namespaceSelector": {}}
 
 
 def as_unbound(pod: dict[str, Any], source: str) -> dict[str, Any]:
@@ -26,21 +31,20 @@ def as_unbound(pod: dict[str, Any], source: str) -> dict[str, Any]:
 
 
 def avoiding_full_nodes(pod: dict[str, Any], *, in_all_namespaces: bool) -> dict[str, Any]:
-    """Add the anti-affinity by which an autoscaler sees that a node is closed to this Pod although its requests fit."""
-    term = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {names.NODE_FULL_LABEL: "true"}}}
+    """Set the anti-affinity by which an autoscaler sees that a node is closed to this Pod although its requests fit."""
     affinity = pod["spec"].get("affinity") or {}
     rules = affinity.get("podAntiAffinity") or {}
-    if not isinstance(rules, dict):
+    if not isinstance(rules, dict) or not isinstance(rules.get(_REQUIRED) or [], list):
         return pod  # The API server will say what is wrong with it.
-    # An unbound Pod has no required terms of its own, because those need kube-scheduler.
-    rules = rules | {_REQUIRED: [term | {"namespaceSelector": {}} if in_all_namespaces else term]}
+    others = [term for term in rules.get(_REQUIRED) or () if term not in (_NARROW_TERM, _WIDE_TERM)]
+    rules = rules | {_REQUIRED: [*others, _WIDE_TERM if in_all_namespaces else _NARROW_TERM]}
     return {**pod, "spec": {**pod["spec"], "affinity": {**affinity, "podAntiAffinity": rules}}}
 
 
 def looks_into_all_namespaces(pod: dict[str, Any]) -> bool:
-    """Return whether an unbound Pod that the API server has found valid has the wider form of that term."""
+    """Return whether a Pod that the API server has found valid has the wider form of that term."""
     rules = (pod["spec"].get("affinity") or {}).get("podAntiAffinity") or {}
-    return any("namespaceSelector" in term for term in rules.get(_REQUIRED) or ())
+    return _WIDE_TERM in (rules.get(_REQUIRED) or ())
 
 
 def source_of(sandbox: Sandbox, network: Network) -> str:

@@ -43,10 +43,15 @@ class Image(Slim):
     size_bytes: int = 0
 
 
+class NodeInfo(Slim):
+    container_runtime_version: str = ""
+
+
 class Status(Slim):
     allocatable: dict[str, str | int | float] | None = None
     conditions: list[Condition] | None = None
     images: list[Image] | None = None
+    node_info: NodeInfo | None = None
     # Maps every fully qualified name of an image on the node to the image's size in bytes.
     image_sizes: dict[str, int] = msgspec.field(default_factory=dict)
 
@@ -56,6 +61,11 @@ class Status(Slim):
             name: each.size_bytes for each in self.images or () for name in full_names(each.names or ())
         }
         self.images = None
+
+    @property
+    def lists_unpacked_sizes(self) -> bool:
+        runtime = "" if self.node_info is None else self.node_info.container_runtime_version
+        return runtime.startswith(("cri-o:", "docker:"))
 
 
 class NodeObject(Slim):

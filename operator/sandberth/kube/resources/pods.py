@@ -35,7 +35,7 @@ from sandberth.kube.resources.podmodel import (
     Terminated,
     Waiting,
 )
-from sandberth.kube.resources.podterms import anti_affinity_terms
+from sandberth.kube.resources.podterms import PodTerm, anti_affinity_terms, full_node_term
 
 _NO_KEYS: Final[frozenset[str]] = frozenset()
 _NOTHING: Final[Amounts] = MappingProxyType({})
@@ -165,6 +165,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     # The node that preemption nominated for the unbound Pod, if it differs from the field `node_name` above. That
     # happens if the operator chose one node and kube-scheduler nominated another.
     nominated_node: str = ""
+    is_preempting: bool = False  # kube-scheduler is evicting other Pods for it.
     repelled_keys: frozenset[str] = frozenset()  # The label keys by which the Pod's anti-affinity selects other Pods.
     is_ownerless_warm: bool = False  # Whether this is a warm Pod that no pool owns, as after a restore from backup.
     network: Network = Network.OPEN
@@ -178,6 +179,7 @@ class PodFacts(msgspec.Struct, frozen=True):
     ip_versions: tuple[int, ...] = ()  # 4 or 6 for each address that the network plugin gave the Pod.
     by_extender: bool = False  # Whether the Pod belongs to the scheduler that asks the extender.
     marks_full_node: bool = False
+    full_node_term: PodTerm | None = None  # Its anti-affinity to such Pods.
 
     @property
     def controller_uid(self) -> str | None:
@@ -198,6 +200,10 @@ class PodFacts(msgspec.Struct, frozen=True):
         """Whether the Pod's node has yet to set it up, as far as the status shows. Pulling an image looks the same."""
         is_waiting = self.bound and self.phase == "Pending" and self.waiting_reason in ORDINARY_WAITS
         return is_waiting and not self.ran and not self.pod_ip and self.exit_code is None
+
+    @property
+    def lacks_disk(self) -> bool:
+        return "no space left on device" in self.start_failure.lower()
 
     def disowned(self) -> "PodFacts":
         node_name = self.node_name if self.bound else ""
@@ -308,11 +314,13 @@ def pod_facts(pod: Pod) -> PodFacts:
         priority=spec.priority or 0,
         repelled_keys=_repelled_keys(spec),
         marks_full_node=names.NODE_FULL_LABEL in (metadata.labels or {}),
+        full_node_term=full_node_term(spec.affinity, metadata.namespace) if spec.affinity else None,
         by_extender=spec.scheduler_name == names.SCHEDULER_NAME,
         is_ownerless_warm=not metadata.owner_references
         and {names.POOL_LABEL, names.WARM_LABEL} <= (metadata.labels or {}).keys(),
         network=network_of(metadata.labels or {}),
         ip_versions=() if spec.host_network else tuple(6 if ":" in each.ip else 4 for each in status.pod_ips or ()),
+        is_preempting=not bound_to and bool(status.nominated_node_name),
         nominated_node="" if bound_to or status.nominated_node_name == chosen else status.nominated_node_name,
     )
 

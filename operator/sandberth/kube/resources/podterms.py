@@ -61,10 +61,20 @@ class PodTerm:
 
 def anti_affinity_terms(affinity: Any, namespace: str, labels: Mapping[str, str]) -> list[PodTerm]:
     """Return the required anti-affinity in the `affinity` field of a Pod with this namespace and these labels."""
+    # The term that the operator adds for autoscalers is no rule of the user.
+    return [term for term in _all_anti_affinity(affinity, namespace, labels) if term.label_keys != {NODE_FULL_LABEL}]
+
+
+def full_node_term(affinity: Any, namespace: str) -> PodTerm | None:
+    """Return the term that the operator adds for autoscalers, if a Pod has it."""
+    terms = _all_anti_affinity(affinity, namespace, {})
+    return next((term for term in terms if term.label_keys == {NODE_FULL_LABEL}), None)
+
+
+def _all_anti_affinity(affinity: Any, namespace: str, labels: Mapping[str, str]) -> list[PodTerm]:
     rules = affinity.get("podAntiAffinity") if isinstance(affinity, Mapping) else None
     required = rules.get("requiredDuringSchedulingIgnoredDuringExecution") if isinstance(rules, Mapping) else None
-    # The term that the operator adds for autoscalers is no rule of the user.
-    return [term for term in _terms(required, namespace, labels) if term.label_keys != {NODE_FULL_LABEL}]
+    return _terms(required, namespace, labels)
 
 
 def spread_terms(spec: Mapping[str, Any], namespace: str, labels: Mapping[str, str]) -> list[PodTerm]:

@@ -296,6 +296,16 @@ def test_no_node_is_asked_for_while_the_pod_waits_for_a_gate_or_for_others_to_st
     assert (wait.until, wait.retry_seconds) == (Until.ROOM, 10.0)
 
 
+def test_sandbox_that_fits_no_node_asks_for_one_although_the_nodes_also_have_too_many_starting():
+    sandbox, fleet = a_sandbox(), a_full_fleet()
+    fleet.set_settings(fleet.by_name("node-a").facts.uid, NodeSettings(max_starting=0))
+    inputs = SandboxInputs(requirements=requirements_of(sandbox.spec), waited_seconds=2.0, may_bind=True)
+
+    asked = decide(sandbox, inputs, ClusterInputs(fleet, Parameters(starting_cap=1), ASKING, Random(0), NOW_S))
+
+    assert type(asked) is CreateUnbound
+
+
 def test_unbound_pod_is_replaced_if_its_namespace_now_demands_a_closed_network():
     assert type(action(pod=an_unbound_pod(), may_bind=True, network=Network.ISOLATED)) is Replace
 

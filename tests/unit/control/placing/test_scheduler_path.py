@@ -15,7 +15,8 @@ from tests.unit.fake_api import LOST_RESPONSE, Harness, Object
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
 SIZE = {"requests": {"cpu": "1", "memory": "1Gi"}}
-SAID = "0/2 nodes are available: no match for pod anti-affinity rules"
+SAID = "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims"
+REFUSED = "0/2 nodes are available: 1 node(s) didn't match pod anti-affinity rules"
 
 
 @pytest.fixture
@@ -48,9 +49,21 @@ def chosen(harness: Harness) -> str:
     return str(harness.pod()["metadata"]["annotations"][NODE_NAME_ANNOTATION])
 
 
-def cannot_be_bound(harness: Harness) -> None:
-    condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": SAID}
-    harness.set_pod_status(conditions=[condition])
+def cannot_be_bound(harness, message=SAID, **status):
+    condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}
+    harness.set_pod_status(conditions=[condition], **status)
+
+
+async def refuse(harness, uid, message=REFUSED, **status):
+    """Let kube-scheduler refuse the Pod's node, without any time passing. Return whether the Pod is replaced."""
+    harness.api.calls.clear()
+    cannot_be_bound(harness, message, **status)
+    await harness.step(uid, times=2)
+    if "delete" not in harness.api.verbs():
+        return False
+    harness.remove_pod()
+    await harness.step(uid)
+    return True
 
 
 def is_bound(harness: Harness, node_name: str) -> None:
@@ -240,25 +253,60 @@ async def test_sandbox_unschedulable_on_every_node_reports_why_and_retries_after
     assert harness.api.verbs().count("create") == 3
 
 
-async def test_sandbox_backs_off_after_three_unschedulable_pods_until_its_spec_changes() -> None:
-    harness = Harness(a_fleet(*(a_node(f"node-{number}") for number in range(9))))
+@pytest.mark.parametrize(
+    ("message", "is_preempting", "moves"),
+    [
+        (REFUSED, False, True),
+        ("1 node(s) didn't satisfy existing pods anti-affinity rules", False, True),
+        ("1 node(s) didn't match pod topology spread constraints", False, True),
+        ("1 node(s) had volume node affinity conflict", False, True),
+        ("1 node(s) exceed max volume count", False, True),
+        (REFUSED, True, False),
+        (SAID, False, False),
+        ("waiting for ephemeral volume controller to create the persistentvolumeclaim", False, False),
+        ("1 Insufficient cpu", False, False),
+    ],
+)
+async def test_sandbox_moves_at_once_only_if_the_refusal_will_last(harness, message, is_preempting, moves):
     uid = apply(harness)
-    nodes = []
     await harness.step(uid)
-    for _ in range(3):
-        nodes.append(chosen(harness))
-        await give_up(harness, uid)
-        await harness.step(uid, times=3)
+    first = chosen(harness)
 
-    assert len(set(nodes)) == 3
-    assert harness.api.verbs().count("create") == 3
+    await refuse(harness, uid, message, nominatedNodeName=first if is_preempting else "")
+
+    assert (chosen(harness) != first) == moves
+    assert held(harness) == {chosen(harness): 1000}
+
+
+async def test_sandbox_tries_every_node_once_however_long_that_takes_and_waits_on_the_last():
+    harness = Harness(a_fleet(*(a_node(f"node-{number}") for number in range(6))))
+    uid = apply(harness, placement={"preferredNode": "node-0"})
+    await harness.step(uid)
+    nodes = [chosen(harness)]
+
+    while len(nodes) < 9 and await refuse(harness, uid):
+        nodes.append(chosen(harness))
+        harness.now_s += 400
+        for node in harness.state.fleet.nodes.values():
+            node.fact_changes += 1
+
+    assert len(set(nodes)) == len(nodes) == 6
+
+
+async def test_sandbox_backs_off_after_ten_unschedulable_pods_until_its_spec_changes():
+    harness = Harness(a_fleet(*(a_node(f"node-{number}") for number in range(20))))
+    uid = apply(harness)
+    await harness.step(uid)
+    for _ in range(10):
+        await refuse(harness, uid)
+
     assert harness.status()["phase"] == "Pending"
     harness.edit(lifetime={"shutdownTime": "2099-01-01T00:00:00Z"})
     await harness.step(uid)
-    assert harness.api.verbs().count("create") == 3, "a renewal is no correction"
+    assert "create" not in harness.api.verbs(), "a renewal is no correction"
     harness.edit(resources={"cpu": "2", "memory": "1Gi"})
     await harness.step(uid)
-    assert harness.api.verbs().count("create") == 4
+    assert "create" in harness.api.verbs()
 
 
 async def test_unbound_pod_pinned_to_a_deleted_node_is_replaced_even_if_the_recovery_policy_is_never(

@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from sandberth.control.cache import unboundpods
+from sandberth.flags import Flags
 from sandberth.kube.api.errors import ApiError
-from tests.builders import a_fleet, a_node
+from sandberth.kube.names import NODE_FULL_LABEL
+from tests.builders import GIB, a_fleet, a_node, a_report, a_size, settings_of
 from tests.unit.fake_api import LOST_RESPONSE, Harness
 
 BUSY = ApiError(503, "ServiceUnavailable", "later")
@@ -207,3 +209,103 @@ async def test_direct_create_is_trusted_again_after_admission_has_long_changed_n
         await harness.step(harness.apply(f"box-{number}", **small), times=2)
 
     assert harness.api.verbs().count("bind") == 100
+
+
+# --- at the memory ceiling ---
+
+GROWING = {"resources": {"cpu": "1", "memory": "1Gi", "memoryLimit": "64Gi"}}
+APART = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "job"}}}
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+OVER_QUOTA = ApiError(403, "Forbidden", "exceeded quota: pods, requested: pods=1, used: pods=5, limited: pods=5")
+
+
+def at_the_ceiling():
+    harness = without_room()
+    harness.state.flags = Flags(sandbox_placement_id_reconciliation=True)
+    harness.state.fleet.observe_node(a_node("node-a"))
+    harness.state.fleet.accept_report(a_report(sequence=2, used=a_size(0, 30 * GIB)), harness.now_s)
+    harness.api.priority_classes = [{"metadata": {"name": "high"}, "value": 1000}]
+    return harness
+
+
+def growing_template(**fields):
+    resources = {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "1", "memory": "64Gi"}}
+    pod = {"containers": [{"name": "main", "image": "busybox", "resources": resources}], **fields}
+    return {"image": None, "podTemplate": {"spec": pod}}
+
+
+def terms_of(harness):
+    return harness.pod()["spec"].get("affinity", {}).get("podAntiAffinity", {}).get(REQUIRED, [])
+
+
+async def replace_pod(harness, uid):
+    await harness.step(uid)
+    assert harness.api.verbs()[-1] == "delete"
+    harness.remove_pod()
+    await harness.step(uid, times=4)
+
+
+async def test_placeholder_pod_does_not_keep_a_sandbox_at_the_ceiling_from_asking():
+    harness = at_the_ceiling()
+    metadata = {"name": "placeholder", "namespace": "other", "uid": "placeholder", "resourceVersion": "5"}
+    harness.deliver_pod_event({"metadata": metadata, "spec": {"nodeName": "node-a", "priority": -10, "containers": []}})
+
+    uid = await ask(harness, **GROWING)
+
+    assert harness.api.verbs()[-2:] == ["create", "mark"]
+    assert NODE_FULL_LABEL in str(terms_of(harness))
+    harness.state.fleet.observe_node(a_node("node-new"))
+    await harness.step(uid)
+    assert harness.pod()["spec"]["nodeName"] == "node-new"
+
+
+async def test_sandbox_that_can_preempt_goes_to_kube_scheduler_once_the_ceiling_is_no_longer_in_its_way():
+    harness = at_the_ceiling()
+    uid = await ask(harness, **growing_template(priorityClassName="high"))
+    assert harness.pod()["spec"]["schedulerName"] == "sandberth-operator"
+
+    harness.state.fleet.observe_node(a_node("node-a", cordoned=True))
+    await replace_pod(harness, uid)
+
+    assert "schedulerName" not in harness.pod()["spec"]
+
+
+async def test_sandbox_that_needs_kube_scheduler_asks_at_the_ceiling_but_is_never_bound_by_the_operator():
+    harness = at_the_ceiling()
+    uid = await ask(harness, **growing_template(affinity={"podAntiAffinity": {REQUIRED: [APART]}}))
+    assert harness.api.verbs()[-2:] == ["create", "mark"]
+    assert terms_of(harness)[:-1] == [APART]
+
+    harness.state.fleet.observe_node(a_node("node-new"))
+    await replace_pod(harness, uid)
+
+    assert "bind" not in harness.api.verbs()
+    assert terms_of(harness) == [APART]
+    assert harness.status()["nodeName"] == "node-new"
+
+
+async def test_pod_avoids_full_nodes_only_once_a_node_can_be_full_by_a_rule_of_sandberth():
+    harness = without_room()
+    uid = await ask(harness)
+    assert terms_of(harness) == []
+
+    harness.state.fleet.observe_node(a_node("node-a"))
+    harness.state.fleet.set_settings("uid-of-node-a", settings_of(max_sandboxes=0))
+    await replace_pod(harness, uid)
+
+    assert NODE_FULL_LABEL in str(terms_of(harness))
+
+
+@pytest.mark.parametrize(
+    ("narrow", "wide", "stays_wide"),
+    [(OVER_QUOTA, OVER_QUOTA, True), (None, None, True), (None, OVER_QUOTA, False)],
+    ids=["an ordinary quota", "quota was freed meanwhile", "a quota on affinity across namespaces"],
+)
+async def test_pods_stop_looking_into_other_namespaces_only_if_a_quota_rejects_just_that(narrow, wide, stays_wide):
+    harness = at_the_ceiling()
+    harness.api.refusals = [OVER_QUOTA, narrow, wide]
+
+    await ask(harness, **GROWING)
+
+    assert placed(harness)["reason"] == "QuotaExceeded"
+    assert harness.state.admission.allows_wide_affinity("team") == stays_wide

@@ -1,6 +1,7 @@
 """Tests pools with a target load. A node holds 16 warm Pods, so 12 reach the target, and "a" is the oldest."""
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -80,3 +81,16 @@ async def test_pods_leave_a_node_at_its_ceiling_within_a_minute_if_another_has_r
     pods = await settle(harness, 60)
 
     assert (pods["a"], pods.total(), len(harness.deleted)) == (left, 12, 4 - left)
+
+
+async def test_pool_whose_pods_nobody_can_claim_asks_for_a_node_and_keeps_them_meanwhile():
+    harness = await full_pool(3, OFF, TEMPLATE | {"resources": TEMPLATE["resources"] | {"memoryLimit": "64Gi"}})
+    harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=1.0)
+    for uid in harness.state.fleet.nodes:
+        harness.state.fleet.accept_report(a_report(uid, 1000, used=a_size(0, 30 * GIB)), harness.now_s)
+
+    for _ in range(40):
+        await harness.reconcile_pool(1)
+
+    assert (harness.api.verbs().count("mark"), harness.deleted) == (3, [])
+    assert "MemoryCeiling" in harness.ready_condition()["message"]

@@ -104,6 +104,13 @@ def test_sandbox_that_ends_for_another_reason_gets_no_advice_on_memory(fields):
     assert "raise" not in outcome(UP_TO_4GI, a_failed_pod(**fields)).message
 
 
+@pytest.mark.parametrize(("main_ran", "advice"), [(True, "resources.ephemeralStorage"), (False, "larger disks")])
+def test_sandbox_evicted_for_disk_is_told_to_reserve_some_only_if_it_had_started(main_ran, advice):
+    pod = a_failed_pod(reason="Evicted", message="The node was low on resource: ephemeral-storage. ", main_ran=main_ran)
+
+    assert outcome(an_image(), pod).message.endswith(advice)
+
+
 @pytest.mark.parametrize(
     ("spec", "advice"),
     [

@@ -458,3 +458,40 @@ async def test_sandbox_fails_if_it_may_not_pull_an_image_that_its_nodes_lack():
     await cluster.settle()
 
     assert "imagePullPolicy" in cluster.message("Finished")
+
+
+FULL_DISK = waits("ErrImagePull", "cannot unpack a layer: no space left on device") | {
+    "initContainerStatuses": exits("Completed", 0)["containerStatuses"]
+}
+
+
+@pytest.mark.parametrize(("recovery", "pods"), [("Recreate", 2), ("Never", 1)])
+async def test_sandbox_whose_init_container_ran_leaves_a_full_disk_only_if_it_may_run_again(recovery, pods):
+    cluster = Cluster()
+    await cluster.start(recovery=recovery)
+
+    await cluster.report(FULL_DISK)
+
+    assert len(set(cluster.nodes_tried())) == pods
+    assert cluster.status()["phase"] == "Starting"
+
+
+async def test_image_that_fits_no_disk_gets_three_pods_although_its_init_container_runs():
+    cluster = Cluster()
+    await cluster.start()
+
+    for _ in range(5):
+        await cluster.report(FULL_DISK)
+
+    assert len(cluster.nodes_tried()) == 3
+
+
+async def test_full_disk_counts_against_its_node_without_a_start_elsewhere():
+    cluster = Cluster()
+    cluster.state.fleet.observe_node(a_node("a"))
+
+    for name in "xy":
+        await cluster.start(name, recovery="Never", placement={"preferredNode": "a"})
+        await cluster.report(FULL_DISK, name)
+
+    assert cluster.state.fleet.by_name("a").health.fails_for("team")

@@ -3,6 +3,7 @@
 from datetime import datetime
 
 from sandberth.cli.doctor.checks.coverage import check_coverage, check_zombies
+from sandberth.cli.doctor.checks.descheduler import check_descheduler
 from sandberth.cli.doctor.checks.finding import Finding
 from sandberth.cli.doctor.checks.installation import Installation
 from sandberth.cli.doctor.checks.network import check_network
@@ -39,6 +40,7 @@ def examine(installation: Installation, shipped: Shipped, now: datetime) -> list
         *check_coverage(installation, now),
         *check_zombies(installation),
         *check_ownerless_pods(installation),
+        *check_descheduler(installation),
         *check_waiting(installation, now),
         *check_stranded(installation),
         *check_pools(installation, now),

@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
+from sandberth.kube.resources.pods import PodFacts
+
 Object = Mapping[str, Any]
 
 
@@ -69,6 +71,7 @@ class Installation:
     unscheduled_pods: Sequence[Object] | Unread = ()
     # The metadata of Pods that have an attempt ID label but no ownerReferences.
     ownerless_pods: Sequence[Object] | Unread = ()
+    pods_on_full_nodes: Sequence[PodFacts] | Unread = ()  # Sandberth's live Pods on the nodes that are marked as full.
     # The metadata of all closed Pods, which are found by their network label.
     closed_pods: Sequence[Object] | Unread = ()
     network_policies: Sequence[Object] | Unread = ()

@@ -23,6 +23,7 @@ from sandberth.kube.api.paths import (
     pool_path,
     sandbox_path,
 )
+from sandberth.kube.resources.pods import PodFacts, convert_pod
 from sandberth.lab.cluster.running import programs_of_cluster
 
 T = TypeVar("T")
@@ -30,6 +31,7 @@ T = TypeVar("T")
 _ADMISSION = "admissionregistration.k8s.io"
 _UNSCHEDULED = {"fieldSelector": f"spec.schedulerName={names.SCHEDULER_NAME},spec.nodeName="}
 _LIVE = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
+_MAX_FULL_NODES = 20  # Each takes a request, and a few examples are enough for the warning.
 _REVIEWS = path_of("authorization.k8s.io", "v1", "subjectaccessreviews")
 
 
@@ -53,6 +55,7 @@ async def read_installation(client: Client, namespace: str, shipped: Shipped) ->
         "scheduler_lease": client.get(lease_path(namespace, names.SCHEDULER_SERVICE_ACCOUNT)),
         "unscheduled_pods": list_objects(client, pod_path(), _UNSCHEDULED),
         "ownerless_pods": _ownerless_pods(client),
+        "pods_on_full_nodes": _pods_on_full_nodes(client),
         "network_policies": list_objects(client, network_policy_path()),
         "vpc_cni": _vpc_cni(client),
     }
@@ -93,6 +96,17 @@ async def _ownerless_pods(client: Client) -> list[Object]:
     listed = pages(client, pod_path(), {"labelSelector": names.ATTEMPT_LABEL}, METADATA_LIST)
     pods = (decoded(bytes(raw)) async for page in listed for raw in page.items or ())
     return [pod async for pod in pods if not pod["metadata"].get("ownerReferences")]
+
+
+async def _pods_on_full_nodes(client: Client) -> list[PodFacts]:
+    marks = await list_objects(client, pod_path(), {"labelSelector": names.NODE_FULL_LABEL, **_LIVE})
+    node_names = sorted({pod["spec"].get("nodeName", "") for pod in marks} - {""})
+    found: list[PodFacts] = []
+    for name in node_names[:_MAX_FULL_NODES]:
+        fields = f"spec.nodeName={name},{_LIVE['fieldSelector']}"
+        pods = await list_objects(client, pod_path(), {"labelSelector": names.ATTEMPT_LABEL, "fieldSelector": fields})
+        found += map(convert_pod, pods)
+    return found
 
 
 async def _pod_metadata(client: Client, selector: dict[str, str]) -> list[Object]:

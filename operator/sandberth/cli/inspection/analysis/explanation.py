@@ -17,6 +17,7 @@ from sandberth.core.placement.choice import ImageChoice
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.score import ScoredNode
 from sandberth.core.placement.spare import needed_nodes
+from sandberth.core.placement.tiers import disk_shortage
 from sandberth.kube.api.errors import ApiError
 from sandberth.kube.api.paths import pod_path, sandbox_path
 from sandberth.kube.names import SandboxCondition
@@ -50,6 +51,7 @@ class Now:
     # The name of the node that image locality would choose in place of the best-scoring node, and the reason.
     by_image: tuple[str, ImageChoice] | None = None
     spare: frozenset[str] = frozenset()  # The names of the candidates that are spare nodes.
+    short_of_disk: tuple[str, ...] = ()  # The names of those whose disk may be too small for the images.
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +153,8 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     requirements, pod = verdict.requirements, snapshot.state.pod_of(sandbox.uid)
     if pod is not None and pod.unbound is not None:
         requirements = as_admitted(requirements, pod)
-    candidates, rejected = rank_all(snapshot.state.request(requirements))
+    request = snapshot.state.request(requirements)
+    candidates, rejected = rank_all(request)
     found = obstacles(rejected, requirements, snapshot.parameters)
     placement = sandbox.status.placement
     if placement is not None and (placement.cold_attempt or 0) > placement.attempt:
@@ -162,10 +165,11 @@ async def now_of(snapshot: ClusterSnapshot, sandbox: Sandbox) -> Now:
     needed = needed_nodes(snapshot.fleet, requirements, snapshot.parameters, snapshot.now_s)
     spare = frozenset(each.node.facts.name for each in candidates if needed.is_spare(each.node))
     all_nodes = replace(snapshot.parameters, sample_size=None)
-    best = choose(replace(snapshot.state.request(requirements), parameters=all_nodes))
+    best = choose(replace(request, parameters=all_nodes))
     by_image = None if best.chosen is None or best.by_image is None else (best.chosen.node.facts.name, best.by_image)
     by_scheduler = tuple(scheduler_features(sandbox.spec))
-    return Now(requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare)
+    short = tuple(each.node.facts.name for each in candidates if disk_shortage(each.node, request))
+    return Now(requirements, "", candidates, tuple(found), by_scheduler, starts, giving_way, by_image, spare, short)
 
 
 async def _read(snapshot: ClusterSnapshot, namespace: str, name: str) -> Sandbox:

@@ -22,10 +22,10 @@ from sandberth.control.settings import Settings
 from sandberth.core.nodes.constraints import Rejection
 from sandberth.core.placement.bestofk import choose
 from sandberth.core.placement.choice import NodeChoice
+from sandberth.core.placement.eligibility import FULL_BY_OWN_RULES, own_rules_may_apply
 from sandberth.core.placement.fit import Requirements
 from sandberth.core.placement.fleet import Fleet, Node
 from sandberth.core.placement.parameters import Parameters
-from sandberth.core.placement.pressure import overcommits_memory
 from sandberth.core.placement.request import Request
 from sandberth.kube.names import WAITS_FOR_NODE, MissReason, Network, PlacedReason, RunAs, SandboxCondition
 from sandberth.kube.podbuilding.admitted import as_admitted, with_admitted_nodes
@@ -46,7 +46,7 @@ _SHORTAGES = frozenset(
     }
 )
 _TOO_MANY = "it gets a Pod once its namespace has fewer unbound Pods"
-_LIMIT_SECONDS = 10.0  # How often a Sandbox tries again that a limit keeps from asking for a node.
+_LIMIT_SECONDS = 10.0  # The retry interval for a Sandbox that may not have an unbound Pod yet.
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +124,7 @@ class CreateUnbound:
     """Create the Pod without a node and without a reservation. Then decide again."""
 
     pod: dict[str, Any]
+    requirements: Requirements
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +226,9 @@ def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> A
         return _delegate(pod, None, cluster)
 
     # 8. Where admission changes what matters for placement, the Pod that it has made is placed.
-    if inputs.admission_changes_placement and (unbound := _create_unbound(sandbox, requirements, inputs, cluster)):
+    needs_pod = inputs.admission_changes_placement and inputs.pod is None
+    may_create = needs_pod and may_create_unbound(sandbox, requirements, inputs, cluster)
+    if may_create and (unbound := _create_unbound(sandbox, requirements, inputs, cluster)):
         return unbound
 
     # 9. A Pod with a scheduling gate must not get a node.
@@ -246,30 +249,68 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
     keeps_its_place = inputs.has_equal_ahead and inputs.waits_for in WAITS_FOR_NODE and not asks
     choice = None if keeps_its_place else _choose(requirements, inputs, cluster)
     if choice is not None and choice.chosen is not None:
-        node = choice.chosen.node
-        if inputs.pod is not None:
-            return Bind(node, inputs.pod, requirements, choice)
-        return Create(node, _pod_on(node, sandbox, requirements, inputs, cluster), requirements, choice)
+        return _take(choice.chosen.node, choice, sandbox, requirements, inputs, cluster)
 
     # 11. No node has room. After `--scheduler-after` the Sandbox asks for one, with a Pod that autoscalers see. It does
     #     not ask while a node only lets other Pods start first.
-    if is_ours and choice is not None and Rejection.STARTING in choice.rejected:
-        asks = False
-    if asks and (unbound := _create_unbound(sandbox, requirements, inputs, cluster)):
-        return unbound
-    # kube-scheduler would take a node that is above the memory ceiling.
-    may_delegate = not is_ours and (choice is None or Rejection.MEMORY_CEILING not in choice.rejected)
-    if asks and may_delegate and (pod := unplaced_pod(sandbox, inputs, cluster)):
-        return _delegate(pod, choice, cluster)
+    if choice is not None:
+        if inputs.pod is not None and (why := _why_it_asks_in_vain(inputs.pod, choice, sandbox, inputs, cluster)):
+            return Replace(inputs.pod, why)
+        if is_ours and Rejection.STARTING in choice.rejected:
+            asks = False
+        if asks and inputs.pod is None and (create := _ask(choice, sandbox, requirements, inputs, cluster)):
+            return create
 
     # 12. The Sandbox waits for a node.
     if seconds_left <= 0:
-        seconds_left = inf if asks or has_asked else _LIMIT_SECONDS
+        is_done_asking = has_asked or (asks and not inputs.has_too_many_unbound)
+        seconds_left = inf if is_done_asking else _LIMIT_SECONDS
     retry_seconds = min(inputs.recheck_seconds, seconds_left)
     if choice is None:
         return _as_before(sandbox, Until.ITS_TURN, retry_seconds)
     reason, message = _why_no_node(choice, requirements, inputs, cluster)
     return Wait(reason, message, Until.ROOM, retry_seconds, requirements, choice, inputs.pod if asks else None)
+
+
+def _take(  # noqa: PLR0917 - The last four are those of every rule.
+    node: Node,
+    choice: NodeChoice,
+    sandbox: Sandbox,
+    requirements: Requirements,
+    inputs: SandboxInputs,
+    cluster: ClusterInputs,
+) -> Create | Bind | Replace:
+    if inputs.pod is None:
+        return Create(node, _pod_on(node, sandbox, requirements, inputs, cluster), requirements, choice)
+    if scheduler_features(sandbox.spec):
+        return Replace(inputs.pod, "it had only asked for a node, and kube-scheduler must bind the real one")
+    return Bind(node, inputs.pod, requirements, choice)
+
+
+def _ask(
+    choice: NodeChoice, sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
+) -> CreateUnbound | Delegate | None:
+    """Leave the Pod to kube-scheduler if only that can help, but never while it could take a node past the ceiling."""
+    is_at_ceiling = Rejection.MEMORY_CEILING in choice.rejected
+    if not is_at_ceiling and not _operator_binds(sandbox, requirements, inputs, cluster):
+        pod = unplaced_pod(sandbox, inputs, cluster)
+        return None if pod is None else _delegate(pod, choice, cluster)
+    if not inputs.may_bind or inputs.has_too_many_unbound:
+        return None
+    return _create_unbound(sandbox, requirements, inputs, cluster)
+
+
+def _why_it_asks_in_vain(
+    pod: PodFacts, choice: NodeChoice, sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs
+) -> str:
+    """Return why a waiting Sandbox needs another Pod than its unbound one, or "" if it does not."""
+    if cluster.settings.scheduler_after_seconds is None:
+        return ""
+    if Rejection.MEMORY_CEILING not in choice.rejected and (inputs.can_preempt or scheduler_features(sandbox.spec)):
+        return "kube-scheduler may find room for the next one"
+    if pod.full_node_term is None and any(why in choice.rejected for why in FULL_BY_OWN_RULES):
+        return "it did not show autoscalers which nodes are full"
+    return ""
 
 
 def admitted_requirements(requirements: Requirements, inputs: SandboxInputs) -> Requirements:
@@ -354,8 +395,8 @@ def _await_gates(
 def _create_unbound(
     sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> CreateUnbound | None:
-    is_allowed = inputs.pod is None and may_create_unbound(sandbox, requirements, inputs, cluster)
-    return CreateUnbound(pod) if is_allowed and (pod := unbound_pod(sandbox, inputs, cluster)) else None
+    pod = unbound_pod(sandbox, inputs, cluster)
+    return None if pod is None else CreateUnbound(pod, requirements)
 
 
 def _delegate(pod: dict[str, Any], choice: NodeChoice | None, cluster: ClusterInputs) -> Delegate:
@@ -378,24 +419,16 @@ def _suits_our_scheduler(
     if not cluster.settings.scheduler_name or not scheduler_features(sandbox.spec):
         return False
     return (
-        not inputs.excluded
+        inputs.pod is None
+        and not inputs.excluded
         and requirements.preferred_node is None
         and requirements.nominal == requirements.requests.size
         and cluster.parameters.starting_cap is None
-        and not _ceiling_may_apply(requirements, cluster)
+        and not own_rules_may_apply(cluster.fleet.nodes.values(), requirements, cluster.parameters)
         and not any(
-            node.settings.unschedulable
-            or node.settings.max_sandboxes is not None
-            or node.overcommit_percent(cluster.parameters.overcommit_percent) < 100
+            node.settings.unschedulable or node.overcommit_percent(cluster.parameters.overcommit_percent) < 100
             for node in cluster.fleet.nodes.values()
         )
-    )
-
-
-def _ceiling_may_apply(requirements: Requirements, cluster: ClusterInputs) -> bool:
-    return cluster.parameters.has_memory_ceiling and (
-        requirements.requests.memory_burst_bytes > 0
-        or any(overcommits_memory(node, requirements) for node in cluster.fleet.nodes.values())
     )
 
 
@@ -435,7 +468,7 @@ def _why_no_node(
             cluster.fleet,
             parameters=cluster.parameters,
             now_s=cluster.now_s,
-            sees_marks=inputs.pod is not None,
+            sees_marks=inputs.pod is not None and inputs.pod.full_node_term is not None,
         )
         message += f"; {_TOO_MANY}" if inputs.has_too_many_unbound else ""
     if requirements.priority_class and inputs.priority_problem:

@@ -89,8 +89,8 @@ class Placer:
                 record = self._reserve(work, inputs, action, seconds)
                 _open_request(work, inputs, node.facts.name, pod, record)
                 return await self.create(work)
-            case CreateUnbound(pod):
-                _open_request(work, inputs, "", for_autoscalers(self._state, pod), None)
+            case CreateUnbound(pod, requirements):
+                _open_request(work, inputs, "", for_autoscalers(self._state, pod, requirements), None)
                 return await self.create(work)
             case Bind(node, facts):
                 record = self._reserve(work, inputs, action, seconds)
@@ -98,7 +98,6 @@ class Placer:
                 return await self.create(work)
             case Replace(facts, why):
                 work.memory.pod.taken_by = why
-                self._waits.forget(work.uid)
                 return await self._remover.remove(work, facts, only_if_unchanged=True)
             case Delegate(pod, choice):
                 self._count(choice, seconds)
@@ -170,6 +169,8 @@ class Placer:
             if not isinstance(inputs.warm_pod, Hit):
                 await state.admission.wait_for_first_answer(sandbox.namespace)
                 await self._gather_for_unbound_pod(work, inputs, inputs.requirements)
+        else:
+            inputs.can_preempt = await self._can_preempt(inputs, inputs.requirements)
         if not self._reader.is_unchanged(work) or (unbound is not None and state.pod_of(work.uid) is not unbound):
             return None
         self._gather_for_cold_start(work, inputs, inputs.requirements)
@@ -182,8 +183,7 @@ class Placer:
         if not inputs.admission_changes_placement and seconds_until_asking(requirements, inputs, self._cluster()) > 0:
             return
         inputs.may_bind = await state.unbound.is_permitted()
-        if inputs.may_bind and state.settings.scheduler_after_seconds is not None:
-            inputs.can_preempt = await self._waits.priorities.can_preempt(requirements.priority_class)
+        inputs.can_preempt = await self._can_preempt(inputs, requirements)
         inputs.has_too_many_unbound = not state.unbound.allowance(sandbox.namespace, requirements.nominal)
         if inputs.admission_changes_placement and not may_create_unbound(
             sandbox, requirements, inputs, self._cluster()
@@ -192,6 +192,11 @@ class Placer:
             if memory.dry_run is None or memory.dry_run[0] != source or memory.dry_run[1] is None:
                 memory.dry_run = source, (await self._dry_run(work, inputs)).pod
             inputs.dry_run_pod = memory.dry_run[1]
+
+    async def _can_preempt(self, inputs: SandboxInputs, requirements: Requirements) -> bool:
+        if not inputs.may_bind or self._state.settings.scheduler_after_seconds is None:
+            return False  # It would change nothing, so save the request.
+        return await self._waits.priorities.can_preempt(requirements.priority_class)
 
     def _gather_for_cold_start(self, work: Work, inputs: SandboxInputs, requirements: Requirements) -> None:
         waits, memory = self._waits, work.memory
