@@ -7,7 +7,7 @@ from sandberth.control.pools.inventory import Inventory
 from sandberth.control.pools.memory import PoolMemory
 from sandberth.control.pools.template import Template
 from sandberth.control.scheduling.attempt import Attempts, OpenRequest
-from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers
+from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers, may_meet_full_nodes
 from sandberth.core.nodes.constraints import ARCHITECTURE_LABEL, OS_LABEL, Constraints
 from sandberth.core.nodes.facts import Allocatable, NodeFacts
 from sandberth.kube.podbuilding import launcher
@@ -25,6 +25,11 @@ async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, in
         return
     if not await state.unbound.is_permitted():
         return
+    needs_term = may_meet_full_nodes(state, template.requirements)
+    if needs_term and not memory.avoids_full_nodes:
+        for blind in (each for each in inventory.unbound if each.full_node_term is None):
+            state.warm.discard(blind.uid)
+    memory.avoids_full_nodes = needs_term
     unmarked = [pod for pod in inventory.bindable if pod.unbound is not None and not pod.unbound.asks_for_node]
     await asyncio.gather(*(ask_for_node(state, pod) for pod in unmarked[:_WRITES_AT_ONCE]))
     # Outdated and terminating Pods leave their room to their replacements.
@@ -36,7 +41,8 @@ async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, in
         node = _future_node(state, template)
         pod = as_unbound(template.build(state, memory, node, state.flags.best_of_k_max_overcommit), template.digest)
         pod["spec"]["nodeSelector"] = {**node.labels, **(pod["spec"].get("nodeSelector") or {})}
-        pod = for_autoscalers(state, pod, template.requirements)
+        if memory.avoids_full_nodes:
+            pod = for_autoscalers(state, pod)
         memory.creates.append(Attempts(now_s, OpenRequest(slot, template.pool.attempt_id(slot), "", pod)))
 
 

@@ -78,6 +78,7 @@ class PoolMemory:
     # After Pod Security has rejected a root Pod of the pool, the pool creates non-root Pods until this time.
     non_root_until_s: float = -inf
     lacks_nodes_since_s: float = inf
+    avoids_full_nodes: bool = False  # Whether its unbound Pods get the term for autoscalers.
     left_spare_s: float = -inf  # When Pods were last taken off spare nodes.
     launcher_checked_s: float = -inf
     status_written_s: float = -inf

@@ -57,8 +57,11 @@ def with_earlier(pod: PodFacts, earlier: PodFacts | None) -> PodFacts:
     if earlier.terminal:
         return with_runs(earlier, ran=pod.ran, main_ran=pod.main_ran)
     if earlier.exits:
-        first_reports = {each.container: each for each in earlier.exits}
-        pod = replace(pod, exits=tuple(first_reports.get(each.container, each) for each in pod.exits))
+        exits = {each.container: each for each in pod.exits}
+        # A kubelet may forget an exit. But a rule of another container may also have restarted them all.
+        has_restarted = pod.restarts > earlier.restarts
+        exits |= {each.container: each for each in earlier.exits if each.container in exits or not has_restarted}
+        pod = replace(pod, exits=tuple(exits.values()))
     return with_runs(pod, ran=earlier.ran, main_ran=earlier.main_ran)
 
 

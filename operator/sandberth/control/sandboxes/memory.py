@@ -19,6 +19,7 @@ class PlacingMemory:
     checked_generation: int = 0
     root_is_forbidden: bool = False  # True once Pod Security has rejected the Sandbox's Pod for running as root.
     has_adapted: bool = False  # True once its Pod was built again at once, after a rejection that may be avoidable.
+    has_asked_in_vain: bool = False  # True once an unbound Pod was replaced because it could not get it a node.
     waits_since_s: float | None = None
     dry_run: tuple[str, PodFacts | None] | None = None  # What its Pod was made from, and what admission made of it.
 

@@ -29,15 +29,15 @@ _OWN_RULES = frozenset(
 )
 
 
-def for_autoscalers(state: State, pod: dict[str, Any], requirements: Requirements) -> dict[str, Any]:
-    """Return an unbound Pod that avoids the nodes which `nodes/fullnodes.py` marks.
-
-    The term stays after the binding, where a descheduler may hold it against the Pod, so it is added only if needed.
-    """
+def may_meet_full_nodes(state: State, requirements: Requirements) -> bool:
+    """Return whether an unbound Pod needs `for_autoscalers`. A descheduler may later hold that term against it."""
     if state.settings.scheduler_after_seconds is None:
-        return pod
-    if not own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters):
-        return pod
+        return False
+    return own_rules_may_apply(state.fleet.nodes.values(), requirements, state.flags.parameters)
+
+
+def for_autoscalers(state: State, pod: dict[str, Any]) -> dict[str, Any]:
+    """Return an unbound Pod that avoids the nodes which `nodes/fullnodes.py` marks."""
     namespace = pod["metadata"]["namespace"]
     return avoiding_full_nodes(pod, in_all_namespaces=state.admission.allows_wide_affinity(namespace))
 

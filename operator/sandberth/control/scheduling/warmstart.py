@@ -135,8 +135,9 @@ def _find_in(
         return Miss(cached, MissReason.NO_READY_POD, f"no Pod was ready{where}")
     node = decision.chosen.node
     if preferred is None and (tier := tier_of(node, request)) != BEST_TIER:
-        cold = choose(state.request(requirements, excluded))
-        if cold.chosen is not None and tier_of(cold.chosen.node, request) < tier:
+        cold_request = state.request(requirements, excluded)
+        cold = choose(cold_request)
+        if cold.chosen is not None and tier_of(cold.chosen.node, cold_request) < tier:
             return Miss(cached, MissReason.NO_READY_POD, "Pods were ready only on nodes that are used as a last resort")
     network = state.networks.network_for(sandbox)
     return Hit(cached, min(ready[node.facts.name].values(), key=slot_of), decision, node, shape.digest, network)

@@ -309,3 +309,39 @@ async def test_pods_stop_looking_into_other_namespaces_only_if_a_quota_rejects_j
 
     assert placed(harness)["reason"] == "QuotaExceeded"
     assert harness.state.admission.allows_wide_affinity("team") == stays_wide
+
+
+async def test_pod_that_admission_lets_grow_is_replaced_only_once_to_gain_the_term():
+    harness = at_the_ceiling()
+    harness.state.fleet.observe_node(a_node("node-a", cordoned=True))
+    harness.api.admit = lambda pod: pod["spec"]["containers"][0]["resources"]["limits"].update(memory="64Gi")
+    uid = await ask(harness)
+    assert terms_of(harness) == []
+
+    harness.state.fleet.observe_node(a_node("node-a"))
+    await replace_pod(harness, uid)
+
+    assert NODE_FULL_LABEL in str(terms_of(harness))
+    assert harness.api.verbs().count("delete") == 1
+
+
+async def test_sandbox_that_can_preempt_asks_for_a_node_instead_of_passing_max_sandboxes():
+    harness = without_room()
+    harness.api.priority_classes = [{"metadata": {"name": "high"}, "value": 1000}]
+    harness.state.fleet.observe_node(a_node("node-a"))
+    harness.state.fleet.set_settings("uid-of-node-a", settings_of(max_sandboxes=0))
+
+    await ask(harness, **growing_template(priorityClassName="high"))
+
+    assert harness.api.verbs()[-2:] == ["create", "mark"]
+
+
+async def test_pod_that_only_asks_for_a_node_is_not_replaced_for_room_that_is_kept_for_another():
+    harness = at_the_ceiling()
+    uid = await ask(harness, **growing_template(affinity={"podAntiAffinity": {REQUIRED: [APART]}}))
+    harness.reconciler.waits.keep_for_another = lambda *_: True
+
+    harness.state.fleet.observe_node(a_node("node-new"))
+    await harness.step(uid, times=2)
+
+    assert "delete" not in harness.api.verbs()

@@ -94,3 +94,18 @@ async def test_pool_whose_pods_nobody_can_claim_asks_for_a_node_and_keeps_them_m
 
     assert (harness.api.verbs().count("mark"), harness.deleted) == (3, [])
     assert "MemoryCeiling" in harness.ready_condition()["message"]
+
+
+async def test_pool_replaces_its_unbound_pod_once_that_must_avoid_full_nodes():
+    harness = PoolHarness(a_fleet(a_node("a", cordoned=True)))
+    harness.state.settings = replace(harness.state.settings, scheduler_after_seconds=0.0)
+    harness.apply_pool()
+    await harness.reconcile_pool()
+    (first,) = harness.created()
+
+    harness.state.fleet.set_settings("uid-of-a", settings_of(max_sandboxes=0))
+    for _ in range(3):
+        await harness.reconcile_pool(1)
+
+    assert harness.deleted[:1] == [first]
+    assert harness.state.stores.pods.by_name("team", harness.created()[-1]).full_node_term is not None

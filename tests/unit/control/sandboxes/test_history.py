@@ -151,3 +151,15 @@ async def test_sandbox_expires_while_its_create_is_unanswered_and_the_late_pod_i
 
     assert pod_path("team", "box") in harness.api.objects
     assert (harness.status()["phase"], harness.api.verbs()[-1]) == ("Failed", "delete")
+
+
+@pytest.mark.parametrize(("restarts", "phase"), [(0, "Succeeded"), (1, "Running")])
+async def test_exit_beside_a_sidecar_counts_although_its_kubelet_forgets_it_unless_it_has_restarted(restarts, phase):
+    harness = await running()
+    harness.set_pod_status(containerStatuses=[ended(0), PROXY])
+    waiting = {"name": "sandbox", "state": kubelet.waiting("ContainerCreating"), "restartCount": restarts}
+    harness.set_pod_status(containerStatuses=[waiting, PROXY])
+
+    await harness.step("uid-box")
+
+    assert harness.status()["phase"] == phase

@@ -79,6 +79,7 @@ class SandboxInputs:
     pod: PodFacts | None = None  # Its unbound Pod.
     may_bind: bool = False  # Whether the operator has the permissions. Like the next, it is looked up only if needed.
     can_preempt: bool = False
+    has_asked_in_vain: bool = False  # An earlier unbound Pod was replaced for that, which happens only once.
     has_too_many_unbound: bool = False  # It has none, and its namespace has reached a limit.
     admission_changes_placement: bool = False
     dry_run_pod: PodFacts | None = None  # Stands in for the unbound Pod if admission matters but it can have none.
@@ -143,6 +144,16 @@ class Replace:
 
     pod: PodFacts
     why: str
+    has_asked_in_vain: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceForNode:
+    """Delete the unbound Pod, because a node has room now and only kube-scheduler can bind the Sandbox's Pod."""
+
+    node: Node
+    pod: PodFacts
+    requirements: Requirements
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +188,7 @@ class Wait:
     mark: PodFacts | None = None  # The unbound Pod to mark as unschedulable, so that an autoscaler adds a node.
 
 
-Action = Claim | RecordColdStart | Create | CreateUnbound | Bind | Replace | Delegate | Wait
+Action = Claim | RecordColdStart | Create | CreateUnbound | Bind | Replace | ReplaceForNode | Delegate | Wait
 
 
 def decide(sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs) -> Action:  # noqa: C901, PLR0911, PLR0912 - Each rule returns.
@@ -255,7 +266,7 @@ def _find_node(sandbox: Sandbox, requirements: Requirements, inputs: SandboxInpu
     #     not ask while a node only lets other Pods start first.
     if choice is not None:
         if inputs.pod is not None and (why := _why_it_asks_in_vain(inputs.pod, choice, sandbox, inputs, cluster)):
-            return Replace(inputs.pod, why)
+            return Replace(inputs.pod, why, has_asked_in_vain=True)
         if is_ours and Rejection.STARTING in choice.rejected:
             asks = False
         if asks and inputs.pod is None and (create := _ask(choice, sandbox, requirements, inputs, cluster)):
@@ -279,20 +290,22 @@ def _take(  # noqa: PLR0917 - The last four are those of every rule.
     requirements: Requirements,
     inputs: SandboxInputs,
     cluster: ClusterInputs,
-) -> Create | Bind | Replace:
+) -> Create | Bind | ReplaceForNode:
     if inputs.pod is None:
         return Create(node, _pod_on(node, sandbox, requirements, inputs, cluster), requirements, choice)
     if scheduler_features(sandbox.spec):
-        return Replace(inputs.pod, "it had only asked for a node, and kube-scheduler must bind the real one")
+        return ReplaceForNode(node, inputs.pod, requirements)
     return Bind(node, inputs.pod, requirements, choice)
 
 
 def _ask(
     choice: NodeChoice, sandbox: Sandbox, requirements: Requirements, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> CreateUnbound | Delegate | None:
-    """Leave the Pod to kube-scheduler if only that can help, but never while it could take a node past the ceiling."""
-    is_at_ceiling = Rejection.MEMORY_CEILING in choice.rejected
-    if not is_at_ceiling and not _operator_binds(sandbox, requirements, inputs, cluster):
+    """Leave the Pod to kube-scheduler if only that can help, unless it would take a node that we count as full."""
+    has_full_node = Rejection.MEMORY_CEILING in choice.rejected
+    if inputs.may_bind and not cluster.fleet.unlisted(requirements.requests):
+        has_full_node = _is_full_by_own_rules(choice)
+    if not has_full_node and not _operator_binds(sandbox, requirements, inputs, cluster):
         pod = unplaced_pod(sandbox, inputs, cluster)
         return None if pod is None else _delegate(pod, choice, cluster)
     if not inputs.may_bind or inputs.has_too_many_unbound:
@@ -300,16 +313,20 @@ def _ask(
     return _create_unbound(sandbox, requirements, inputs, cluster)
 
 
+def _is_full_by_own_rules(choice: NodeChoice) -> bool:
+    return any(why in choice.rejected for why in FULL_BY_OWN_RULES)
+
+
 def _why_it_asks_in_vain(
     pod: PodFacts, choice: NodeChoice, sandbox: Sandbox, inputs: SandboxInputs, cluster: ClusterInputs
 ) -> str:
     """Return why a waiting Sandbox needs another Pod than its unbound one, or "" if it does not."""
-    if cluster.settings.scheduler_after_seconds is None:
+    if cluster.settings.scheduler_after_seconds is None or inputs.has_asked_in_vain:
         return ""
-    if Rejection.MEMORY_CEILING not in choice.rejected and (inputs.can_preempt or scheduler_features(sandbox.spec)):
+    if _is_full_by_own_rules(choice):
+        return "it did not show autoscalers which nodes are full" if pod.full_node_term is None else ""
+    if inputs.can_preempt or scheduler_features(sandbox.spec):
         return "kube-scheduler may find room for the next one"
-    if pod.full_node_term is None and any(why in choice.rejected for why in FULL_BY_OWN_RULES):
-        return "it did not show autoscalers which nodes are full"
     return ""
 
 

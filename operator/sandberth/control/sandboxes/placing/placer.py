@@ -20,6 +20,7 @@ from sandberth.control.sandboxes.placing.decision import (
     Delegate,
     RecordColdStart,
     Replace,
+    ReplaceForNode,
     SandboxInputs,
     Until,
     Wait,
@@ -38,7 +39,7 @@ from sandberth.control.sandboxes.waiting import Waits
 from sandberth.control.sandboxes.work import Work
 from sandberth.control.scheduling.admission import DryRun, dry_run
 from sandberth.control.scheduling.attempt import OpenRequest, Record
-from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers
+from sandberth.control.scheduling.autoscalers import ask_for_node, for_autoscalers, may_meet_full_nodes
 from sandberth.control.scheduling.binder import rejection_reason
 from sandberth.control.scheduling.explanation import decision_record, placed_message
 from sandberth.control.scheduling.requirements import Validator
@@ -71,7 +72,7 @@ class Placer:
     _creates: Creates
     _asking: set[str] = field(default_factory=set)  # The namespaces in which a dry run is testing a failing webhook.
 
-    async def place(self, work: Work, unbound: PodFacts | None) -> PodFacts | Result:  # noqa: PLR0911 - One for each action.
+    async def place(self, work: Work, unbound: PodFacts | None) -> PodFacts | Result:  # noqa: C901, PLR0911 - One for each action.
         """Take the next step towards a node. Return the Pod if it was placed, or left to kube-scheduler."""
         inputs = await self._gather(work, unbound)
         if inputs is None:
@@ -90,15 +91,19 @@ class Placer:
                 _open_request(work, inputs, node.facts.name, pod, record)
                 return await self.create(work)
             case CreateUnbound(pod, requirements):
-                _open_request(work, inputs, "", for_autoscalers(self._state, pod, requirements), None)
+                if work.memory.placing.has_asked_in_vain or may_meet_full_nodes(self._state, requirements):
+                    pod = for_autoscalers(self._state, pod)
+                _open_request(work, inputs, "", pod, None)
                 return await self.create(work)
             case Bind(node, facts):
                 record = self._reserve(work, inputs, action, seconds)
                 _open_request(work, inputs, node.facts.name, binding(facts, node.facts), record)
                 return await self.create(work)
             case Replace(facts, why):
-                work.memory.pod.taken_by = why
-                return await self._remover.remove(work, facts, only_if_unchanged=True)
+                work.memory.placing.has_asked_in_vain |= action.has_asked_in_vain
+                return await self._replace(work, facts, why)
+            case ReplaceForNode(_, facts):
+                return await self._replace(work, facts, "it had only asked for a node, and one has room now")
             case Delegate(pod, choice):
                 self._count(choice, seconds)
                 self._waits.for_node.remove(work.uid)
@@ -114,7 +119,7 @@ class Placer:
 
     def _decide(self, work: Work, inputs: SandboxInputs) -> Action:
         """Decide again for as long as a Sandbox that waits ahead of this one needs the chosen node."""
-        while isinstance(action := decide(work.sandbox, inputs, self._cluster()), Create | Bind):
+        while isinstance(action := decide(work.sandbox, inputs, self._cluster()), Create | Bind | ReplaceForNode):
             if not self._waits.keep_for_another(work.ticket, action.requirements, action.node):
                 break
             inputs.kept |= {action.node.facts.uid}
@@ -136,6 +141,7 @@ class Placer:
             inputs.pod, inputs.attempt = unbound, work.number_of(unbound)
             memory.attempts.count(inputs.attempt)
             inputs.may_bind = await state.unbound.is_permitted()
+            inputs.has_asked_in_vain = memory.placing.has_asked_in_vain
         inputs.backoff_seconds = memory.backoff.seconds_left(work.now_s, sandbox.spec)
         if inputs.backoff_seconds > 0:
             is_rejected = memory.backoff.is_rejected(work.now_s, sandbox.spec)
@@ -265,6 +271,10 @@ class Placer:
         work.memory.backoff.end()
         self._waits.for_node.remove_placed(work.ticket)
         return Record.encode(number, record, message)
+
+    async def _replace(self, work: Work, unbound: PodFacts, why: str) -> Result:
+        work.memory.pod.taken_by = why
+        return await self._remover.remove(work, unbound, only_if_unchanged=True)
 
     def _count(self, choice: NodeChoice | None, seconds: float) -> None:
         if choice is not None:
