@@ -106,11 +106,11 @@ class ExcludedNodes:
     failed_starts: int = 0  # Counts the Pods that failed before they ran, although their node had room.
     failed_nodes: tuple[str, ...] = ()  # The UIDs of the nodes that tried to start a Pod, and could not.
     retry_unbindable_at_s: float = 0.0
+    rounds: int = 0  # How often kube-scheduler has refused all nodes with room.
     _by_uid: dict[str, _Exclusion] = field(default_factory=dict)
     _counted_pod: str | None = None
     _kubelet_rejections: int = 0
     _failed_bindings: int = 0
-    _rounds: int = 0  # How often kube-scheduler had refused all nodes with room.
     _has_lacked_address: bool = False
     _architectures: tuple[tuple[str, int], ...] = ()  # Those that its image lacks, each with the spec's fingerprint.
 
@@ -168,7 +168,7 @@ class ExcludedNodes:
         self._failed_bindings += 1
         batches, tries_since = divmod(self._failed_bindings, _NODES_BEFORE_BACKOFF)
         longest = _LONGEST_EXCLUSION_SECONDS
-        self.retry_unbindable_at_s = now_s + pause_seconds(self._rounds + 1, rng, first=first_pause, longest=longest)
+        self.retry_unbindable_at_s = now_s + pause_seconds(self.rounds + 1, rng, first=first_pause, longest=longest)
         refused = [uid for uid, each in self._by_uid.items() if each.fingerprint == fingerprint]
         if node is not None:
             refused.append(node.facts.uid)
@@ -178,7 +178,7 @@ class ExcludedNodes:
     def forget_counts(self) -> None:
         """Reset the failure counts, because the Sandbox's Pod is running or it was suspended."""
         self.failed_nodes, self._architectures, self._has_lacked_address = (), (), False
-        self.failed_starts = self._kubelet_rejections = self._failed_bindings = self._rounds = 0
+        self.failed_starts = self._kubelet_rejections = self._failed_bindings = self.rounds = 0
 
     def refresh(self, nodes: Mapping[str, Node], now_s: float, spec: SandboxSpec) -> frozenset[str]:
         """Stop avoiding the nodes whose exclusion has ended, and return the UIDs of those the Sandbox still avoids."""
@@ -200,5 +200,5 @@ class ExcludedNodes:
         unlimited = [each for each in self._by_uid.values() if each.expires_s == inf]
         for each in unlimited:
             each.until_s = each.expires_s = self.retry_unbindable_at_s
-        self._rounds += bool(unlimited)
+        self.rounds += bool(unlimited)
         return bool(unlimited)

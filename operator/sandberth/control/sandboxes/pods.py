@@ -136,13 +136,25 @@ class Pods:
         if pod.unschedulable is None:
             timer.stop()
             return await self._update_status(work, pod)
-        # On the last node the Pod stays: kube-scheduler binds it as soon as it can, and warm Pods may give way to it.
-        is_refused = _LASTING_REFUSAL.search(pod.unschedulable) and not pod.is_preempting
-        if is_refused and await self._failed_starts.has_another_node(work, pod, with_room=True):
+        if await self._may_move_at_once(work, pod):
             return await self._give_up_node(work, pod, f"kube-scheduler refused it: {pod.unschedulable}")
         if (seconds_left := timer.start(pod.uid, work.now_s) + limit - work.now_s) > 0:
             return min(Result(seconds_left), await self._update_unbound_status(work, pod))
         return await self._give_up_node(work, pod, f"kube-scheduler could not within {limit:g} s: {pod.unschedulable}")
+
+    async def _may_move_at_once(self, work: Work, pod: PodFacts) -> bool:
+        """The first round looks for a node that takes the Pod as it is. Later ones wait for warm Pods to give way."""
+        if pod.is_preempting or not _LASTING_REFUSAL.search(pod.unschedulable or ""):
+            return False
+        node = self._state.fleet.by_name(pod.node_name)
+        has_warm_pods = node is not None and node.account.warm > 0
+        is_first_round = work.memory.excluded.rounds == 0
+        if has_warm_pods and not is_first_round:
+            return False
+        if await self._failed_starts.has_another_node(work, pod, with_room=True):
+            return True
+        # On the last node kube-scheduler binds the Pod as soon as it can, so only warm Pods elsewhere beat waiting.
+        return is_first_round and not has_warm_pods and bool(self._state.warm.pods)
 
     async def _update_unbound_status(self, work: Work, pod: PodFacts) -> Result:
         """Report that a Pod is unschedulable only after a delay, because kube-scheduler often binds it soon after."""
