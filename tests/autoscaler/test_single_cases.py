@@ -103,4 +103,4 @@ def test_pool_on_a_node_at_its_ceiling_gets_a_second_node_and_serves_again(new_f
     assert len(fleet.purchases) == 2
     warm = set(pool.pods())
     sandboxes.apply("claims", template)
-    assert sandboxes.running("claims")["podName"] in warm
+    assert sandboxes.has_phase("Running", "claims")["podName"] in warm
