@@ -27,8 +27,9 @@ async def ask_for_nodes(state: State, template: Template, memory: PoolMemory, in
         return
     needs_term = may_meet_full_nodes(state, template.requirements)
     if needs_term and not memory.avoids_full_nodes:
-        for blind in (each for each in inventory.unbound if each.full_node_term is None):
-            state.warm.discard(blind.uid)
+        for unbound in inventory.unbound:
+            if unbound.full_node_term is None:
+                state.warm.discard(unbound.uid)
     memory.avoids_full_nodes = needs_term
     unmarked = [pod for pod in inventory.bindable if pod.unbound is not None and not pod.unbound.asks_for_node]
     await asyncio.gather(*(ask_for_node(state, pod) for pod in unmarked[:_WRITES_AT_ONCE]))

@@ -62,8 +62,13 @@ class Inventory:
         """Remove and return the Pods beyond the wanted number. An outdated Pod stays until its replacement is ready."""
         surplus, self.unbound = self.unbound[self.missing :], self.unbound[: self.missing]
         lacking = max(0, self.wanted - len(self.ready))
-        limits = ((self.starting, lacking), (self.outdated, lacking), (self.unclaimable, lacking))
-        for pods, kept in (*limits, (self.ready, self.wanted)):
+        limits = (
+            (self.starting, lacking),
+            (self.outdated, lacking),
+            (self.unclaimable, lacking),
+            (self.ready, self.wanted),
+        )
+        for pods, kept in limits:
             count = max(0, len(pods) - kept)
             surplus += pods[:count]
             del pods[:count]

@@ -200,5 +200,6 @@ class ExcludedNodes:
         unlimited = [each for each in self._by_uid.values() if each.expires_s == inf]
         for each in unlimited:
             each.until_s = each.expires_s = self.retry_unbindable_at_s
-        self.rounds += bool(unlimited)
+        if unlimited:
+            self.rounds += 1
         return bool(unlimited)

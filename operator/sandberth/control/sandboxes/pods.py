@@ -26,7 +26,7 @@ _REPORT_UNBOUND_AFTER_SECONDS = 1.5
 _STATUS_DELAY_SECONDS = 0.05
 _STATUS_DELAY_PER_CREATE_SECONDS = 0.2
 _MAX_STATUS_DELAY_SECONDS = 10.0  # Clients give up on a Sandbox that shows no node.
-# What kube-scheduler says if waiting for a node is in vain. It is not if a volume is still being provisioned.
+# kube-scheduler's reasons for refusing a node that will last, unlike a volume that is still being provisioned.
 _LASTING_REFUSAL = re.compile(
     "affinity rules|topology spread constraints|volume node affinity conflict|PersistentVolume's node affinity"
     "|no available (disk|volume zone)|max volume count|available persistent volumes|enough free storage"

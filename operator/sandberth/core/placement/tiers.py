@@ -55,9 +55,10 @@ def disk_shortage(node: Node, request: Request) -> int:
         return 0
     image_bytes = request.fleet.images.disks.bytes_with(node.facts.name, needs.images, needs.namespace, request.now_s)
     reserved_bytes = node.account.requested.ephemeral_storage + needs.requests.ephemeral_storage_bytes
-    if image_bytes + reserved_bytes > _SEVERE_DISK_FACTOR * usable_bytes:
+    needed_bytes = image_bytes + reserved_bytes
+    if needed_bytes > _SEVERE_DISK_FACTOR * usable_bytes:
         return _SEVERE
-    return image_bytes + reserved_bytes > usable_bytes
+    return 1 if needed_bytes > usable_bytes else 0
 
 
 # The worst comes first, and weighs more than all later ones together. The words are for the Sandbox's status.
